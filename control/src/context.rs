@@ -75,6 +75,8 @@ pub struct PlaneOptions {
     pub drain_notice: Duration,
     /// The node may leave work to others because of its faults.
     pub self_healing: bool,
+    /// Other nodes may deliver from its addresses.
+    pub lend_address: bool,
     pub segment_bytes: u64,
     pub cache_bytes: usize,
 }
@@ -200,10 +202,7 @@ impl Context {
         if self.draining() {
             reasons.push(NotReady::Other("this node is drained".to_owned()));
         }
-        if self.stands_aside(self.node) {
-            let text = "this node stands aside until its checks have passed for a while";
-            reasons.push(NotReady::Other(text.to_owned()));
-        }
+        reasons.extend(self.why_aside().map(NotReady::Other));
         reasons.extend(self.wrong_clock().map(NotReady::Other));
         if !self.state().known() {
             reasons.push(NotReady::Other("the control group has not answered yet".to_owned()));
@@ -297,6 +296,8 @@ impl Context {
             disk: disk_space(&self.groups.log().space()),
             faults: self.faults(),
             stands_aside: self.stands_aside(self.node),
+            returns_at_ms: self.returns_at().map(|at| at.0),
+            detours: self.hooks.detours(),
             kept: self.kept.locked().clone(),
             confirmed_revision: self.control.has_lease().then(|| self.newest_state().revision),
         }

@@ -63,6 +63,10 @@ pub trait HealingHooks: Send + Sync + 'static {
     fn faults(&self) -> Vec<pb::NodeFault> {
         Vec::new()
     }
+    /// Returns the mail servers that take this node's mail only from the addresses of peers.
+    fn detours(&self) -> Vec<pb::Detour> {
+        Vec::new()
+    }
     /// Returns the response of this node's name servers, unless they fail.
     async fn resolve(&self, _request: pb::ResolveRequest) -> Option<Bytes> {
         None

@@ -47,6 +47,7 @@ mod tunnel;
 pub mod versions;
 
 pub use context::PlaneOptions;
+pub use context::condition::Lenders;
 pub use credential::{NewCredential, make_credential};
 pub use enrol::{init, join};
 pub use error::PlaneError;

@@ -56,6 +56,9 @@ pub const BORROW_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time for a voter to show that it stores entries and reaches the others. One that needs longer would make clients wait.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 
+/// The different addresses of each kind that the check of a new version keeps.
+pub const IMPACT_ADDRESSES_MAX: usize = 20;
+
 /// Time for a node's check of its disk, resolver or scanner. It allows for a second name server.
 pub const SELF_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use ppsw_base::{Envelope, MessageId, NodeId, Origin, PartitionId, Recipient, TlsDemand, UnixMs};
 use ppsw_proto::control as pb;
+use ppsw_spool::queue::{read_reason, write_reason};
 use ppsw_spool::{
     group::ProposeError,
     queue::{
         Created, Delivered, Outcome, RecordError, Verdict, decode_provenance, encode_provenance,
     },
 };
+use prost::Message as _;
 use tokio::time::{sleep, timeout};
 
 use crate::context::Context;
@@ -179,6 +181,7 @@ fn write_result(result: &Delivered) -> pb::AddressResult {
         verdict: verdict.into(),
         next_due_ms,
         text: result.text.clone(),
+        reason: Some(write_reason(result.reason).encode_to_vec().into()),
         host: result.host.clone(),
     }
 }
@@ -191,10 +194,13 @@ fn read_result(result: pb::AddressResult) -> Result<Delivered, String> {
         Wire::Deferred => Verdict::Deferred { next_due: UnixMs(result.next_due_ms) },
         Wire::Unspecified => return Err("a result with a verdict of a newer version".to_owned()),
     };
+    let reason = result.reason.map(ppsw_proto::queue::Reason::decode).transpose();
+    let reason = reason.map_err(|error| format!("a reason that cannot be read: {error}"))?;
     Ok(Delivered {
         recipient: result.recipient,
         address: result.address,
         verdict,
+        reason: read_reason(reason, &result.text),
         text: result.text,
         host: result.host,
     })
@@ -311,6 +317,7 @@ mod tests {
     fn outcomes_survive_the_wire_format() {
         let id = MessageId { second: 1_700_000_000, counter: 7, node: 2 };
         let result = |verdict| Delivered {
+            reason: ppsw_base::Reason::Other,
             recipient: 1,
             address: "a@example.org".to_owned(),
             verdict,

@@ -547,6 +547,12 @@ impl Plane {
         self.context.confirmed_clock()
     }
 
+    /// Whether this node may schedule mail by its wall clock.
+    #[must_use]
+    pub fn may_use_clock(&self) -> bool {
+        self.context.may_use_clock()
+    }
+
     /// Returns the current point in the history of the state. Take it before reading tables that are to be edited.
     #[must_use]
     pub fn stamp(&self) -> Stamp {

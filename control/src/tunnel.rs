@@ -144,6 +144,10 @@ pub(crate) async fn serve(
                 None,
             ));
         };
+        if !context.options.lend_address {
+            let text = "the node does not lend its address";
+            return Err(io::Error::new(io::ErrorKind::NetworkUnreachable, text));
+        }
         if context.draining() {
             return Err(io::Error::other("the node is drained"));
         }

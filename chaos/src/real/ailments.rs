@@ -37,9 +37,14 @@ impl Ailment {
         }
     }
 
-    /// Whether the node must stand aside. It must not for anything that a stranger could cause.
+    /// Whether the node must stand aside, because all its mail is stuck.
     pub(super) const fn disables(self) -> bool {
-        !matches!(self, Self::BlockedPort | Self::Blocklisted)
+        matches!(self, Self::HangingDisk | Self::MtuBlackHole)
+    }
+
+    /// Whether the node must go on accepting mail. Each message of the harness needs the scanner.
+    pub(super) const fn lets_mail_in(self) -> bool {
+        !self.disables() && !matches!(self, Self::DeadScanner)
     }
 
     /// Whether the result of a delivery can get lost, so that the delivery is repeated.

@@ -4,6 +4,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use ppsw_base::Reason;
 use ppsw_base::{Clock as _, Envelope, NodeId, PartitionId, Recipient, UnixMs};
 use ppsw_spool::{
     group::ProposeError,
@@ -79,7 +80,7 @@ impl Account {
             };
             let address = format!("r{recipient}@sink.example");
             let (text, host) = ("simulated".to_owned(), String::new());
-            Delivered { recipient: *recipient, address, verdict, text, host }
+            Delivered { recipient: *recipient, address, verdict, text, reason: Reason::Other, host }
         };
         let bounce = |(id, text): &(String, String)| {
             let sender = Recipient { address: SENDER.to_owned(), ..Recipient::default() };

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use ppsw_base::Reason;
 use ppsw_base::{Clock as _, Envelope, Quarantine, Recipient};
 use ppsw_spool::{
     group::ProposeError,
@@ -98,7 +99,14 @@ impl Job<'_> {
             }
             outcome.creates.append(&mut made);
             let (verdict, text, host) = (Verdict::Delivered, String::new(), String::new());
-            outcome.results.push(Delivered { recipient, address, verdict, text, host });
+            outcome.results.push(Delivered {
+                recipient,
+                address,
+                verdict,
+                text,
+                reason: Reason::Other,
+                host,
+            });
         }
         // Faults get a chance between the chunks of a copy and its outcome.
         pause(0..100).await;

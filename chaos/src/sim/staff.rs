@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use ppsw_base::Reason;
 use ppsw_base::{Clock as _, Quarantine};
 use ppsw_spool::queue::{Created, Delivered, Outcome, Partition, QueuedMessage, Verdict};
 use rand::Rng as _;
@@ -86,6 +87,7 @@ fn give_up(message: &QueuedMessage, creates: Option<Created>) -> Outcome {
     let results: Vec<_> = (0..)
         .zip(&message.recipients)
         .map(|(recipient, attempt)| Delivered {
+            reason: Reason::Other,
             recipient,
             address: attempt.recipient.address.clone(),
             verdict: Verdict::Failed,

@@ -42,6 +42,8 @@ pub(crate) async fn drain(
     let danger = drain_and_wait(cluster, node, time_limit, force, &mut report).await?;
     if as_json {
         say!("{}", json!({ "node": node, "state": "drained", "safe_to_stop": danger.is_none() }));
+    } else if let Some(UnsafeStop::OnlyWay(why)) = danger {
+        say!("{name}: drained, but {why}");
     } else if let Some(why) = danger {
         say!("{name}: drained, but stopping it halts mail: {why}");
     } else {
@@ -51,7 +53,8 @@ pub(crate) async fn drain(
 }
 
 /// Drains a node, waits until it is safe to stop, and reports each step. With `force`, it waits only until the node has handed
-/// over its work, and returns why the stop is unsafe if it is.
+/// over its work, and returns why the stop is unsafe if it is. It does the same without `force` if the only reason is that a
+/// destination needs the node's address.
 pub(crate) async fn drain_and_wait(
     cluster: &Cluster,
     node: u64,
@@ -83,7 +86,8 @@ pub(crate) async fn drain_and_wait(
                     }
                     return Ok(None);
                 }
-                Ok(()) => last_safe = Instant::now(),
+                Err(why @ UnsafeStop::OnlyWay(_)) if is_idle => return Ok(Some(why)),
+                Ok(()) | Err(UnsafeStop::OnlyWay(_)) => last_safe = Instant::now(),
                 Err(UnsafeStop::Unsettled(_)) if !is_late => {}
                 Err(why) if force && is_idle => return Ok(Some(why)),
                 Err(why) if !force && is_late => return Err(why),

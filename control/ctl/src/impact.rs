@@ -1,4 +1,4 @@
-//! Shows what a push does to existing mail, and the grace period that follows.
+//! Shows what a new version does to existing mail, and the grace period that follows.
 
 use ppsw_proto::control::{ImpactCounts, PushImpact, StandingRule};
 use serde_json::{Value, json};
@@ -50,7 +50,7 @@ pub(crate) fn grace_text(rule: &StandingRule) -> String {
         version => format!("`ppswctl tables rollback {version}`"),
     };
     format!(
-        "failures that the push of version {} causes are deferred until {}: {undo} saves the mail, and \
+        "failures that version {} causes are deferred until {}: {undo} saves the mail, and \
          `ppswctl queue cancel {}` lets it fail now",
         grace.version,
         rfc3339(rule.until_ms).as_str().unwrap_or("-"),

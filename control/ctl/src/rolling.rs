@@ -128,8 +128,10 @@ async fn restart_node(
     let force = matches!(Survival::of(&status).may_stop(node), Err(UnsafeStop::TooFew(_)));
     let mut show = |text: &str| report(text);
     let drained = drain::drain_and_wait(cluster, node, options.step_timeout, force, &mut show);
-    if let Some(why) = drained.await? {
-        note!("ppswctl: mail stops while {name} restarts: {why}");
+    match drained.await? {
+        Some(UnsafeStop::OnlyWay(why)) => note!("ppswctl: {why}"),
+        Some(why) => note!("ppswctl: mail stops while {name} restarts: {why}"),
+        None => {}
     }
     report(&command);
     let ended = Command::new("/bin/sh").args(["-c", &command]).stdin(Stdio::null()).status();

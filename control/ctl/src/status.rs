@@ -2,11 +2,8 @@
 
 use comfy_table::{Table, presets};
 use ppsw_base::{Clock as _, SystemClock};
-use ppsw_control::{
-    expiry, kept, no_leader,
-    state::{Survival, fitness},
-    unknown_partitions,
-};
+use ppsw_control::{expiry, kept, no_leader, state::Survival, unknown_partitions};
+use ppsw_healing::fitness;
 use ppsw_proto::control::{
     BusySender, BusySenders, CertificateInfo, GroupStatus, NodeStatus, StandingRule, StatusReply,
     StatusRequest,
@@ -215,6 +212,8 @@ fn node_json(node: &NodeStatus, survival: &Survival) -> Value {
             "text": fault.text,
         })).collect::<Value>()),
         "stands_aside": report.map(|r| r.stands_aside),
+        "returns_at": report.and_then(|r| r.returns_at_ms).map(rfc3339),
+        "feature_level": report.map(|r| r.feature_level),
         "kept": report.map(|r| r.kept.iter().map(|it| it.path.clone()).collect::<Value>()),
         "away_since": node.away.as_ref().map(|away| away.since_ms),
         "removing": node.removal.as_ref().map(|removal| json!({

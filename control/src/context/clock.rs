@@ -17,7 +17,9 @@ pub(crate) struct ClockCheck {
     pub(crate) at: Option<(UnixMs, Instant)>,
     pub(crate) verdict: Verdict,
     pub(crate) offset_ms: Option<i64>,
-    /// Counts how often the clock was confirmed after a doubt.
+    /// The members whose clocks were far from this one.
+    pub(crate) far: usize,
+    /// Counts the moments at which mail may turn out to have been scheduled by a wrong clock.
     pub(crate) epoch: u64,
 }
 
@@ -32,11 +34,18 @@ impl ClockCheck {
 
 impl Context {
     /// Returns a number if a majority has confirmed the wall clock, and it has not jumped since. The number grows
-    /// with each confirmation after a doubt.
+    /// with each confirmation after a doubt, and whenever the clock of another member goes wrong or is corrected.
     pub(crate) fn confirmed_clock(&self) -> Option<u64> {
         let check = *self.clock_check.locked();
         (check.verdict == Verdict::Confirmed && !check.has_jumped(&*self.clock))
             .then_some(check.epoch)
+    }
+
+    /// Whether this node may schedule mail. It may not if its clock is wrong, or has not been compared since it started or
+    /// jumped. If no time has a majority, all go on, because otherwise no mail would leave.
+    pub(crate) fn may_use_clock(&self) -> bool {
+        let check = *self.clock_check.locked();
+        check.at.is_some() && check.verdict != Verdict::Wrong && !check.has_jumped(&*self.clock)
     }
 
     /// Explains the difference if a majority has another time.

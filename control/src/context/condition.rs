@@ -2,14 +2,16 @@
 
 use std::{
     collections::BTreeMap,
+    net::SocketAddr,
     time::{Duration, Instant},
 };
 
-use ppsw_base::{MutexExt as _, NodeId, levels::HEALING_LEVEL};
+use ppsw_base::{MutexExt as _, NodeId, PartitionId, UnixMs, levels::HEALING_LEVEL};
+use ppsw_healing::fitness::{Checkups, Fitness, falls_short, stops_all_mail};
+use ppsw_mail::message::date::rfc3339;
 use ppsw_proto::control::{self as pb, FaultKind};
 
 use super::Context;
-use crate::state::fitness::{Checkups, Fitness, falls_short};
 
 /// How long a scanner is tested after it has failed on any node.
 const SCANNER_WATCHED: Duration = Duration::from_secs(60);
@@ -20,6 +22,15 @@ const MISSES_MAX: u32 = 2;
 /// Peers that are asked about one failure.
 const SUBSTITUTES_MAX: usize = 2;
 
+/// The peers from whose addresses a node can deliver.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lenders {
+    /// Those that can be asked now, the fittest first.
+    pub present: Vec<NodeId>,
+    /// The members that are drained or silent.
+    pub away: Vec<NodeId>,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Condition {
     pub(crate) own: Vec<pb::SelfCheck>,
@@ -27,6 +38,8 @@ pub(crate) struct Condition {
     pub(crate) fitness: Fitness,
     /// For each silent peer: the checkups that it has missed in a row.
     pub(crate) misses: BTreeMap<NodeId, u32>,
+    /// The last answer of each peer, even if it is silent now.
+    last_answers: Checkups,
     /// The checks that this node's resolver is known to fail by its own fault.
     pub(crate) doubts: Vec<pb::SelfCheck>,
     /// The scanners that are tested, and until when.
@@ -48,8 +61,14 @@ impl Condition {
                 self.doubts.push(check.clone());
             }
         }
+        self.last_answers.retain(|node, _| self.misses.contains_key(node));
+        self.last_answers.extend(peers.clone());
         self.own = own;
         self.peers = peers;
+    }
+
+    fn answers(&self, peer: NodeId) -> bool {
+        self.misses.get(&peer).is_none_or(|misses| *misses < MISSES_MAX)
     }
 
     /// Whether this node has just failed a check that a peer has passed.
@@ -64,9 +83,58 @@ impl Context {
     pub(crate) fn stands_aside(&self, node: NodeId) -> bool {
         let condition = self.condition.locked();
         if node == self.node {
-            return condition.fitness.stands_aside;
+            return condition.fitness.aside.is_some();
         }
         condition.peers.get(&node).is_some_and(|peer| peer.stands_aside)
+    }
+
+    /// Whether the node of a partition stands aside, or is about to, so that this one leads it only to help.
+    pub(crate) fn stands_in_for(&self, partition: PartitionId) -> bool {
+        let condition = self.condition.locked();
+        let home = condition.peers.get(&NodeId::from(partition));
+        home.is_some_and(|home| home.stands_aside || home.checks.iter().any(stops_all_mail))
+    }
+
+    /// Returns when this node will stop standing aside, if its checks pass.
+    pub(crate) fn returns_at(&self) -> Option<UnixMs> {
+        let at = self.condition.locked().fitness.aside.as_ref()?.returns_at?;
+        Some(self.now().plus(at.saturating_duration_since(self.clock.instant())))
+    }
+
+    /// Explains why this node stands aside, and until when.
+    pub(crate) fn why_aside(&self) -> Option<String> {
+        let aside = self.condition.locked().fitness.aside.clone()?;
+        let cause = &aside.cause;
+        let node = self.node;
+        Some(match self.returns_at() {
+            None => format!(
+                "this node stands aside because it {cause}, until its checks have passed for {} s",
+                aside.wait.as_secs()
+            ),
+            Some(at) => format!(
+                "this node stands aside after the fault \"{cause}\"; its checks pass again, so it returns at {}, or at \
+                 once after `ppswctl undrain {node}`",
+                rfc3339(at)
+            ),
+        })
+    }
+
+    /// Ends the wait, if this node stands aside.
+    pub(crate) fn return_to_service(&self) {
+        let mut condition = self.condition.locked();
+        if condition.fitness.aside.is_none() {
+            return;
+        }
+        condition.fitness.end_wait();
+        drop(condition);
+        self.resume_after_standing_aside();
+    }
+
+    pub(crate) fn resume_after_standing_aside(&self) {
+        self.groups.abstain(false);
+        self.spool.reset_outage();
+        self.refresh.notify_one();
+        tracing::info!("this node no longer stands aside");
     }
 
     pub(crate) fn faults(&self) -> Vec<pb::NodeFault> {
@@ -85,27 +153,60 @@ impl Context {
         voters.copied().filter(|node| *node != self.node).collect()
     }
 
-    /// Returns the peers that may try what has failed here, the fittest first.
+    /// Returns the peers whose resolvers may be asked, the fittest first.
     pub(crate) fn substitutes(&self) -> Vec<NodeId> {
+        let mut peers = self.available_peers();
+        peers.truncate(SUBSTITUTES_MAX);
+        peers
+    }
+
+    pub(crate) fn lenders(&self) -> Lenders {
+        let state = self.last_state();
+        let mut present = self.available_peers();
+        let condition = self.condition.locked();
+        let lends =
+            |node: &NodeId| condition.last_answers.get(node).is_none_or(|it| !it.withholds_address);
+        present.retain(lends);
+        present.truncate(SUBSTITUTES_MAX);
+        let is_away = |node: &NodeId| {
+            state.drained(*node) || state.away.contains_key(node) || !condition.answers(*node)
+        };
+        let away = state.members.keys().copied().filter(is_away).filter(lends).collect();
+        Lenders { present, away }
+    }
+
+    /// Returns the nodes through which the peers of this one deliver to a server.
+    pub(crate) fn lenders_of_peers(&self, to: SocketAddr) -> Vec<NodeId> {
+        let to = to.to_string();
+        let condition = self.condition.locked();
+        let detours = condition.last_answers.values().flat_map(|peer| &peer.detours);
+        detours.filter(|detour| detour.address == to).map(|detour| detour.through).collect()
+    }
+
+    fn available_peers(&self) -> Vec<NodeId> {
         let state = self.last_state();
         let mut peers = self.peers();
         let condition = self.condition.locked();
         peers.retain(|node| {
-            let answers = condition.misses.get(node).is_none_or(|misses| *misses < MISSES_MAX);
-            answers && !state.is_witness(*node) && !state.drained(*node)
+            condition.answers(*node) && !state.is_witness(*node) && !state.drained(*node)
         });
         let failures = |peer: &pb::CheckupReply| peer.checks.iter().filter(|it| !it.passed).count();
         peers.sort_by_key(|node| condition.peers.get(node).map_or(usize::MAX, failures));
-        peers.truncate(SUBSTITUTES_MAX);
         peers
     }
 
     pub(crate) fn checkup(&self, request: pb::CheckupRequest) -> pb::CheckupReply {
         let ready = !self.is_witness() && self.not_ready().is_empty();
+        let detours = self.hooks.detours();
         let mut condition = self.condition.locked();
         condition.watch_scanners(request.scanners, self.clock.instant());
-        let stands_aside = condition.fitness.stands_aside;
-        pb::CheckupReply { checks: condition.own.clone(), ready, stands_aside }
+        pb::CheckupReply {
+            checks: condition.own.clone(),
+            ready,
+            stands_aside: condition.fitness.aside.is_some(),
+            withholds_address: !self.options.lend_address,
+            detours,
+        }
     }
 }
 

@@ -1,9 +1,10 @@
 //! Probes, by which voters show that they do their work. A node whose disk hangs, or whose link drops large packets,
 //! still answers a request for its report.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::{join, join_all};
+use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
 use tokio::time::{sleep, timeout};
 
@@ -39,6 +40,12 @@ impl Context {
         join_all(probes).await.into_iter().collect()
     }
 
+    /// Whether the link to a peer works. On a full link, the probe waits behind entries, so those that have arrived `since`
+    /// count as well.
+    pub(crate) async fn link_works(&self, peer: NodeId, since: Instant) -> bool {
+        reach::reaches(&self.dialer, peer).await || self.groups.has_carried_since(peer, since)
+    }
+
     /// Probes this node.
     pub(crate) async fn probe(&self, request: &pb::ProbeRequest) -> pb::ProbeReply {
         let behind = || {
@@ -55,10 +62,11 @@ impl Context {
         };
         let stored = timeout(limits::PROBE_TIMEOUT, self.groups.probe_disk());
         let own = join(stored, timeout(limits::PROBE_TIMEOUT, catch_up));
+        let begun = self.clock.instant();
         let links = request
             .peers
             .iter()
-            .map(|peer| async { (!reach::reaches(&self.dialer, *peer).await).then_some(*peer) });
+            .map(|peer| async { (!self.link_works(*peer, begun).await).then_some(*peer) });
         let ((stored, _), unreached) = join(own, join_all(links)).await;
         let mut behind = behind();
         behind.sort_unstable();

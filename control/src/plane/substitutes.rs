@@ -3,15 +3,33 @@
 use std::{io, net::SocketAddr};
 
 use bytes::Bytes;
-use ppsw_base::{MutexExt as _, NodeId};
+use ppsw_base::{MutexExt as _, NodeId, PartitionId};
 use ppsw_proto::control as pb;
 use tokio::io::DuplexStream;
 
 use super::Plane;
-use crate::tunnel;
+use crate::{Lenders, tunnel};
 
 impl Plane {
-    /// Returns the nodes that may try what has failed here, the fittest first.
+    /// Returns the peers from whose addresses this node may deliver.
+    #[must_use]
+    pub fn lenders(&self) -> Lenders {
+        if self.is_self_healing() { self.context.lenders() } else { Lenders::default() }
+    }
+
+    /// Returns the nodes through which the peers of this one deliver to a server.
+    #[must_use]
+    pub fn lenders_of_peers(&self, to: SocketAddr) -> Vec<NodeId> {
+        self.context.lenders_of_peers(to)
+    }
+
+    /// Whether this node leads a partition only because the partition's own node stands aside.
+    #[must_use]
+    pub fn stands_in_for(&self, partition: PartitionId) -> bool {
+        self.context.stands_in_for(partition)
+    }
+
+    /// Returns the peers whose resolvers may be asked, the fittest first.
     #[must_use]
     pub fn substitutes(&self) -> Vec<NodeId> {
         self.context.substitutes()

@@ -1,35 +1,51 @@
-//! Background task in which a node checks itself, compares the results with its peers, and stands aside if they are fitter.
+//! Background task in which a node checks itself, compares the results with its peers, and stands aside if its mail is stuck.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use ppsw_base::{MutexExt as _, NodeId};
+use ppsw_base::{MutexExt as _, NodeId, PartitionId};
+use ppsw_healing::fitness::{self, Checkups, Round};
 use ppsw_proto::control::{self as pb, FaultKind};
 use tokio::time::{sleep, timeout};
 
-use crate::{
-    context::Context,
-    limits, reach,
-    state::fitness::{self, Checkups},
-};
+use crate::{context::Context, limits};
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long entries show that a link works. On a slow link, seconds pass between two batches.
+const ENTRIES_COUNT_FOR: Duration = Duration::from_secs(4);
 
 /// Runs until the control plane stops.
 pub(crate) async fn run(context: Arc<Context>) {
     metrics::counter!("ppsw_automatic_handovers_total").increment(0);
     let work = async {
+        let mut progress = Progress::default();
         loop {
             update_gauges(&context);
             sleep(INTERVAL).await;
-            round(&context).await;
+            round(&context, &mut progress).await;
         }
     };
     context.stop.run_until_cancelled(work).await;
 }
 
-async fn round(context: &Context) {
+/// For each partition that this node leads, and whose entries were waiting in the last round: how far it had got.
+#[derive(Debug, Default)]
+struct Progress(BTreeMap<PartitionId, Option<u64>>);
+
+impl Progress {
+    /// Whether entries are waiting in some partition, and none has been applied there since the last call.
+    fn is_stuck(&mut self, context: &Context) -> bool {
+        let groups = context.led().into_iter().map(|partition| partition.group().status());
+        let waiting = groups.filter(|group| group.last_index > group.applied_index);
+        let waiting = waiting.map(|group| (group.id, group.applied_index)).collect();
+        let before = std::mem::replace(&mut self.0, waiting);
+        self.0.iter().any(|(id, applied)| before.get(id) == Some(applied))
+    }
+}
+
+async fn round(context: &Context, progress: &mut Progress) {
     let peers = context.peers();
     let watched: Vec<String> = context.condition.locked().scanners.keys().cloned().collect();
     let services = async {
@@ -37,7 +53,9 @@ async fn round(context: &Context) {
         if peers.is_empty() { Vec::new() } else { context.hooks.check_services(&watched).await }
     };
     let disk = timeout(limits::SELF_CHECK_TIMEOUT, context.groups.probe_disk());
-    let links = join_all(peers.iter().map(|peer| reach::reaches(&context.dialer, *peer)));
+    let now = context.clock.instant();
+    let since = now.checked_sub(ENTRIES_COUNT_FOR).unwrap_or(now);
+    let links = join_all(peers.iter().map(|peer| context.link_works(*peer, since)));
     let (mut own, disk, links) = tokio::join!(services, disk, links);
 
     let failed = own.iter().filter(|check| check.kind() == FaultKind::Scanner && !check.passed);
@@ -62,7 +80,7 @@ async fn round(context: &Context) {
         condition.misses = silent.map(|peer| (*peer, misses(peer))).collect();
         condition.watch_scanners(request.scanners, context.clock.instant());
     }
-    conclude(context, own, answers);
+    conclude(context, own, answers, progress.is_stuck(context));
 }
 
 async fn ask(
@@ -75,13 +93,15 @@ async fn ask(
     Some((peer, reply.ok()?.ok()?.into_inner()))
 }
 
-fn conclude(context: &Context, own: Vec<pb::SelfCheck>, peers: Checkups) {
+fn conclude(context: &Context, own: Vec<pb::SelfCheck>, peers: Checkups, is_mail_stuck: bool) {
     let mut condition = context.condition.locked();
-    let stood_aside = condition.fitness.stands_aside;
+    let stood_aside = condition.fitness.aside.is_some();
     let known = condition.fitness.faults.clone();
-    condition.fitness.update(&own, &peers, context.options.self_healing, context.clock.instant());
+    let may_act = context.options.self_healing;
+    let round = Round { own: &own, peers: &peers, is_mail_stuck, may_act };
+    condition.fitness.update(round, context.clock.instant());
     condition.record(own, peers);
-    let stands_aside = condition.fitness.stands_aside;
+    let stands_aside = condition.fitness.aside.is_some();
     let faults = condition.fitness.faults.clone();
     let cannot_commit =
         [FaultKind::Disk, FaultKind::Links].into_iter().any(|kind| condition.falls_short_in(kind));
@@ -96,14 +116,11 @@ fn conclude(context: &Context, own: Vec<pb::SelfCheck>, peers: Checkups) {
         (false, true) => {
             metrics::counter!("ppsw_automatic_handovers_total").increment(1);
             tracing::warn!("this node stands aside, and hands over its partitions");
+            context.refresh.notify_one();
         }
-        (true, false) => {
-            context.spool.reset_outage();
-            tracing::info!("this node no longer stands aside");
-        }
-        _ => return,
+        (true, false) => context.resume_after_standing_aside(),
+        _ => {}
     }
-    context.refresh.notify_one();
 }
 
 fn update_gauges(context: &Context) {

@@ -46,9 +46,13 @@ async fn compare(context: &Context, before: ClockCheck) {
     let known = if before.has_jumped(&*context.clock) { Verdict::InDoubt } else { before.verdict };
     // A node that was cut off stays as it was.
     let verdict = comparison.verdict.unwrap_or(known);
-    let is_news = verdict == Verdict::Confirmed && known != Verdict::Confirmed;
-    let (offset_ms, epoch) = (comparison.offset_ms, before.epoch + u64::from(is_news));
-    *context.clock_check.locked() = ClockCheck { at, verdict, offset_ms: Some(offset_ms), epoch };
+    let far = ahead.iter().filter(|ms| ms.unsigned_abs() > clocks::FAR_MS).count();
+    let is_news =
+        verdict == Verdict::Confirmed && (known != Verdict::Confirmed || far != before.far);
+    let offset_ms = comparison.offset_ms;
+    let epoch = before.epoch + u64::from(is_news);
+    *context.clock_check.locked() =
+        ClockCheck { at, verdict, offset_ms: Some(offset_ms), far, epoch };
     metrics::gauge!("ppsw_clock_offset_seconds").set(offset_ms as f64 / 1000.0);
     match (before.verdict == Verdict::Wrong, verdict == Verdict::Wrong) {
         (false, true) => tracing::error!(

@@ -74,7 +74,20 @@ pub(super) async fn undrain(context: &Context, caller: &Peer, node: NodeId) -> R
     }
     tracing::info!(node, by, "undrain requested");
     context.command_and_wait(Change::EndDrain(pb::EndDrain { node })).await?;
+    end_standing_aside(context, node).await;
     Ok(())
+}
+
+/// A node that is down or older is not reached. The caller sees that, because it waits for the node to lead its partition.
+async fn end_standing_aside(context: &Context, node: NodeId) {
+    if node == context.node {
+        return context.return_to_service();
+    }
+    let Some(mut client) = context.dialer.node(node) else { return };
+    let call = client.return_to_service(pb::ReturnToServiceRequest {});
+    if !matches!(timeout(limits::REPORT_TIMEOUT, call).await, Ok(Ok(_))) {
+        tracing::debug!(node, "cannot tell the node to stop standing aside");
+    }
 }
 
 /// Checks that the caller may drain `node`, and returns the name to record. That of a node

@@ -66,6 +66,14 @@ impl Node for Service {
         Ok(Response::new(self.0.checkup(request.into_inner())))
     }
 
+    async fn return_to_service(
+        &self,
+        _: Request<pb::ReturnToServiceRequest>,
+    ) -> Result<Response<pb::ReturnToServiceReply>, Status> {
+        self.0.return_to_service();
+        Ok(Response::new(pb::ReturnToServiceReply {}))
+    }
+
     async fn resolve(
         &self,
         request: Request<pb::ResolveRequest>,

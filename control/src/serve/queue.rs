@@ -289,7 +289,7 @@ impl Summary {
                 part.bounces = u64::from(is_bounce);
                 part.next_retry_ms =
                     if held { 0 } else { attempt.next_due.max(message.not_before).0 };
-                part.last_error = public_error(&attempt.last_error, address);
+                part.last_error = public_error(attempt.reason, &attempt.last_error, address);
                 part.last_error_recipients = u64::from(!is_bounce);
             }
             self.add_domain(part);

@@ -1,8 +1,7 @@
 //! Why mail waits: the last errors of recipients in a form that anybody may read, and the most frequent one.
 
+use ppsw_base::Reason;
 use ppsw_mail::AddrSpec;
-
-use crate::state::{Suspension, is_lock_text};
 
 /// Characters of an error in a summary. The reason is at the beginning of most replies.
 const ERROR_CHARS: usize = 160;
@@ -42,17 +41,14 @@ impl Errors {
 }
 
 /// Shortens the last error of a recipient. Leaves out mail addresses, and what operators wrote.
-pub(super) fn public_error(last_error: &str, recipient: &str) -> String {
-    if Suspension::is_text(last_error) {
-        return "suspended by an operator".to_owned();
-    }
-    if is_lock_text(last_error) {
-        return "the user who sent it is locked".to_owned();
-    }
-    // This time is different for each message, and the summary has the next retry.
-    let error = last_error.split(", asked again in ").next().unwrap_or_default();
-    let error = error.strip_prefix("retry time not reached for ").unwrap_or(error);
-    let error = without_addresses(error, recipient);
+pub(super) fn public_error(reason: Reason, last_error: &str, recipient: &str) -> String {
+    let error = match reason {
+        Reason::Suspended { .. } => return "suspended by an operator".to_owned(),
+        Reason::Locked => return "the user who sent it is locked".to_owned(),
+        Reason::Other | Reason::Reply { .. } | Reason::Local { .. } => {
+            without_addresses(last_error, recipient)
+        }
+    };
     match error.char_indices().nth(ERROR_CHARS) {
         Some((end, _)) => format!("{}…", &error[..end]),
         None => error,
@@ -96,11 +92,7 @@ fn bare(word: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use ppsw_base::UnixMs;
-    use ppsw_proto::control as pb;
-
     use super::*;
-    use crate::state::{ActiveRules, lock_text};
 
     #[test]
     fn errors_contain_no_addresses() {
@@ -112,33 +104,22 @@ mod tests {
             ("452 user=bo.li, size < 100", Some("452 ***, size < 100")),
             ("451 \"an na\"@b.test, o'neil@b.test: later", Some("451 ***, ***: later")),
             ("550 see https://b.test/?id=an%40b.test;ip=::1", Some("550 see https:***;ip=::1")),
-            (
-                "retry time not reached for host b.test [::1]: refused, asked again in 4m 59s",
-                Some("host b.test [::1]: refused"),
-            ),
             ("", None),
         ] {
-            assert_eq!(public_error(error, "bo.li@a.test"), expected.unwrap_or(error));
+            assert_eq!(
+                public_error(Reason::Other, error, "bo.li@a.test"),
+                expected.unwrap_or(error)
+            );
         }
-        let long = public_error(&"é ".repeat(500), "");
+        let long = public_error(Reason::Other, &"é ".repeat(500), "");
         assert_eq!(long.chars().count(), ERROR_CHARS + 1);
     }
 
     #[test]
     fn errors_contain_no_reasons_of_operators() {
-        let (by, reason) = ("root".to_owned(), "anna asked".to_owned());
-        let lock = pb::UserLock { by, reason, user: "bo".to_owned(), ..<_>::default() };
-        assert_eq!(public_error(&lock_text(&lock), "x@a.test"), "the user who sent it is locked");
-        let rule = pb::StandingRule {
-            id: 7,
-            destination: "a.test".to_owned(),
-            reason: "anna asked".to_owned(),
-            until_ms: 9,
-            ..<_>::default()
-        };
-        let active_rules = ActiveRules::new([rule].into_iter());
-        let suspension = active_rules.suspended("a.test", std::iter::empty(), UnixMs(1)).unwrap();
-        assert_eq!(public_error(&suspension.text, "x@a.test"), "suspended by an operator");
+        let shown = |reason| public_error(reason, "anna asked", "x@a.test");
+        assert_eq!(shown(Reason::Locked), "the user who sent it is locked");
+        assert_eq!(shown(Reason::Suspended { rule: 7 }), "suspended by an operator");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Judges the wall clock of a node by those of the other members.
 
 /// Clocks that differ by more milliseconds than this disagree. Nothing in the cluster needs a closer match.
-const FAR_MS: u64 = 60_000;
+pub(crate) const FAR_MS: u64 = 60_000;
 
 /// The verdict of a comparison on this node's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

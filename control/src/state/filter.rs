@@ -257,6 +257,7 @@ pub(crate) mod tests {
                 state: *state,
                 attempts: 0,
                 last_error: String::new(),
+                reason: ppsw_base::Reason::Other,
                 next_due: UnixMs(received + 5),
                 done: BTreeSet::new(),
                 expansion: None,

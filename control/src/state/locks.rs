@@ -72,20 +72,10 @@ impl Locks {
     }
 }
 
-/// The words around the user in [`lock_text`]. Queues store that text, so they must not change.
-const AROUND_USER: [&str; 2] = ["user ", " is locked by "];
-
-/// Whether the last error of a recipient comes from [`lock_text`].
-pub(crate) fn is_lock_text(last_error: &str) -> bool {
-    let [before, after] = AROUND_USER;
-    last_error.starts_with(before) && last_error.contains(after)
-}
-
 /// Explains to operators why mail waits.
 #[must_use]
 pub fn lock_text(lock: &pb::UserLock) -> String {
-    let [before, after] = AROUND_USER;
-    format!("{before}{}{after}{}: {}", lock.user, lock.by, lock.reason)
+    format!("user {} is locked by {}: {}", lock.user, lock.by, lock.reason)
 }
 
 fn stands(lock: &pb::UserLock, now: UnixMs) -> bool {

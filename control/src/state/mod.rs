@@ -11,7 +11,6 @@ mod credentials;
 pub mod dkim;
 mod file_set;
 pub(crate) mod filter;
-pub mod fitness;
 pub(crate) mod grants;
 mod https;
 pub(crate) mod journal;
@@ -50,7 +49,6 @@ pub(crate) use file_set::{is_bookkeeping, is_history, is_path, level_of, owner_o
 pub use filter::{Pattern, understood};
 pub use layout::Layout;
 pub(crate) use lineage::to_proto as lineage_to_proto;
-pub(crate) use locks::is_lock_text;
 pub use locks::{Locks, lock_text};
 pub use logins::EndedLogins;
 pub use machine::ControlMachine;

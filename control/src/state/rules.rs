@@ -54,32 +54,16 @@ pub struct Order {
 pub struct Suspension {
     /// Number of the rule.
     pub rule: u64,
-    /// The operator and the reason, with the number of the rule, by which [`Suspension::is_by`]
-    /// recognises it.
+    /// The number of the rule, the operator and the reason, for people.
     pub text: String,
     pub until: UnixMs,
 }
 
 impl Suspension {
-    /// Queues store the text, so its beginning must not change.
-    const PREFIX: &str = "suspended by rule ";
-
-    /// Whether the last error of a recipient comes from any suspension.
-    #[must_use]
-    pub fn is_text(last_error: &str) -> bool {
-        last_error.starts_with(Self::PREFIX)
-    }
-
     /// Describes the wait of mail that would fail because of a push.
     #[must_use]
     pub fn after_push(rule: u64, version: u64, until: UnixMs) -> Self {
         Self { rule, text: format!("{} the push of version {version}", start(rule)), until }
-    }
-
-    /// Whether the last error of a recipient comes from this rule.
-    #[must_use]
-    pub fn is_by(rule: u64, last_error: &str) -> bool {
-        last_error.starts_with(&start(rule))
     }
 }
 
@@ -184,7 +168,7 @@ impl Rule {
 
 /// The beginning of a suspension's text.
 fn start(rule: u64) -> String {
-    format!("{}{rule} of", Suspension::PREFIX)
+    format!("suspended by rule {rule} of")
 }
 
 /// Caches what was compiled from the last state.
@@ -313,8 +297,6 @@ mod tests {
         };
         let text = suspended("a.Floods.example", &[]).unwrap();
         assert_eq!(text, "suspended by rule 7 of root: it floods");
-        assert!(Suspension::is_by(7, &text) && !Suspension::is_by(8, &text));
-        assert!(!Suspension::is_by(7, "suspended by rule 70 of root: x"));
         assert!(suspended("b.example", &["mx2.example.", "mx.there.example."]).is_some());
         assert!(suspended("floods.example", &["mx2.example"]).is_none());
         assert_eq!(active_rules.suspending(NOW), [7, 8]);

@@ -21,7 +21,7 @@ pub(crate) fn drain_is_safe(node: NodeId, status: &pb::StatusReply) -> Result<()
              themselves. Wait until it is back"
         )));
     }
-    Survival::of(status).may_stop(node)
+    Survival::of(status).groups_go_on(node)
 }
 
 /// Whether a node is in a site with all drained nodes, of which there are some. A whole site can be drained for

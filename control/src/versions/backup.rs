@@ -14,7 +14,7 @@ use prost::Message;
 
 use super::{
     Outcome, VersionError,
-    activate::{self, TRIES, command_id, prepare_here, up_to_date_state},
+    activate::{self, Assessed, TRIES, prepare_here, up_to_date_state},
     files::{self, ActiveFiles},
     listing::Listing,
     manifest::Manifest,
@@ -222,20 +222,14 @@ async fn try_restore(
     let listing = BlobHash::of(&encoded);
     files::store(context, vec![encoded]).await?;
     let entries = compiled.entries();
-    let command = Change::Restore(pb::Restore {
-        activate: Some(pb::Activate {
-            id: command_id(),
-            expected: state.versions.generation,
-            credit: Some(credit.clone()),
-            version: Some(Which::Push(manifest.version(file_set.manifest, entries))),
-            grace: None,
-        }),
-        relist: Some(state.relist(listing)),
-        ..command
-    });
+    let version = (Which::Push(manifest.version(file_set.manifest, entries)), credit);
+    let relist = Some(state.relist(listing));
+    let restore =
+        |activate| Change::Restore(pb::Restore { activate: Some(activate), relist, ..command });
     // Pushed files that a changed table hides are not compiled, but a reset needs them.
     let hidden = file_set.changes.keys().filter_map(|path| manifest.get(path));
     let blobs: Vec<BlobHash> = hidden.chain([listing]).collect();
-    let done = activate::everywhere(context, state, (&file_set, &blobs), command).await?;
+    let assessed = Assessed::new(context, state, (&file_set, &blobs)).await?;
+    let done = assessed.activate(context, state, version, restore).await?;
     Ok(done.map(|done| pb::ActivatedEverywhere { entries, ..done }))
 }

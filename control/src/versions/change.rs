@@ -11,8 +11,8 @@ use ppsw_proto::control::{self as pb, command::Change};
 
 use super::{
     NewContents, Outcome, VersionError,
-    activate::{self, TRIES, command_id, prepare_here, unchanged, up_to_date_state},
-    checks,
+    activate::{self, TRIES, prepare_here, unchanged, up_to_date_state},
+    checks, command_id,
     files::{self, ActiveFiles},
     listing::Listing,
     people,

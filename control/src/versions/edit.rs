@@ -35,7 +35,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) async fn edit(context: &Arc<Context>, new: NewLines) -> Result<(), VersionError> {
     let NewLines { tables, seen, by, reason } = new;
     let credit = pb::Credit { by, author: String::new(), reason, at_ms: context.now().0 };
-    let mut edit = pb::Edit { number: 0, id: activate::command_id(), credit: Some(credit), tables };
+    let mut edit = pb::Edit { number: 0, id: super::command_id(), credit: Some(credit), tables };
     let mut seen = seen.0;
     for _ in 0..TRIES {
         let files = ActiveFiles::of(context, context.state()).await?;

@@ -1,4 +1,4 @@
-//! The grace period after a push that affects many recipients. It is a standing rule, which the activation itself
+//! The grace period after a new version has affected many recipients. It is a standing rule, which the activation itself
 //! creates. While it lasts, nodes keep the previous version as a baseline, and defer the failures that it would not have.
 
 use std::{sync::Arc, time::Duration};
@@ -6,47 +6,58 @@ use std::{sync::Arc, time::Duration};
 use ppsw_base::{Review, UnixMs, levels::GRACE_LEVEL};
 use ppsw_proto::control as pb;
 
-use super::{VersionError, activate::command_id, edit, files::ActiveFiles, prepare};
+use super::{VersionError, command_id, edit, files::ActiveFiles, prepare};
 use crate::{
     context::Context,
     hooks::Compiled,
+    limits::IMPACT_ADDRESSES_MAX,
     state::{FileSet, State, Suspension, versions::not_kept},
 };
 
 /// Long enough for an operator to answer an alert.
 const PERIOD: Duration = Duration::from_secs(3_600);
 
-/// More recipients than the ordinary removal of an unused address affects.
+/// More recipients than an ordinary departure affects.
 const MANY: u64 = 10;
 
-/// The same for a short queue, if at least half of it is affected.
-const MANY_OF_SHORT_QUEUE: u64 = 3;
+/// The same for a small sample, if at least half of it is affected.
+const MANY_OF_FEW: u64 = 3;
 
-/// Returns the grace period that is in force after a push.
-pub(super) fn after_push(
+const _: () = assert!(2 * MANY as usize <= IMPACT_ADDRESSES_MAX);
+
+/// Returns the grace period that is in force after a push, a rollback or a restore has activated `version`.
+pub(super) fn after_activation(
     state: &State,
+    version: u64,
     impact: &pb::PushImpact,
     credit: &pb::Credit,
     now: UnixMs,
 ) -> Option<pb::StandingRule> {
-    if state.settings.feature_level < GRACE_LEVEL {
+    let current = state.grace(now);
+    let is_baseline = current.and_then(|rule| rule.grace).is_some_and(|it| it.baseline == version);
+    if state.settings.feature_level < GRACE_LEVEL || is_baseline {
         return None;
     }
-    let refuses = are_many(impact, |counts| counts.refused);
+    let queued = Sample::new(impact.queued, impact.queued_addresses.as_ref());
+    let recent = Sample::new(impact.recent, impact.recent_addresses.as_ref());
+    // The two samples overlap, so they are not added up.
+    let endangers = |effect| queued.has_many_queued(effect) || recent.has_many_recent(effect);
     // It takes evidence to end a period: the affected mail may merely have dropped out of the samples.
     let is_repaired = impact.repaired > 0 && impact.unrepaired == 0 && impact.gaps.is_empty();
-    if is_repaired && !refuses {
+    if is_repaired && !endangers(Effect::Refused) {
         return None;
     }
-    let current = state.grace(now).filter(|_| !is_repaired);
-    if !are_many(impact, |counts| counts.refused + counts.rerouted) {
+    let current = current.filter(|_| !is_repaired);
+    if !endangers(Effect::Any) {
         return current.cloned();
     }
-    let versions = &state.versions;
+    // The queued mail of one person is protected, but wakes nobody.
+    let refuses = recent.has_many_recent(Effect::Refused)
+        || queued.has_many_queued(Effect::Refused) && queued.has_many_addresses(Effect::Refused);
     let grace = match current.and_then(|rule| rule.grace) {
         // The active version is itself in doubt, so it cannot be the baseline.
         Some(earlier) => pb::PushGrace { refuses: refuses || earlier.refuses, ..earlier },
-        None => pb::PushGrace { version: versions.next(), baseline: versions.active, refuses },
+        None => pb::PushGrace { version, baseline: state.versions.active, refuses },
     };
     Some(pb::StandingRule {
         grace: Some(grace),
@@ -59,16 +70,52 @@ pub(super) fn after_push(
     })
 }
 
-/// Returns the grace period if it goes on, because a rollback does not reach back before its push.
-pub(super) fn after_rollback(state: &State, version: u64, now: UnixMs) -> Option<pb::StandingRule> {
-    state.grace(now).filter(|rule| rule.grace.is_some_and(|it| version >= it.version)).cloned()
+#[derive(Clone, Copy)]
+enum Effect {
+    Refused,
+    /// Refused or rerouted.
+    Any,
 }
 
-/// The two samples overlap, so they are not added up.
-fn are_many(impact: &pb::PushImpact, affected: fn(pb::ImpactCounts) -> u64) -> bool {
-    let queued = impact.queued.unwrap_or_default();
-    let many_queued = queued.checked.div_ceil(2).clamp(MANY_OF_SHORT_QUEUE, MANY);
-    affected(queued) >= many_queued || affected(impact.recent.unwrap_or_default()) >= MANY
+struct Sample<'a> {
+    counts: pb::ImpactCounts,
+    /// `None` if an older node has taken a part of the sample.
+    addresses: Option<&'a pb::ImpactAddresses>,
+}
+
+impl<'a> Sample<'a> {
+    fn new(counts: Option<pb::ImpactCounts>, addresses: Option<&'a pb::ImpactAddresses>) -> Self {
+        Self { counts: counts.unwrap_or_default(), addresses }
+    }
+
+    const fn deliveries(&self, effect: Effect) -> u64 {
+        match effect {
+            Effect::Refused => self.counts.refused,
+            Effect::Any => self.counts.refused + self.counts.rerouted,
+        }
+    }
+
+    fn has_many_queued(&self, effect: Effect) -> bool {
+        self.deliveries(effect) >= many_of(self.counts.checked)
+    }
+
+    fn has_many_recent(&self, effect: Effect) -> bool {
+        self.deliveries(effect) >= MANY && self.has_many_addresses(effect)
+    }
+
+    fn has_many_addresses(&self, effect: Effect) -> bool {
+        let Some(addresses) = self.addresses else { return true };
+        let affected = match effect {
+            Effect::Refused => addresses.refused.len() as u64,
+            Effect::Any => addresses.affected.len() as u64,
+        };
+        let checked = addresses.checked.len() as u64;
+        affected >= many_of(checked) || affected > 1 && affected == checked
+    }
+}
+
+fn many_of(checked: u64) -> u64 {
+    checked.div_ceil(2).clamp(MANY_OF_FEW, MANY)
 }
 
 /// Tells this node of the grace period. The node cannot read it from the state, which is ahead of the running version.
@@ -159,7 +206,7 @@ mod tests {
         let command = encode_command(pb::command::Change::Activate(pb::Activate {
             id: command_id(),
             expected: state.versions.generation,
-            grace: after_push(state, impact, &credit, UnixMs(now)),
+            grace: after_activation(state, state.versions.next(), impact, &credit, UnixMs(now)),
             credit: Some(credit),
             version: Some(pb::activate::Version::Push(version)),
         }));
@@ -168,6 +215,42 @@ mod tests {
         state.apply(&command);
         assert_eq!(state.grace(UnixMs(now)), rule.as_ref());
         rule
+    }
+
+    fn roll_back(state: &State, version: u64, impact: &pb::PushImpact) -> Option<pb::PushGrace> {
+        after_activation(state, version, impact, &pb::Credit::default(), UnixMs(8))?.grace
+    }
+
+    #[test]
+    fn rollback_is_guarded_like_a_push() {
+        let mut state = cluster();
+        push(&mut state, &queued(0, 0, 0), 0);
+        let grace = pb::PushGrace { version: 1, baseline: 2, refuses: true };
+        assert_eq!(roll_back(&state, 1, &queued(12, 12, 0)), Some(grace));
+        assert_eq!(roll_back(&state, 1, &queued(12, 0, 0)), None);
+    }
+
+    #[test]
+    fn different_addresses_count_for_the_alarm() {
+        let addresses = |checked: u32, refused: u32| {
+            let some = |count| (0..count).map(|it: u32| it.to_string()).collect::<Vec<_>>();
+            let (checked, refused) = (some(checked), some(refused));
+            Some(pb::ImpactAddresses { checked, affected: refused.clone(), refused })
+        };
+        let refuses = |impact| Some(push(&mut cluster(), &impact, 0)?.grace?.refuses);
+        for (checked, refused, are_many) in
+            [(1, 1, false), (20, 9, false), (20, 10, true), (2, 2, true), (6, 3, true)]
+        {
+            let addresses = addresses(checked, refused);
+            let recent = pb::PushImpact {
+                recent: queued(99, 12, 0).queued,
+                recent_addresses: addresses.clone(),
+                ..pb::PushImpact::default()
+            };
+            assert_eq!(refuses(recent), are_many.then_some(true), "{refused} of {checked}");
+            let queued = pb::PushImpact { queued_addresses: addresses, ..queued(99, 12, 0) };
+            assert_eq!(refuses(queued), Some(are_many), "{refused} of {checked}");
+        }
     }
 
     fn cluster() -> State {
@@ -198,8 +281,8 @@ mod tests {
         assert_eq!(worse.until_ms, first.until_ms + 7);
         assert_eq!(worse.grace, Some(pb::PushGrace { version: 2, baseline: 1, refuses: true }));
         assert_eq!(state.grace(UnixMs(worse.until_ms)), None);
-        assert!(after_rollback(&state, 2, UnixMs(8)).is_some());
-        assert!(after_rollback(&state, 1, UnixMs(8)).is_none());
+        assert!(roll_back(&state, 2, &queued(24, 0, 0)).is_some());
+        assert!(roll_back(&state, 1, &queued(24, 0, 24)).is_none());
         assert_eq!(
             push(&mut state, &pb::PushImpact { repaired: 24, ..queued(24, 0, 12) }, 9),
             None

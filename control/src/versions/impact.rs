@@ -1,4 +1,4 @@
-//! Asks the members what a prepared version would do to their mail. This never fails a push.
+//! Asks the members what a prepared version would do to their mail. This never keeps the version from becoming active.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,6 +11,7 @@ use tonic::{Code, Status};
 use super::{edit, members, prepare};
 use crate::{
     context::Context,
+    limits::IMPACT_ADDRESSES_MAX,
     state::{FileSet, State},
 };
 
@@ -33,7 +34,11 @@ pub(super) async fn everywhere(
         let answer = timeout(ANSWER_TIMEOUT, ask(context, node, request)).await;
         (node, answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))))
     });
-    let mut sum = pb::PushImpact::default();
+    let mut sum = pb::PushImpact {
+        queued_addresses: Some(pb::ImpactAddresses::default()),
+        recent_addresses: Some(pb::ImpactAddresses::default()),
+        ..pb::PushImpact::default()
+    };
     for (node, answer) in join_all(asked).await {
         match answer {
             Ok(part) => add(&mut sum, node, part),
@@ -82,11 +87,28 @@ pub(crate) async fn here(
 fn add(sum: &mut pb::PushImpact, node: NodeId, part: pb::PushImpact) {
     add_counts(sum.queued.get_or_insert_default(), part.queued.unwrap_or_default());
     add_counts(sum.recent.get_or_insert_default(), part.recent.unwrap_or_default());
+    add_addresses(&mut sum.queued_addresses, part.queued_addresses);
+    add_addresses(&mut sum.recent_addresses, part.recent_addresses);
     sum.examples.extend(part.examples);
     sum.gaps.extend(part.gaps.iter().map(|gap| format!("node {node}: {gap}")));
     sum.partitions.extend(part.partitions);
     sum.repaired += part.repaired;
     sum.unrepaired += part.unrepaired;
+}
+
+fn add_addresses(sum: &mut Option<pb::ImpactAddresses>, part: Option<pb::ImpactAddresses>) {
+    let unite = |mut all: Vec<String>, more: Vec<String>| {
+        all.extend(more);
+        all.sort();
+        all.dedup();
+        all.truncate(IMPACT_ADDRESSES_MAX);
+        all
+    };
+    *sum = sum.take().zip(part).map(|(sum, part)| pb::ImpactAddresses {
+        checked: unite(sum.checked, part.checked),
+        refused: unite(sum.refused, part.refused),
+        affected: unite(sum.affected, part.affected),
+    });
 }
 
 fn add_counts(sum: &mut pb::ImpactCounts, part: pb::ImpactCounts) {

@@ -163,3 +163,8 @@ impl VersionError {
         Self::Refused { lines: vec![line.into()], forcible: false }
     }
 }
+
+fn command_id() -> Bytes {
+    let id: [u8; crate::limits::COMMAND_ID_BYTES] = rand::random();
+    Bytes::copy_from_slice(&id)
+}

@@ -107,7 +107,7 @@ fn store(
                 ));
             }
             let credit = Some(credit.clone());
-            let edit = pb::Edit { number: 0, id: activate::command_id(), credit, tables };
+            let edit = pb::Edit { number: 0, id: super::command_id(), credit, tables };
             if edit.tables.is_empty() || edit::try_edit(context, &files, &edit, None).await? {
                 return Ok(());
             }

@@ -7,12 +7,11 @@ use ppsw_proto::control::{self as pb, activate::Version as Which, command::Chang
 
 use super::{
     Expected, NewContent, NewContents, Outcome, VersionError,
-    activate::{self, TRIES, command_id, prepare_here, unchanged, up_to_date_state},
+    activate::{self, Assessed, TRIES, prepare_here, unchanged, up_to_date_state},
     change,
     files::{self, ActiveFiles},
-    grace, impact,
     manifest::Manifest,
-    members, people, prepare,
+    people, prepare,
 };
 use crate::{
     context::Context,
@@ -102,34 +101,15 @@ async fn try_push(
     let entries = compiled.entries();
     let forced = push.force || !open_relays.is_empty();
     let version = pb::NewVersion { forced, ..manifest.version(hash, entries) };
-    let begun = context.clock.instant();
-    let prepared = members::prepare(context, state, Some(&file_set), &[]).await?;
-    let impact = impact::everywhere(context, state, &file_set, &prepared).await;
+    let assessed = Assessed::new(context, state, (&file_set, &[])).await?;
     if let Some(files) = before {
         people::before_files(context, files, (&compiled, &[]), &push.credit, Cause::Push).await?;
     }
-    let command = Change::Activate(pb::Activate {
-        id: command_id(),
-        expected: state.versions.generation,
-        credit: Some(push.credit.clone()),
-        version: Some(Which::Push(version)),
-        // The newest state, because an operator may have ended a grace period during the preparation.
-        grace: grace::after_push(&context.state(), &impact, &push.credit, context.now()),
-    });
-    let done = activate::submit(context, state, prepared, begun, command).await?;
+    let version = (Which::Push(version), &push.credit);
+    let done = assessed.activate(context, state, version, Change::Activate).await?;
     let kept = before.map(|files| differing(files, manifest)).unwrap_or_default();
-    let impact = Some(impact);
-    let grace = context.state().grace(context.now()).cloned();
-    Ok(done.map(|done| {
-        Outcome::Activated(pb::ActivatedEverywhere {
-            kept,
-            entries,
-            open_relays,
-            impact,
-            grace,
-            ..done
-        })
-    }))
+    let done = done.map(|done| pb::ActivatedEverywhere { kept, entries, open_relays, ..done });
+    Ok(done.map(Outcome::Activated))
 }
 
 /// Activates an earlier version again.
@@ -155,18 +135,13 @@ pub(crate) async fn roll_back(
         // Shrunken tables and open relays were checked when the version was pushed.
         let compiled = prepare_here(context, &file_set, Review::Stored).await?;
         let entries = compiled.entries();
+        let assessed = Assessed::new(context, state, (&file_set, &[])).await?;
         let pushed = state.versions.kept.get(&version).and_then(|it| it.credit.as_ref());
         let cause = Cause::Rollback { pushed_ms: pushed.map_or(0, |it| it.at_ms) };
         people::before_files(context, &files, (&compiled, &[]), &credit, cause).await?;
         let kept = differing(&files, &prepare::manifest(context, manifest, None).await?.0);
-        let command = Change::Activate(pb::Activate {
-            id: command_id(),
-            expected: state.versions.generation,
-            credit: Some(credit.clone()),
-            version: Some(Which::Rollback(version)),
-            grace: grace::after_rollback(state, version, context.now()),
-        });
-        if let Some(done) = activate::everywhere(context, state, (&file_set, &[]), command).await? {
+        let which = (Which::Rollback(version), &credit);
+        if let Some(done) = assessed.activate(context, state, which, Change::Activate).await? {
             let settled = people::record(context, compiled, Vec::new(), &credit, Cause::RolledBack);
             settled.await.map_err(|error| {
                 VersionError::Unable(format!(
@@ -174,13 +149,7 @@ pub(crate) async fn roll_back(
                      need `ppswctl user restore`: {error}"
                 ))
             })?;
-            let grace = context.state().grace(context.now()).cloned();
-            return Ok(Outcome::Activated(pb::ActivatedEverywhere {
-                kept,
-                entries,
-                grace,
-                ..done
-            }));
+            return Ok(Outcome::Activated(pb::ActivatedEverywhere { kept, entries, ..done }));
         }
     }
     Err(activate::gave_up())

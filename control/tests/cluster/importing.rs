@@ -19,6 +19,7 @@ fn record() -> queue::Record {
         state: state.into(),
         attempts: 4,
         last_error: "try later".to_owned(),
+        reason: None,
         ..Default::default()
     };
     let served = attempt("served@example.org", queue::RecipientState::Delivered);

@@ -261,6 +261,7 @@ pub(crate) async fn try_start(data: &Path, listen: SocketAddr) -> Result<Node, P
         takeover_grace: ppsw_spool::limits::TAKEOVER_GRACE,
         drain_notice: Duration::ZERO,
         self_healing: true,
+        lend_address: true,
         segment_bytes: 8 << 20,
         cache_bytes: 4 << 20,
     };

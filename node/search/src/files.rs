@@ -79,6 +79,30 @@ pub(crate) fn open(place: &Place, since: Since) -> (Vec<Lines>, Vec<String>) {
     open_listed(&listed, since)
 }
 
+/// Returns about the last `bytes` of the lines of a period, also from rotated files, and problems with files. Lines may be
+/// incomplete. A compressed file is read from its beginning, and only while `goes_on` allows it.
+pub fn newest_lines(
+    place: &Place,
+    since: Since,
+    bytes: usize,
+    goes_on: impl Fn() -> bool,
+) -> (Vec<u8>, Vec<String>) {
+    let (files, mut problems) = open(place, since);
+    let mut newest = Vec::new();
+    for lines in files {
+        let wanted = bytes.saturating_sub(newest.len());
+        if wanted == 0 {
+            break;
+        }
+        let path = lines.path.clone();
+        match lines.read_end(wanted, &goes_on) {
+            Ok(older) => newest = [older, newest].join(&b'\n'),
+            Err(error) => problems.push(format!("{} was not searched: {error}", path.display())),
+        }
+    }
+    (newest, problems)
+}
+
 /// Paths and inodes.
 fn list(place: &Place) -> BTreeSet<(PathBuf, u64)> {
     let entries = fs::read_dir(&place.dir).into_iter().flatten().flatten();
@@ -127,6 +151,22 @@ impl Lines {
             file.seek(SeekFrom::Start(place))?;
         }
         Ok(Some(Self { path: path.to_owned(), file, bytes, compressed, modified }))
+    }
+
+    /// Returns the last `bytes` of all that can be read while `goes_on` allows it.
+    fn read_end(mut self, bytes: usize, goes_on: impl Fn() -> bool) -> io::Result<Vec<u8>> {
+        if !self.compressed {
+            let start = self.file.stream_position()?.max(self.bytes.saturating_sub(bytes as u64));
+            self.file.seek(SeekFrom::Start(start))?;
+        }
+        let is_short = !self.compressed;
+        let mut end = Vec::new();
+        self.read(|block| {
+            end.extend_from_slice(block);
+            end.drain(..end.len().saturating_sub(bytes));
+            is_short || goes_on()
+        })?;
+        Ok(end)
     }
 
     /// Passes the lines on in blocks, until `each` returns false. The first line may be incomplete.
@@ -217,6 +257,32 @@ mod tests {
 
     fn since(second: u64) -> Since {
         Since(second * 1000)
+    }
+
+    #[test]
+    fn newest_lines_come_from_rotated_files_too() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut compressed = GzEncoder::new(Vec::new(), Compression::fast());
+        compressed.write_all([line(1), line(2)].concat().as_bytes()).unwrap();
+        let files = [
+            ("e.2.gz", compressed.finish().unwrap()),
+            ("e.1", line(3).into()),
+            ("e", line(4).into()),
+        ];
+        for (second, (name, content)) in (1..).zip(files) {
+            let mut file = File::create(dir.path().join(name)).unwrap();
+            file.write_all(&content).unwrap();
+            file.set_modified(UNIX_EPOCH + Duration::from_secs(second)).unwrap();
+        }
+        let place = Place { dir: dir.path().to_owned(), prefix: "e" };
+        let seconds = |bytes| {
+            let (lines, problems) = newest_lines(&place, since(0), bytes, || true);
+            assert_eq!(problems, [""; 0]);
+            let times = lines.split(|byte| *byte == b'\n').filter_map(time_of);
+            times.filter_map(parse_time).map(|ms| ms / 1_000).collect::<Vec<_>>()
+        };
+        assert_eq!(seconds(1 << 20), [1, 2, 3, 4]);
+        assert_eq!(seconds(line(1).len() * 7 / 2), [2, 3, 4]);
     }
 
     fn line(second: u64) -> String {

@@ -16,7 +16,7 @@ pub mod story;
 mod token;
 
 pub use event::{Event, Id, Kind};
-pub use files::{Place, Since};
+pub use files::{Place, Since, newest_lines};
 pub use find::{Hit, Hits, Query};
 pub use history::History;
 pub use index::Index;

@@ -1,35 +1,43 @@
 //! The meaning of a server's reply for a recipient.
 
+use ppsw_mail::smtp::scope::Step;
 use ppsw_policy::retry::Cause;
 
 use super::{
+    diagnostic::Diagnostic,
     envelope::RecipientResult,
     reply::{Reply, printable},
     session::Session,
     tls_fault::TlsFault,
 };
 
-/// Returns the meaning of a reply for a recipient.
-pub(super) fn answer(stage: &str, reply: &Reply) -> RecipientResult {
-    let error = || format!("SMTP error from remote mail server after {stage}: {}", reply.text());
+/// Returns the meaning of a reply for a recipient. `stage` names the command for people.
+pub(super) fn answer(step: Step, stage: &str, reply: &Reply) -> RecipientResult {
     if reply.is_positive() {
-        RecipientResult::Delivered(reply.text())
-    } else if reply.is_permanent() {
-        RecipientResult::Failed(printable(&error()))
-    } else {
-        // Even after the content, a refusal means that the host has not taken the message (RFC 5321 §4.2.5).
-        let cause = reply.cause(stage);
-        RecipientResult::Deferred { text: printable(&error()), elsewhere: true, cause }
+        return RecipientResult::Delivered(Diagnostic::quoting(reply.after(step), reply.text()));
     }
+    let text = format!("SMTP error from remote mail server after {stage}: {}", reply.text());
+    let why = Diagnostic::quoting(reply.after(step), printable(&text));
+    if reply.is_permanent() {
+        return RecipientResult::Failed(why);
+    }
+    // Even after the content, a refusal means that the host has not taken the message (RFC 5321 §4.2.5).
+    RecipientResult::Deferred { why, elsewhere: true, cause: reply.cause(step) }
 }
 
 /// Returns the meaning of a refusal before the content. If the server demands the TLS that has just
 /// failed, it has not judged the message, and the fault is the reason to wait.
-pub(super) fn refusal(session: &Session, stage: &str, reply: &Reply) -> RecipientResult {
-    match failed_tls_demanded(session, stage, reply) {
-        Some(text) => RecipientResult::Deferred { text, elsewhere: true, cause: Cause::Tls },
-        None => answer(stage, reply),
-    }
+pub(super) fn refusal(
+    session: &Session,
+    step: Step,
+    stage: &str,
+    reply: &Reply,
+) -> RecipientResult {
+    let Some(text) = failed_tls_demanded(session, stage, reply) else {
+        return answer(step, stage, reply);
+    };
+    let why = Diagnostic::quoting(reply.after(step), text);
+    RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Tls }
 }
 
 /// Describes the fault, if a reply demands the TLS that has failed in this session.

@@ -9,6 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use ppsw_base::NodeId;
+use ppsw_control::Lenders;
 use ppsw_policy::route::Protocol;
 use ppsw_proto::control::Egress;
 use rustix::io::Errno;
@@ -30,6 +31,16 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 pub struct Exit {
     pub(crate) node: NodeId,
     pub(crate) egress: Egress,
+}
+
+/// Whether an address means the same server on all machines.
+pub(crate) fn is_shared(address: SocketAddr) -> bool {
+    let ip = address.ip().to_canonical();
+    let is_link_local = match ip {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    };
+    !(ip.is_loopback() || ip.is_unspecified() || is_link_local)
 }
 
 /// Opens connections. Tests and simulations implement their own.
@@ -66,7 +77,12 @@ pub trait Connector: Send + Sync + 'static {
     }
 
     /// Returns the nodes that may connect in place of this one.
-    fn substitutes(&self) -> Vec<NodeId> {
+    fn lenders(&self) -> Lenders {
+        Lenders::default()
+    }
+
+    /// Returns the nodes through which other nodes deliver to a server.
+    fn lenders_of_peers(&self, _to: SocketAddr) -> Vec<NodeId> {
         Vec::new()
     }
 

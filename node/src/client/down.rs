@@ -45,8 +45,6 @@ pub(crate) struct Way {
     /// The domain of a recipient, by which operators find the host.
     pub(crate) domain: String,
     pub(crate) is_own: bool,
-    /// Set if other nodes may try the host too.
-    pub(crate) egress: Option<pb::Egress>,
 }
 
 /// All partitions of a node share this state.
@@ -163,6 +161,13 @@ impl DownHosts {
     pub(crate) fn mark_up(&self, address: SocketAddr) {
         if let Some(down) = self.hosts.locked().get_mut(&address).filter(|down| !down.is_back) {
             (down.is_back, down.until) = (true, self.clock.instant());
+            self.returned.locked().extend(std::mem::take(&mut down.waiting));
+        }
+    }
+
+    /// Has the mail of a host that is down tried again, because another node can reach it.
+    pub(crate) fn release(&self, address: SocketAddr) {
+        if let Some(down) = self.hosts.locked().get_mut(&address) {
             self.returned.locked().extend(std::mem::take(&mut down.waiting));
         }
     }
@@ -350,7 +355,7 @@ mod tests {
         let down = DownHosts::new(Arc::clone(&clock) as _);
         let (address, second) = ("192.0.2.1:25".parse().unwrap(), Duration::from_secs(1));
         let line = ConnectionKey::anonymous(address, Tls::May);
-        let way = Way { name: "mx".into(), line, domain: "d".into(), is_own: false, egress: None };
+        let way = Way { name: "mx".into(), line, domain: "d".into(), is_own: false };
         let fail = || {
             down.mark_down(way.clone(), Cause::Refused, 900 * second);
             down.is_down(address).unwrap().1

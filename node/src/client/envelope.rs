@@ -5,7 +5,7 @@ use std::time::Duration;
 use ppsw_base::UnixMs;
 use ppsw_policy::retry::Cause;
 
-use super::{hosts::Candidate, tls::Encryption, xforward::Xforward};
+use super::{diagnostic::Diagnostic, hosts::Candidate, tls::Encryption, xforward::Xforward};
 
 /// Everything about a message except its content.
 #[derive(Clone, Debug, Default)]
@@ -48,20 +48,21 @@ pub(crate) struct Rcpt {
 /// Answer for one recipient.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RecipientResult {
-    Delivered(String),
-    Failed(String),
+    Delivered(Diagnostic),
+    Failed(Diagnostic),
     /// `elsewhere`: another host may be asked now, because this one has not taken the message.
     Deferred {
-        text: String,
+        why: Diagnostic,
         elsewhere: bool,
         cause: Cause,
     },
     /// This node cannot read the message now. This is our own problem, and never a reason to give
     /// up.
     Unread(String),
-    /// An operator has suspended the destination, which is never a reason to give up.
+    /// A standing rule has suspended the destination, or a list has to wait. This is never a reason to give up.
     Suspended {
         text: String,
+        rule: Option<u64>,
         until: UnixMs,
     },
     /// The partition moved before the final dot. Nothing is known, and nothing is recorded.
@@ -69,6 +70,19 @@ pub(crate) enum RecipientResult {
 }
 
 impl RecipientResult {
+    /// A temporary failure that no other host could avoid.
+    pub(crate) fn later(why: impl Into<Diagnostic>) -> Self {
+        Self::Deferred { why: why.into(), elsewhere: false, cause: Cause::Other }
+    }
+
+    /// Returns the explanation of a result that a server or a program may have given.
+    pub(crate) const fn diagnostic(&self) -> Option<&Diagnostic> {
+        match self {
+            Self::Delivered(why) | Self::Failed(why) | Self::Deferred { why, .. } => Some(why),
+            Self::Unread(_) | Self::Suspended { .. } | Self::Fenced => None,
+        }
+    }
+
     /// Whether the host objects to our rate, so that asking again at once would make it worse.
     pub(crate) const fn is_rate_limited(&self) -> bool {
         matches!(self, Self::Deferred { cause: Cause::Throttled { is_of_rate: true, .. }, .. })
@@ -84,6 +98,8 @@ pub(crate) struct Sent {
     /// Whether the host comes from an MX record. Also set for a host that was not asked because it
     /// is down.
     pub(crate) mx: Option<bool>,
+    /// No server has spoken at the address of the host, now or when it was last tried.
+    pub(crate) is_unreached: bool,
     /// Time from the first connection to the answer.
     pub(crate) time: Duration,
     /// A success needs no report from the end of the attempt, normally because the host got the
@@ -138,20 +154,20 @@ impl Sent {
             new.others = std::mem::take(&mut self.others);
             std::mem::swap(self, &mut new);
         }
-        if let (Some(host), RecipientResult::Deferred { text, .. }, false) =
+        if let (Some(host), RecipientResult::Deferred { why, .. }, false) =
             (new.host, new.answer, is_same_host)
         {
-            self.others.push((host, text));
+            self.others.push((host, why.text));
         }
     }
 
     /// Draws the conclusion after all hosts were asked: if none supports the message, waiting does
     /// not help, and it fails.
     pub(crate) fn decide(&mut self) {
-        if let RecipientResult::Deferred { text, cause, .. } = &mut self.answer
+        if let RecipientResult::Deferred { why, cause, .. } = &mut self.answer
             && cause.is_lasting()
         {
-            self.answer = RecipientResult::Failed(std::mem::take(text));
+            self.answer = RecipientResult::Failed(std::mem::take(why));
         }
     }
 }

@@ -11,7 +11,7 @@ pub mod connect;
 pub(crate) mod connections;
 mod credentials;
 pub(crate) mod dane;
-pub(crate) mod detours;
+pub(crate) mod diagnostic;
 pub(crate) mod dot;
 pub(crate) mod down;
 pub(crate) mod envelope;

@@ -19,11 +19,13 @@ pub(crate) async fn open(
     let mut grant = None;
     if let Some((tokens, file)) = tokens.zip(remote.line.identity.grant_file()) {
         let token = tokens.get(file).await;
-        grant = Some((tokens, file, token.map_err(|error| SessionError::Auth(error.to_string()))?));
+        let token =
+            token.map_err(|error| SessionError::Auth { text: error.to_string(), reply: None })?;
+        grant = Some((tokens, file, token));
     }
     let token = grant.as_ref().map(|(.., token)| token.as_str());
     let opened = Session::open(connector, Remote { token, ..remote }, name, limit).await;
-    if let (Err(SessionError::Auth(_)), Some((tokens, file, token))) = (&opened, &grant) {
+    if let (Err(SessionError::Auth { .. }), Some((tokens, file, token))) = (&opened, &grant) {
         tokens.refuse(file, token).await;
     }
     opened

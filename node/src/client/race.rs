@@ -10,6 +10,7 @@ use std::{
 
 use async_trait::async_trait;
 use ppsw_base::MutexExt as _;
+use ppsw_healing::detours::Ends;
 use rustls::sign::SingleCertAndKey;
 use tokio::time::sleep;
 
@@ -17,9 +18,6 @@ use super::connect::{Connector, Stream};
 
 /// The head start of the first address (RFC 8305 §5).
 const HEAD_START: Duration = Duration::from_millis(250);
-
-/// The source, if it is given, and the destination of a connection.
-pub(crate) type Ends = (Option<IpAddr>, SocketAddr);
 
 /// A connector whose first connection is the result of a race.
 pub(crate) struct Raced {

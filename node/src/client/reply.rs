@@ -4,9 +4,9 @@
 //! bounces.
 
 use bytes::BufMut as _;
-use ppsw_mail::{
-    message::{Status, reply_in},
-    smtp::scope::{Limit, Meaning, Step, classify},
+use ppsw_mail::smtp::{
+    ServerReply,
+    scope::{Limit, Meaning, Step},
 };
 use ppsw_policy::retry::{Cause, Stage};
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -49,15 +49,15 @@ impl Reply {
             || self.is_permanent() && matches!(status, Some("5.7.10" | "5.7.11"))
     }
 
-    /// Cause for retry rules. `stage` begins with the command that this reply answers.
-    pub(crate) fn cause(&self, stage: &str) -> Cause {
-        let to = match stage.split(' ').next() {
-            Some("MAIL") => Some(Stage::Mail),
-            Some("RCPT") => Some(Stage::Rcpt),
-            Some("DATA" | "end") => Some(Stage::Data),
-            _ => None,
+    /// Returns the cause in the terms of retry rules.
+    pub(crate) fn cause(&self, step: Step) -> Cause {
+        let to = match step {
+            Step::Connect => None,
+            Step::Mail => Some(Stage::Mail),
+            Step::Rcpt => Some(Stage::Rcpt),
+            Step::Data => Some(Stage::Data),
         };
-        let limit = self.meaning(step_of(to)).limit;
+        let limit = self.meaning(step).limit;
         let is_busy = self.code == 421 || to.is_none() && self.code / 100 == 4;
         if is_busy || matches!(limit, Some(Limit::Rate | Limit::Connections)) {
             return Cause::Throttled {
@@ -73,33 +73,17 @@ impl Reply {
     }
 
     pub(crate) fn meaning(&self, step: Step) -> Meaning {
-        let text = self.lines.join(" ");
-        classify(step, self.code, Status::find(&text), &text)
+        self.after(step).meaning()
+    }
+
+    /// Returns the whole reply as the answer to a step.
+    pub(crate) fn after(&self, step: Step) -> ServerReply {
+        ServerReply::new(step, self.code, self.lines.join(" "))
     }
 
     /// Code and text in one line, at most 1 KiB.
     pub(crate) fn text(&self) -> String {
         printable(&format!("{} {}", self.code, self.lines.join(" ")))
-    }
-}
-
-/// Classifies the temporary reply that the text of a deferral quotes. `None` if there is none.
-pub(crate) fn meaning_of(cause: Cause, text: &str) -> Option<(Step, Meaning)> {
-    let step = match cause {
-        Cause::Reply { to, .. } => step_of(Some(to)),
-        Cause::Throttled { to, .. } => step_of(to),
-        _ => return None,
-    };
-    let reply = reply_in(text)?;
-    Some((step, classify(step, reply.get(..3)?.parse().ok()?, Status::find(reply), reply)))
-}
-
-const fn step_of(stage: Option<Stage>) -> Step {
-    match stage {
-        None => Step::Connect,
-        Some(Stage::Mail) => Step::Mail,
-        Some(Stage::Rcpt) => Step::Rcpt,
-        Some(Stage::Data) => Step::Data,
     }
 }
 

@@ -11,6 +11,7 @@ use std::{
 };
 
 use metrics::counter;
+use ppsw_mail::smtp::scope::Step;
 use ppsw_policy::{
     retry::Cause,
     route::{Destination, Protocol, Tls},
@@ -21,6 +22,7 @@ use tracing::info;
 
 use super::{
     connect::{Connector, Exit, Stream, connect_to_sink, connect_to_socket},
+    diagnostic::Diagnostic,
     extensions::{Extensions, extensions},
     hosts::Candidate,
     identity::{FileError, Identity, Login},
@@ -46,6 +48,18 @@ pub(crate) const FINAL_DOT: &[u8] = b".\r\n";
 /// The stage in which a session waits for the greeting.
 pub(crate) const GREETING: &str = "initial connection";
 
+/// The stage in which a session waits for the reply to the content. Other stages have the name of their command.
+pub(crate) const END_OF_DATA: &str = "end of data";
+
+fn step_of(stage: &str) -> Step {
+    match stage {
+        "MAIL" => Step::Mail,
+        "RCPT" => Step::Rcpt,
+        "DATA" | END_OF_DATA => Step::Data,
+        _ => Step::Connect,
+    }
+}
+
 /// Why a session cannot go on. The text names the command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SessionError {
@@ -63,8 +77,8 @@ pub(crate) enum SessionError {
     #[error("TLS with remote mail server: {0}")]
     Tls(TlsFault),
     /// The server refused our authentication, or we cannot authenticate.
-    #[error("AUTH with remote mail server: {0}")]
-    Auth(String),
+    #[error("AUTH with remote mail server: {text}")]
+    Auth { text: String, reply: Option<Reply> },
     #[error(transparent)]
     File(#[from] FileError),
     /// This node cannot read the content of the message.
@@ -76,19 +90,40 @@ pub(crate) enum SessionError {
 }
 
 impl SessionError {
+    pub(crate) fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Refused { stage, reply } => {
+                Diagnostic::quoting(reply.after(step_of(stage)), self.to_string())
+            }
+            // The reply is about our login, so nothing may take it for a verdict on the mail or on our address.
+            Self::Auth { reply: Some(reply), .. } => Diagnostic {
+                status: Some(reply.after(Step::Connect).status),
+                ..self.to_string().into()
+            },
+            _ => self.to_string().into(),
+        }
+    }
+
+    /// Whether no server has spoken. A firewall's proxy may accept the connection before it closes it.
+    pub(crate) fn is_unreached(&self) -> bool {
+        matches!(self, Self::Connect { .. } | Self::Broken { stage: GREETING, .. })
+    }
+
     /// Returns the cause in the terms of retry rules.
     pub(crate) fn cause(&self) -> Cause {
         match self {
             Self::Connect { cause, .. } => *cause,
-            Self::Refused { stage, reply } => reply.cause(stage),
+            Self::Refused { stage, reply } => reply.cause(step_of(stage)),
             Self::Timeout { .. } => Cause::Timeout,
             Self::Broken { error: ReplyError::Closed | ReplyError::Io(_), .. } => {
                 Cause::LostConnection
             }
             Self::Tls(_) => Cause::Tls,
-            Self::Broken { .. } | Self::Auth(_) | Self::File(_) | Self::Spool(_) | Self::Fenced => {
-                Cause::Other
-            }
+            Self::Broken { .. }
+            | Self::Auth { .. }
+            | Self::File(_)
+            | Self::Spool(_)
+            | Self::Fenced => Cause::Other,
         }
     }
 }
@@ -322,7 +357,7 @@ impl Session {
         token: Option<&str>,
     ) -> Result<(), SessionError> {
         let exchange = Exchange::new(login, token, &self.mechanisms, !self.encryption.is_none())
-            .map_err(|unable| SessionError::Auth(unable.to_string()))?;
+            .map_err(|unable| SessionError::Auth { text: unable.to_string(), reply: None })?;
         let mut reply = self.command("AUTH", &exchange.command).await?;
         for response in &exchange.responses {
             if reply.code != 334 {
@@ -334,21 +369,20 @@ impl Session {
             self.write("AUTH", response.as_bytes()).await?;
             reply = self.reply("AUTH", REMOTE_REPLY_TIMEOUT).await?;
         }
-        Err(SessionError::Auth(match reply.code {
+        let (text, reply) = match reply.code {
             235 => return Ok(()),
             334 if exchange.explains => {
                 let last = self.command("AUTH", "\r\n").await?;
-                format!("{} ({})", last.text(), sasl::challenge(&reply))
+                (format!("{} ({})", last.text(), sasl::challenge(&reply)), last)
             }
             // The server wants more than the mechanism has to say. "*" cancels the exchange.
             334 => {
-                format!(
-                    "unexpected challenge, then {}",
-                    self.command("AUTH", "*\r\n").await?.text()
-                )
+                let last = self.command("AUTH", "*\r\n").await?;
+                (format!("unexpected challenge, then {}", last.text()), last)
             }
-            _ => reply.text(),
-        }))
+            _ => (reply.text(), reply),
+        };
+        Err(SessionError::Auth { text, reply: Some(reply) })
     }
 
     /// Starts TLS. Nothing that the server said before the handshake counts after it (RFC 3207).
@@ -400,7 +434,8 @@ impl Session {
             SessionError::Broken { error: error @ ReplyError::Io(_), .. }
                 if self.line.identity.certificate.is_some() && !self.encryption.is_none() =>
             {
-                SessionError::Auth(format!("{error} after our client certificate"))
+                let text = format!("{error} after our client certificate");
+                SessionError::Auth { text, reply: None }
             }
             error => error,
         }

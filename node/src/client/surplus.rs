@@ -93,10 +93,10 @@ impl Counted {
         let Self { taken, mut surplus, apart, has_failure, room } = self;
         for number in &surplus {
             if let Some(answer) = answers.get_mut(*number)
-                && let RecipientResult::Failed(text) = answer
+                && let RecipientResult::Failed(why) = answer
             {
                 *answer = RecipientResult::Deferred {
-                    text: std::mem::take(text),
+                    why: std::mem::take(why),
                     elsewhere: true,
                     cause: ppsw_policy::retry::Cause::Other,
                 };
@@ -177,7 +177,7 @@ mod tests {
             for (number, text) in replies.iter().enumerate() {
                 counted.reply(number, &reply(text));
             }
-            let mut answers = vec![RecipientResult::Delivered("ok".to_owned()); replies.len()];
+            let mut answers = vec![RecipientResult::Delivered("ok".into()); replies.len()];
             let further = counted.further(&mut answers).map(|it| (it.recipients, it.room));
             assert_eq!(further, expected, "{replies:?}");
         }
@@ -192,8 +192,8 @@ mod tests {
         {
             counted.reply(number, &reply(text));
         }
-        let mut answers = vec![RecipientResult::Failed("x".to_owned()); 7];
-        answers[1] = RecipientResult::Delivered("ok".to_owned());
+        let mut answers = vec![RecipientResult::Failed("x".into()); 7];
+        answers[1] = RecipientResult::Delivered("ok".into());
         let further = Further { recipients: vec![4, 6], room: Some(2) };
         assert_eq!(counted.further(&mut answers), Some(further));
         assert!(

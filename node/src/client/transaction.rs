@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
-use ppsw_mail::message::LineFolder;
+use ppsw_mail::{
+    message::{LineFolder, Status},
+    smtp::scope::Step,
+};
 use ppsw_policy::{
     retry::Cause,
     route::{ClientOptions, Protocol},
@@ -12,10 +15,11 @@ use ppsw_policy::{
 use super::{
     answer::{answer, refusal},
     commands,
+    diagnostic::Diagnostic,
     dot::DotStuffer,
     envelope::{Mail, Rcpt, RecipientResult, RequireTls},
     reply::Reply,
-    session::{FINAL_DOT, Session, SessionError},
+    session::{END_OF_DATA, FINAL_DOT, Session, SessionError},
     surplus::{self, Counted, Further},
     traits::{BodySource, Fence},
     utf8::{self, Fitted, Peeked},
@@ -73,8 +77,8 @@ pub(crate) async fn send(
     if later.is_empty() {
         return outcome;
     }
-    let text = "the server accepts fewer recipients at once".to_owned();
-    let answer = RecipientResult::Deferred { text, elsewhere: true, cause: Cause::Other };
+    let why = "the server accepts fewer recipients at once".into();
+    let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Other };
     outcome.answers.resize(recipients.len(), answer);
     if outcome.after == After::Reusable {
         let further = outcome.further.get_or_insert_with(|| Further::with_room(room));
@@ -92,11 +96,10 @@ async fn send_all(
     fence: &dyn Fence,
 ) -> Outcome {
     if mail.require_tls == RequireTls::Always && !session.extensions.requiretls {
-        let text = "5.7.30 the sender requires TLS on every hop, and the remote mail server \
-                    does not offer REQUIRETLS";
-        let (text, cause) = (text.to_owned(), Cause::RequireTls);
-        let answers =
-            vec![RecipientResult::Deferred { text, elsewhere: true, cause }; recipients.len()];
+        let text = "the sender requires TLS on every hop, and the remote mail server does not offer REQUIRETLS";
+        let why = Diagnostic::local(Status::NO_REQUIRETLS, text);
+        let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::RequireTls };
+        let answers = vec![answer; recipients.len()];
         return Outcome { answers, after: After::Reusable, further: None };
     }
     let mut body = Peeked::new(body);
@@ -162,10 +165,8 @@ async fn send_fitting(
     };
     if mail.eight_bit && client.eight_bit_strict && !offered.eight_bit {
         // RFC 6152 §3. It also allows a conversion, which would break signatures.
-        run.settle(&RecipientResult::Failed(
-            "5.6.3 the message has 8-bit content, which the remote mail server does not accept"
-                .into(),
-        ));
+        let text = "the message has 8-bit content, which the remote mail server does not accept";
+        run.settle(&RecipientResult::Failed(Diagnostic::local(Status::NO_CONVERSION, text)));
         return run.outcome(After::Reusable);
     }
     let prepared = tokio::select! {
@@ -199,10 +200,10 @@ fn unsent(error: &SessionError, fence: &dyn Fence) -> RecipientResult {
         SessionError::Spool(_) => RecipientResult::Unread(error.to_string()),
         // During the data, a permanent refusal is about the message, not about the session.
         SessionError::Refused { stage: stage @ "DATA", reply } if reply.is_permanent() => {
-            answer(stage, reply)
+            answer(Step::Data, stage, reply)
         }
         _ => RecipientResult::Deferred {
-            text: error.to_string(),
+            why: error.diagnostic(),
             elsewhere: true,
             cause: error.cause(),
         },
@@ -262,7 +263,7 @@ impl Run<'_> {
         };
         let Some(data) = data else { return Ok(false) };
         if data.code != 354 {
-            self.settle(&refusal(self.session, "DATA", &data));
+            self.settle(&refusal(self.session, Step::Data, "DATA", &data));
             if data.is_permanent() {
                 self.counted.refused_at_data();
             }
@@ -271,8 +272,8 @@ impl Run<'_> {
         if self.answers.iter().all(Option::is_some) {
             // The server waits for data although it accepted no recipient (RFC 2920 §3.1). It gets
             // an empty message.
-            self.session.say("end of data", FINAL_DOT).await?;
-            self.session.reply("end of data", REMOTE_REPLY_TIMEOUT).await?;
+            self.session.say(END_OF_DATA, FINAL_DOT).await?;
+            self.session.reply(END_OF_DATA, REMOTE_REPLY_TIMEOUT).await?;
             return Ok(false);
         }
         self.data(body).await?;
@@ -377,7 +378,7 @@ impl Run<'_> {
     /// Sends the final dot, and reads the replies. From here on, a lost connection leaves the
     /// result unknown.
     async fn finish(mut self, fence: &dyn Fence) -> Outcome {
-        let stage = "end of data";
+        let stage = END_OF_DATA;
         let rest = std::mem::take(&mut self.held);
         self.begun = true;
         // If the server reads slowly, the data and the dot behind them may wait here for longer
@@ -394,11 +395,10 @@ impl Run<'_> {
             return self.broken(&why, fence);
         }
         if let Err(error) = self.final_replies(stage).await {
-            let text = error.to_string();
             // Without a reply, no other host may be asked, because this one may have the message (RFC 5321
             // §4.5.3.2.6, RFC 1047).
             self.settle(&RecipientResult::Deferred {
-                text,
+                why: error.diagnostic(),
                 elsewhere: matches!(error, SessionError::Refused { .. }),
                 cause: error.cause(),
             });
@@ -415,7 +415,7 @@ impl Run<'_> {
             refused = refused.or_else(|| (!reply.is_positive()).then_some(reply));
         }
         if let Some(reply) = refused {
-            self.settle(&answer(stage, &reply));
+            self.settle(&answer(Step::Data, stage, &reply));
             // LMTP servers may send one reply for each recipient here, or one for all, so the
             // session cannot be used again.
             return if self.session.protocol == Protocol::Lmtp {
@@ -427,7 +427,7 @@ impl Run<'_> {
         match self.session.protocol {
             Protocol::Smtp | Protocol::Pipe | Protocol::List | Protocol::Discard => {
                 let reply = self.reply(stage, FINAL_REPLY_TIMEOUT).await?;
-                self.settle(&answer(stage, &reply));
+                self.settle(&answer(Step::Data, stage, &reply));
             }
             Protocol::Lmtp => {
                 // RFC 2033 §4.2: one reply for each recipient that was accepted, in their order.
@@ -435,7 +435,7 @@ impl Run<'_> {
                     (0..self.answers.len()).filter(|i| self.answers[*i].is_none()).collect();
                 for index in open {
                     let reply = self.reply(stage, FINAL_REPLY_TIMEOUT).await?;
-                    self.answers[index] = Some(answer(stage, &reply));
+                    self.answers[index] = Some(answer(Step::Data, stage, &reply));
                 }
             }
         }
@@ -475,7 +475,7 @@ impl Run<'_> {
 
     fn mail_reply(&mut self, reply: &Reply) {
         if !reply.is_positive() {
-            self.settle(&refusal(self.session, "MAIL", reply));
+            self.settle(&refusal(self.session, Step::Mail, "MAIL", reply));
             self.spent = !reply.is_permanent();
         }
     }
@@ -487,7 +487,7 @@ impl Run<'_> {
         self.counted.reply(index, reply);
         if !reply.is_positive() {
             let stage = format!("RCPT TO:<{}>", self.recipients[index].address);
-            self.answers[index] = Some(refusal(self.session, &stage, reply));
+            self.answers[index] = Some(refusal(self.session, Step::Rcpt, &stage, reply));
         }
     }
 
@@ -499,13 +499,9 @@ impl Run<'_> {
     }
 
     fn outcome(self, after: After) -> Outcome {
-        let unanswered = RecipientResult::Deferred {
-            text: "no answer from remote mail server".into(),
-            elsewhere: false,
-            cause: Cause::Other,
-        };
+        let unanswered = || RecipientResult::later("no answer from remote mail server");
         let mut answers: Vec<RecipientResult> =
-            self.answers.into_iter().map(|a| a.unwrap_or_else(|| unanswered.clone())).collect();
+            self.answers.into_iter().map(|a| a.unwrap_or_else(unanswered)).collect();
         let further = self.counted.further(&mut answers);
         Outcome { answers, after, further }
     }

@@ -9,10 +9,12 @@ use std::{borrow::Cow, collections::VecDeque};
 use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_mail::AddrSpec;
+use ppsw_mail::message::Status;
 use ppsw_policy::retry::Cause;
 use ppsw_spool::log::LogError;
 
 use super::{
+    diagnostic::Diagnostic,
     envelope::{Mail, Rcpt, RecipientResult},
     traits::BodySource,
 };
@@ -25,9 +27,9 @@ const LOOKED_THROUGH_MAX: usize = 2 * HEADER_BYTES_MAX;
 /// Answer for a recipient that needs `SMTPUTF8`, from a server without it. Another host may offer
 /// it, so the recipient fails only after all have been asked.
 pub(super) fn refusal() -> RecipientResult {
+    let text = "the message needs SMTPUTF8, which the remote mail server does not offer";
     RecipientResult::Deferred {
-        text: "5.6.7 the message needs SMTPUTF8, which the remote mail server does not offer"
-            .into(),
+        why: Diagnostic::local(Status::NO_UTF8.in_class(5), text),
         elsewhere: true,
         cause: Cause::Utf8,
     }

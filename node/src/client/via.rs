@@ -9,7 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use ppsw_base::NodeId;
-use ppsw_control::Plane;
+use ppsw_control::{Lenders, Plane};
 use rustls::sign::SingleCertAndKey;
 use tokio::sync::watch;
 
@@ -53,8 +53,12 @@ impl Connector for ClusterConnector {
         (self.find_certificate)(name)
     }
 
-    fn substitutes(&self) -> Vec<NodeId> {
-        if self.plane.is_self_healing() { self.plane.substitutes() } else { Vec::new() }
+    fn lenders(&self) -> Lenders {
+        self.plane.lenders()
+    }
+
+    fn lenders_of_peers(&self, to: SocketAddr) -> Vec<NodeId> {
+        self.plane.lenders_of_peers(to)
     }
 
     async fn connect_from(

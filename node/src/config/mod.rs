@@ -189,9 +189,13 @@ pub struct NodeConfig {
     )]
     pub drain_notice: Duration,
     /// Work around faults that only this node has: deliver and resolve names through other nodes, and
-    /// hand over the partitions if the resolver, a required scanner, the disk or the links fail.
-    #[serde(default = "default_self_healing")]
+    /// hand over the partitions while the disk or the links keep mail from being stored.
+    #[serde(default = "default_on")]
     pub self_healing: bool,
+    /// Let other nodes deliver from this node's addresses when a mail server blocks them or they cannot
+    /// connect to it. Turn this off while the node is missing from your SPF record, for example.
+    #[serde(default = "default_on")]
+    pub lend_address: bool,
     /// Retry rule for all addresses, instead of those in the policy. Each step applies up to a message
     /// age: `F,AGE,INTERVAL` retries at a fixed interval, `G,AGE,INTERVAL,FACTOR` multiplies the
     /// interval after each attempt.
@@ -483,7 +487,7 @@ const fn default_drain_notice() -> Duration {
     DRAIN_NOTICE
 }
 
-const fn default_self_healing() -> bool {
+const fn default_on() -> bool {
     true
 }
 

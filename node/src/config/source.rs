@@ -16,7 +16,8 @@ pub struct SourceConfig {
     pub(crate) name: Option<String>,
     /// An address of this machine.
     pub(crate) address: IpAddr,
-    /// The address that other servers see, if NAT translates this one. Only `ppswctl dns` uses it.
+    /// The address that other servers see, if NAT translates this one. `ppswctl dns` checks its records,
+    /// and nodes with the same public address slow down together when a server throttles one of them.
     pub(crate) public_address: Option<IpAddr>,
     /// Name to greet with from this address, which should be its PTR name. Defaults to the `name` of the
     /// node. A transport's `helo-name` takes precedence.
@@ -62,6 +63,11 @@ pub(crate) struct NoSource {
 }
 
 impl Sources {
+    /// Returns the addresses that other machines may have too, because they are those of a NAT gateway.
+    pub(crate) fn public_addresses(&self) -> Vec<String> {
+        self.0.iter().filter_map(|source| Some(source.public_address?.to_string())).collect()
+    }
+
     /// Returns the source for a connection to `to`. `None` leaves it to the operating system.
     pub(crate) fn choose(
         &self,

@@ -1,5 +1,5 @@
 //! Takes up messages outside the order of their due times: those whose turn has come, and those whose destination takes
-//! mail again. Also probes the hosts that are down.
+//! mail again. Also probes the hosts that are down, or that need a detour.
 
 use std::{sync::Arc, time::Duration};
 
@@ -42,7 +42,7 @@ async fn follow_calls(shared: &Arc<Shared>, to_wake: mpsc::UnboundedSender<Waite
     loop {
         let Calls { called, woken } = context.destinations.calls().await;
         let mut led = parts.queues.partitions();
-        led.retain(|replica| replica.may_deliver());
+        led.retain(|replica| context.may_deliver(replica));
         let partitions: Vec<_> = led.iter().map(|replica| replica.id()).collect();
         let suspending = (parts.active_rules)().suspending(parts.clock.now());
         let current = (partitions, parts.router.version(), suspending);
@@ -85,6 +85,10 @@ async fn probe(shared: &Arc<Shared>) {
         for way in hosts.begin_probes(|message| is_queued(shared, message)) {
             let shared = Arc::clone(shared);
             probes.spawn(async move { shared.context().transmitter.probe(way).await });
+        }
+        for check in shared.context().transmitter.begin_checks() {
+            let shared = Arc::clone(shared);
+            probes.spawn(async move { shared.context().transmitter.check(check).await });
         }
     }
 }

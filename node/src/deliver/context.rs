@@ -67,6 +67,10 @@ pub struct DeliveryDeps {
     pub load: Arc<Load>,
     pub active_rules: ActiveRulesSource,
     pub confirmed_clock: ConfirmedClock,
+    /// See [`ppsw_control::Plane::may_use_clock`].
+    pub may_use_clock: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// See [`ppsw_control::Plane::stands_in_for`].
+    pub stands_in_for: Arc<dyn Fn(ppsw_base::PartitionId) -> bool + Send + Sync>,
     pub(crate) loops: LoopGuard,
     pub(crate) tickets: crate::shared::tickets::Tickets,
     /// Keys that sign mail.
@@ -116,6 +120,11 @@ pub(super) struct DeliveryContext {
 }
 
 impl DeliveryContext {
+    /// Whether attempts may begin in a partition. With a wrong clock, they would plan their successors for the wrong time.
+    pub(super) fn may_deliver(&self, replica: &Replica) -> bool {
+        replica.may_deliver() && (self.parts.may_use_clock)()
+    }
+
     pub(super) fn attempted<'a>(
         &'a self,
         message: &'a QueuedMessage,
@@ -131,6 +140,7 @@ impl DeliveryContext {
             knows_age,
             outage_end: self.outages.last_end(),
             active_rules: &*self.parts.active_rules,
+            stands_in_for: &*self.parts.stands_in_for,
             name,
         }
     }

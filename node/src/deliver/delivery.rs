@@ -52,7 +52,7 @@ pub(super) async fn run(
     (signatures, patience): (&Signatures, &Patience<'_>),
 ) -> DeliveryResult {
     if delivery.destination.protocol == Protocol::Discard {
-        return unsent(delivery, &RecipientResult::Delivered("discarded".to_owned()));
+        return unsent(delivery, &RecipientResult::Delivered("discarded".into()));
     }
     let fence = Lease { addresses: &delivery.addresses, ..fence };
     let destination = &delivery.destination;

@@ -45,7 +45,7 @@ pub(super) async fn list(
         context.parts.lists.process(replica, message, &address.rcpt.address).await;
     let time = clock.instant().saturating_duration_since(begin);
     let text = match answer {
-        RecipientResult::Delivered(text) if !made.is_empty() => text,
+        RecipientResult::Delivered(what) if !made.is_empty() => what.text,
         // A failure to read or write may only mean that another node leads by now.
         _ if !fence.holds() => return vec![Sent::new(RecipientResult::Fenced)],
         answer => return vec![Sent { time, ..Sent::new(answer) }],
@@ -99,7 +99,7 @@ async fn queue(
     context.log_created(id, &outcome.creates);
     let [Result { address, text, .. }] = results;
     context.logged.lock().insert((id, address.key));
-    RecipientResult::Delivered(text)
+    RecipientResult::Delivered(text.into())
 }
 
 impl Sent {
@@ -109,6 +109,7 @@ impl Sent {
             answer,
             host: None,
             mx: None,
+            is_unreached: false,
             time: Duration::ZERO,
             notifies: false,
             encryption: Encryption::default(),

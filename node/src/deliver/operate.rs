@@ -107,6 +107,7 @@ impl Deliverer {
     /// Returns the hosts that are down and the slowdowns that concern a name, or all if it is empty.
     pub(crate) fn recall(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
         let mut found = self.shared.context().transmitter.down_hosts().recall(name, recall);
+        found.extend(self.shared.context().transmitter.recall_detours(name, recall));
         found.extend(self.destinations().recall(name, recall));
         found
     }

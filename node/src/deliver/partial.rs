@@ -9,7 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use ppsw_base::MutexExt as _;
-use ppsw_spool::queue::{Outcome, QueuedMessage, Replica, Verdict};
+use ppsw_spool::queue::{Outcome, QueuedMessage, Replica};
 use tracing::warn;
 
 use super::{
@@ -17,10 +17,13 @@ use super::{
     lease::Lease,
     plan::{Delivery, Plan},
     record::record,
-    result::{Attempted, Early, Judgement, Result, success_of},
+    result::{Attempted, Early, Result, success_of},
     traits::Routing,
 };
-use crate::client::{envelope::Sent, traits::Fence};
+use crate::client::{
+    envelope::{RecipientResult, Sent},
+    traits::Fence,
+};
 
 /// Fence of all transactions of one delivery, which also records what they have delivered.
 pub(super) struct PartialOutcomes<'a> {
@@ -41,25 +44,21 @@ impl PartialOutcomes<'_> {
         let recorded = self.recorded.locked();
         let mut found = Vec::new();
         for (number, (address, sent)) in self.delivery.addresses.iter().zip(sent).enumerate() {
-            if recorded.contains(&number) {
+            if recorded.contains(&number) || !matches!(sent.answer, RecipientResult::Delivered(_)) {
                 continue;
             }
             let judged = attempted.judge(&address.rcpt.address, sent.answer.clone(), sent.mx, None);
-            let Some(Judgement { verdict: verdict @ Verdict::Delivered, text, status }) = judged
-            else {
-                continue;
-            };
+            let Some(judged) = judged else { continue };
             let result = Result {
                 router: self.delivery.destination.router.clone(),
                 transport: self.delivery.destination.transport.clone(),
                 host: sent.host.clone(),
                 time: sent.time,
                 further: !found.is_empty(),
-                status,
                 success: (!sent.notifies).then(|| success_of(self.delivery.destination.protocol)),
                 encryption: sent.encryption.clone(),
                 others: sent.others.clone(),
-                ..Result::without_host(address.clone(), verdict, text)
+                ..Result::judged(address.clone(), judged)
             };
             if attempted.reports(std::slice::from_ref(&result)).is_empty() {
                 found.push((number, result));

@@ -12,7 +12,7 @@ use std::{
 };
 
 use ppsw_base::units::format_duration;
-use ppsw_policy::{retry::Cause, route::Program};
+use ppsw_policy::route::Program;
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::QueuedMessage;
 use tokio::{
@@ -28,6 +28,7 @@ use super::{
     program::{End, Order, Run},
     signed::Signed,
 };
+use crate::client::diagnostic::Diagnostic;
 use crate::{
     client::{
         envelope::{RecipientResult, Sent},
@@ -36,6 +37,7 @@ use crate::{
     },
     sys::files,
 };
+use ppsw_mail::message::Status;
 
 /// Longest output of a program in a bounce: all recipients of a bounce share
 /// `BOUNCE_RECIPIENTS_BYTES_MAX`.
@@ -70,10 +72,7 @@ pub(super) async fn pipe(
         Err(PipeError::Unread(why)) => (RecipientResult::Unread(why), String::new()),
         Err(PipeError::Later(why)) => {
             let text = format!("{}: {why}", delivery.destination.transport);
-            (
-                RecipientResult::Deferred { text, elsewhere: false, cause: Cause::Other },
-                String::new(),
-            )
+            (RecipientResult::later(text), String::new())
         }
     };
     let time = clock.instant().saturating_duration_since(begin);
@@ -248,16 +247,9 @@ impl Run {
         let output = String::from_utf8_lossy(&self.output).into_owned();
         let first = output.lines().map(str::trim).find(|line| !line.is_empty());
         let said = first.map_or_else(String::new, |line| format!(": {line}"));
-        let later = |text: String| {
-            (
-                RecipientResult::Deferred {
-                    text: printable(&text),
-                    elsewhere: false,
-                    cause: Cause::Other,
-                },
-                String::new(),
-            )
-        };
+        let status = first.and_then(Status::find);
+        let why = |text: String| Diagnostic { text: printable(&text), status, reply: None };
+        let later = |text: String| (RecipientResult::later(why(text)), String::new());
         let code = match self.end {
             End::Exited(code) => code,
             End::TimedOut => {
@@ -275,7 +267,7 @@ impl Run {
             }
         };
         if code == 0 {
-            return (RecipientResult::Delivered(String::new()), String::new());
+            return (RecipientResult::Delivered(Diagnostic::default()), String::new());
         }
         let text = format!(
             "child process of {transport} transport returned {code}{} (command: {name}){said}",
@@ -286,7 +278,7 @@ impl Run {
         }
         let returned =
             if program.return_fail_output { cut(&output).to_owned() } else { String::new() };
-        (RecipientResult::Failed(printable(&text)), returned)
+        (RecipientResult::Failed(why(text)), returned)
     }
 }
 

@@ -103,6 +103,7 @@ pub(crate) enum Decision {
     Deferred(Option<Status>),
     /// An operator has suspended its destination.
     Suspended {
+        rule: u64,
         until: UnixMs,
     },
 }

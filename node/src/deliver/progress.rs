@@ -15,7 +15,7 @@ use std::{
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use metrics::{counter, histogram};
 use ppsw_mail::message::Status;
-use ppsw_policy::{retry::Cause, route::Protocol};
+use ppsw_policy::route::Protocol;
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{Outcome, QueuedMessage, Replica, Verdict};
 use tokio::time::{Sleep, sleep};
@@ -28,14 +28,17 @@ use super::{
     lease::Lease,
     plan::{Decision, Delivery, Plan},
     record::record,
-    result::{Attempted, Early, Judgement, Result, label, success_of},
+    result::{Attempted, Early, FoundBy, Result, label, success_of},
     signed::Signatures,
     traits::Routing,
     turns::Turns,
     waiting::{self, Patience},
     widened::Widened,
 };
-use crate::client::envelope::{RecipientResult, Sent};
+use crate::client::{
+    diagnostic::Diagnostic,
+    envelope::{RecipientResult, Sent},
+};
 
 /// How long a delivery waits for other destinations of its message before a partial outcome records
 /// it. This is long enough that most messages get one outcome, and short enough that a crash
@@ -239,19 +242,17 @@ fn decided_results(attempted: &Attempted<'_>, plan: &Plan) -> Vec<Result> {
     for decided in &plan.decided {
         let text = decided.text.clone();
         let (answer, status) = match decided.decision {
-            Decision::Failed(status) => (RecipientResult::Failed(text), status),
-            Decision::Deferred(status) => {
-                (RecipientResult::Deferred { text, elsewhere: false, cause: Cause::Other }, status)
+            Decision::Failed(status) => (RecipientResult::Failed(Diagnostic::coded(text)), status),
+            Decision::Deferred(status) => (RecipientResult::later(Diagnostic::coded(text)), status),
+            Decision::Suspended { rule, until } => {
+                (RecipientResult::Suspended { text, rule: Some(rule), until }, None)
             }
-            Decision::Suspended { until } => (RecipientResult::Suspended { text, until }, None),
         };
         let to = &decided.address.rcpt.address;
         let Some(judgement) = attempted.judge(to, answer, None, status) else { continue };
-        let Judgement { verdict, text, status } =
-            attempted.spare(plan, &decided.address, judgement);
-        count(&verdict, "none");
-        let result = Result::without_host(decided.address.clone(), verdict, text);
-        out.push(Result { status, ..result });
+        let judgement = attempted.spare(plan, &decided.address, judgement, FoundBy::Routing);
+        count(&judgement.verdict, "none");
+        out.push(Result::judged(decided.address.clone(), judgement));
     }
     out
 }
@@ -272,29 +273,25 @@ fn sent_results(
             Protocol::List => "list",
             Protocol::Discard => "discard",
         };
+        let is_local = matches!(delivery.destination.protocol, Protocol::Pipe | Protocol::List);
         let status = match &sent.answer {
-            RecipientResult::Failed(text) if matches!(transport, "pipe" | "list") => {
-                Some(Status::find(text).unwrap_or(Status::SYSTEM))
-            }
-            RecipientResult::Deferred { text, .. } if matches!(transport, "pipe" | "list") => {
-                Some(Status::find(text).unwrap_or(Status::SYSTEM).in_class(4))
+            RecipientResult::Failed(why) if is_local => Some(why.status.unwrap_or(Status::SYSTEM)),
+            RecipientResult::Deferred { why, .. } if is_local => {
+                Some(why.status.unwrap_or(Status::SYSTEM).in_class(4))
             }
             _ => None,
         };
         let judgement = attempted.judge(&address.rcpt.address, sent.answer, sent.mx, status);
-        let judgement = judgement.map(|judged| attempted.spare(plan, address, judged));
-        let Some(Judgement { verdict, text, status }) = judgement else { continue };
-        count(&verdict, transport);
-        if sent.host.is_some() || matches!(transport, "pipe" | "list") {
+        let judgement =
+            judgement.map(|judged| attempted.spare(plan, address, judged, FoundBy::Delivery));
+        let Some(judgement) = judgement else { continue };
+        count(&judgement.verdict, transport);
+        if sent.host.is_some() || is_local {
             histogram!("ppsw_delivery_seconds", "transport" => transport)
                 .record(sent.time.as_secs_f64());
         }
-        let delivered = verdict == Verdict::Delivered;
+        let delivered = judgement.verdict == Verdict::Delivered;
         out.push(Result {
-            address: address.clone(),
-            verdict,
-            text,
-            status,
             router: delivery.destination.router.clone(),
             transport: delivery.destination.transport.clone(),
             host: sent.host,
@@ -304,6 +301,7 @@ fn sent_results(
             encryption: sent.encryption,
             output: sent.output,
             others: sent.others,
+            ..Result::judged(address.clone(), judgement)
         });
         further |= delivered;
     }

@@ -12,6 +12,10 @@ use ppsw_policy::{
 };
 use ppsw_spool::queue::{Attempt, Body, MessageState, RecipientState};
 
+use ppsw_base::Reason;
+use ppsw_mail::smtp::{ServerReply, scope::Step};
+use ppsw_policy::retry::Cause;
+
 use super::*;
 use crate::deliver::plan::plan;
 
@@ -55,6 +59,7 @@ fn message(address: &str, notify: &str) -> QueuedMessage {
         state: RecipientState::New,
         attempts: 0,
         last_error: String::new(),
+        reason: Reason::Other,
         next_due: UnixMs(0),
         done: BTreeSet::new(),
         expansion: None,
@@ -105,6 +110,7 @@ async fn reported(
         knows_age: true,
         outage_end: UnixMs(0),
         active_rules: &Arc::default,
+        stands_in_for: &|_| false,
         name: "us.example",
     };
     let mut results = decided_results(&attempted, &plan);
@@ -135,7 +141,7 @@ async fn final_delivery_is_reported_as_delivered() {
     ] {
         let result = RouteResult::Deliver(Box::new(destination(protocol)));
         let reply = if protocol == Protocol::Lmtp { "250 2.1.5 Ok" } else { "250 Ok" };
-        let answer = RecipientResult::Delivered(reply.to_owned());
+        let answer = RecipientResult::Delivered(quoted(Step::Data, reply));
         let (fields, text) = reported(result, Some(answer), Duration::ZERO).await;
         assert_eq!(fields, expected);
         assert_eq!(text.contains("does not report"), protocol == Protocol::Smtp, "{text}");
@@ -164,29 +170,34 @@ async fn routing_decisions_have_their_status() {
     }
 }
 
+/// Returns a server's reply with a text that says nothing, because nothing may depend on the text.
+fn quoted(step: Step, reply: &str) -> Diagnostic {
+    let reply = ServerReply::new(step, reply[..3].parse().unwrap(), reply[4..].to_owned());
+    Diagnostic::quoting(reply, "some words".to_owned())
+}
+
 #[tokio::test]
 async fn answers_of_hosts_have_their_status() {
-    let error = "SMTP error from remote mail server after";
-    let failed = |text: String| RecipientResult::Failed(text);
-    let deferred = |text: &str, cause| RecipientResult::Deferred {
-        text: text.to_owned(),
-        elsewhere: true,
-        cause,
-    };
-    let full = format!("{error} RCPT TO:<a@y>: 452 4.2.2 full");
+    let failed = |step, reply| RecipientResult::Failed(quoted(step, reply));
+    let deferred =
+        |text: &str, cause| RecipientResult::Deferred { why: text.into(), elsewhere: true, cause };
     for (answer, age, expected) in [
         (deferred("192.0.2.1:25: refused", Cause::Refused), DAY, "delayed 4.4.1"),
         (deferred("192.0.2.1:25: refused", Cause::Refused), 5 * DAY, "failed 4.4.7"),
         (deferred("no answer after DATA", Cause::Timeout), DAY, "delayed 4.4.2"),
         (deferred("it is required here", Cause::Tls), DAY, "delayed 4.7.4"),
         // The last error says more than that the time is over (RFC 3463 §3.5, X.4.7).
-        (deferred(&full, Cause::Other), 5 * DAY, "failed 4.2.2"),
-        (failed(format!("{error} RCPT TO:<a@y>: 550 5.1.1 who?")), DAY, "failed 5.1.1"),
-        (failed(format!("{error} RCPT TO:<a@y>: 550 sorry (#5.1.1)")), DAY, "failed 5.1.1"),
-        (failed(format!("{error} MAIL: 552 too big, see 1.2.3 or 4.5.6")), DAY, "failed 5.3.4"),
-        (failed(format!("{error} RCPT TO:<a@y>: 552 full")), DAY, "failed 5.2.2"),
-        (failed(format!("{error} end of data: 554 no")), DAY, "failed 5.0.0"),
-        (failed("5.6.7 the message needs SMTPUTF8".to_owned()), DAY, "failed 5.6.7"),
+        (RecipientResult::later(quoted(Step::Rcpt, "452 4.2.2 full")), 5 * DAY, "failed 4.2.2"),
+        (failed(Step::Rcpt, "550 5.1.1 who?"), DAY, "failed 5.1.1"),
+        (failed(Step::Rcpt, "550 sorry (#5.1.1)"), DAY, "failed 5.1.1"),
+        (failed(Step::Mail, "552 too big, see 1.2.3 or 4.5.6"), DAY, "failed 5.3.4"),
+        (failed(Step::Rcpt, "552 full"), DAY, "failed 5.2.2"),
+        (failed(Step::Data, "554 no"), DAY, "failed 5.0.0"),
+        (
+            RecipientResult::Failed(Diagnostic::coded("5.6.7 It needs SMTPUTF8")),
+            DAY,
+            "failed 5.6.7",
+        ),
     ] {
         let result = RouteResult::Deliver(Box::new(destination(Protocol::Smtp)));
         let (fields, _) = reported(result, Some(answer.clone()), age).await;
@@ -196,10 +207,9 @@ async fn answers_of_hosts_have_their_status() {
 
 #[tokio::test]
 async fn program_may_give_its_status() {
-    let run = "child process of list_pipe transport returned 1 (command: /bin/list)";
-    for (said, expected) in [(": 5.7.2 members only", "failed 5.7.2"), (": no", "failed 5.3.0")] {
+    for (said, expected) in [("5.7.2 members only", "failed 5.7.2"), ("no", "failed 5.3.0")] {
         let result = RouteResult::Deliver(Box::new(destination(Protocol::Pipe)));
-        let answer = RecipientResult::Failed(format!("{run}{said}"));
+        let answer = RecipientResult::Failed(Diagnostic::coded(said));
         assert_eq!(reported(result, Some(answer), Duration::ZERO).await.0, expected);
     }
 }
@@ -207,10 +217,10 @@ async fn program_may_give_its_status() {
 #[test]
 fn expiry_follows_the_rules_of_the_policy() {
     let routing = Always(RouteResult::Fail(String::new()), Options::default());
-    let expiry = |sender: &str, error: &str| {
+    let expiry = |sender: &str, reason: Reason| {
         let mut message = message("a@y", "");
         sender.clone_into(&mut message.envelope.sender);
-        error.clone_into(&mut message.recipients[0].last_error);
+        message.recipients[0].reason = reason;
         let now = UnixMs(0);
         Attempted {
             message: &message,
@@ -219,15 +229,16 @@ fn expiry_follows_the_rules_of_the_policy() {
             knows_age: true,
             outage_end: UnixMs(0),
             active_rules: &Arc::default,
+            stands_in_for: &|_| false,
             name: "us.example",
         }
         .expiry()
     };
     let at = |age: Duration| Some(UnixMs(0).plus(age));
-    let reply = |text: &str| format!("SMTP error from remote mail server after DATA: {text}");
-    assert_eq!(expiry("s@x", ""), at(5 * DAY));
-    assert_eq!(expiry("s@x", &reply("550 no")), at(5 * DAY));
-    assert_eq!(expiry("", &reply("550 no")), at(DAY));
-    assert_eq!(expiry("", &reply("450 later")), at(5 * DAY));
-    assert_eq!(expiry("", "192.0.2.1:25: refused"), None);
+    let reply = |text: &str| quoted(Step::Data, text).reason();
+    assert_eq!(expiry("s@x", Reason::Other), at(5 * DAY));
+    assert_eq!(expiry("s@x", reply("550 no")), at(5 * DAY));
+    assert_eq!(expiry("", reply("550 no")), at(DAY));
+    assert_eq!(expiry("", reply("450 later")), at(5 * DAY));
+    assert_eq!(expiry("", Reason::Other), None);
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ppsw_base::{Envelope, FilterVerdict};
+use ppsw_base::{Envelope, FilterVerdict, Reason};
 use ppsw_control::{Verb, Wanted};
 use ppsw_mail::message::Header;
 use ppsw_spool::log::LogError;
@@ -81,6 +81,7 @@ pub(super) async fn release_copy(
         address: attempt.recipient.address.clone(),
         verdict: Verdict::Delivered,
         text: format!("released as {id}"),
+        reason: Reason::Other,
         host: String::new(),
     });
     let outcome = Outcome {

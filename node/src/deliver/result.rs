@@ -6,11 +6,14 @@ use std::{
     time::Duration,
 };
 
-use ppsw_base::{MessageId, UnixMs};
+use ppsw_base::{MessageId, PartitionId, Reason, UnixMs};
 use ppsw_control::ActiveRules;
-use ppsw_mail::message::{
-    Status,
-    bounce::{Excerpt, Kind, Report, Reported, divide, wants_warning},
+use ppsw_mail::{
+    message::{
+        Status,
+        bounce::{Excerpt, Kind, Report, Reported, divide, wants_warning},
+    },
+    smtp::ServerReply,
 };
 use ppsw_policy::{
     retry::{Cause, DeliveryError},
@@ -24,7 +27,8 @@ use super::{
     traits::Routing,
 };
 use crate::client::{
-    envelope::RecipientResult, hosts::Candidate, reply::printable, tls::Encryption,
+    diagnostic::Diagnostic, envelope::RecipientResult, hosts::Candidate, reply::printable,
+    tls::Encryption,
 };
 
 /// Longest wait before suspended recipients are looked at again: a node that was away when the
@@ -48,6 +52,8 @@ pub(crate) struct Result {
     pub(crate) verdict: Verdict,
     pub(crate) text: String,
     pub(crate) status: Status,
+    pub(crate) reason: Reason,
+    pub(crate) reply: Option<Arc<ServerReply>>,
     pub(crate) router: String,
     pub(crate) transport: String,
     pub(crate) host: Option<Candidate>,
@@ -73,6 +79,8 @@ impl Result {
             verdict,
             text,
             status: Status::REFUSED,
+            reason: Reason::Other,
+            reply: None,
             router: String::new(),
             transport: String::new(),
             host: None,
@@ -84,14 +92,29 @@ impl Result {
             others: Vec::new(),
         }
     }
+
+    /// Creates the result of a judged answer, without the facts about its host.
+    pub(crate) fn judged(address: Address, judgement: Judgement) -> Self {
+        let Judgement { verdict, text, status, reason, reply } = judgement;
+        Self { status, reason, reply, ..Self::without_host(address, verdict, text) }
+    }
 }
 
 /// Meaning of an answer by the retry rules.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Judgement {
     pub(crate) verdict: Verdict,
     pub(crate) text: String,
     pub(crate) status: Status,
+    pub(crate) reason: Reason,
+    pub(crate) reply: Option<Arc<ServerReply>>,
+}
+
+/// The step of an attempt that has given an address its answer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum FoundBy {
+    Routing,
+    Delivery,
 }
 
 /// An attempted message, with everything that judging its answers and writing reports need.
@@ -105,6 +128,8 @@ pub(crate) struct Attempted<'a> {
     pub(crate) outage_end: UnixMs,
     /// For the end of soft bounce, until which no address fails.
     pub(crate) active_rules: &'a (dyn Fn() -> Arc<ActiveRules> + Send + Sync),
+    /// See [`ppsw_control::Plane::stands_in_for`].
+    pub(crate) stands_in_for: &'a (dyn Fn(PartitionId) -> bool + Send + Sync),
     /// Host name of this node.
     pub(crate) name: &'a str,
 }
@@ -148,6 +173,12 @@ impl Attempted<'_> {
         (self.active_rules)().soft_bounce_until(self.now)
     }
 
+    /// Whether this node has the message only because the node that accepted it stands aside. Its address and its resolver are
+    /// then a borrowed path, on which no refusal is permanent.
+    fn is_borrowed(&self) -> bool {
+        (self.stands_in_for)(PartitionId::from(self.message.id.node))
+    }
+
     /// Whether the message is itself a bounce, so that nobody is told of its failure.
     fn is_bounce(&self) -> bool {
         self.message.envelope.sender.is_empty()
@@ -182,26 +213,32 @@ impl Attempted<'_> {
             by_rule.into_iter().chain(self.throttled_wait(cause)).min()
         };
         let later = |wait| Verdict::Deferred { next_due: self.now.plus(wait) };
-        let said = Status::of_answer;
+        let said = answer.diagnostic().and_then(|why| why.status);
+        let reply = answer.diagnostic().and_then(|why| why.reply.clone());
+        let reason = match (&answer, status) {
+            (RecipientResult::Suspended { rule: Some(rule), .. }, _) => {
+                Reason::Suspended { rule: *rule }
+            }
+            (_, Some(status)) => Reason::Local { status },
+            (answer, None) => answer.diagnostic().map(Diagnostic::reason).unwrap_or_default(),
+        };
         let (verdict, text, status) = match answer {
             RecipientResult::Fenced => return None,
-            RecipientResult::Delivered(text) => {
-                let status = said(&text).unwrap_or(Status::SUCCESS);
-                (Verdict::Delivered, text, status)
+            RecipientResult::Delivered(what) => {
+                (Verdict::Delivered, what.text, said.unwrap_or(Status::SUCCESS))
             }
-            RecipientResult::Failed(text) => {
-                let status = status.or_else(|| said(&text)).unwrap_or(Status::UNDEFINED);
-                (Verdict::Failed, text, status)
+            RecipientResult::Failed(why) => {
+                (Verdict::Failed, why.text, status.or(said).unwrap_or(Status::UNDEFINED))
             }
             RecipientResult::Unread(text) => {
                 (later(next().unwrap_or(UNREAD_RETRY)), text, Status::SYSTEM.in_class(4))
             }
-            RecipientResult::Suspended { text, until } => {
+            RecipientResult::Suspended { text, until, .. } => {
                 let next_due = until.min(self.now.plus(SUSPENDED_RETRY));
                 (Verdict::Deferred { next_due }, text, Status::NOT_ACCEPTING)
             }
-            RecipientResult::Deferred { text, .. } => {
-                let status = status.or_else(|| said(&text)).unwrap_or_else(|| status_of(cause));
+            RecipientResult::Deferred { why: Diagnostic { text, .. }, .. } => {
+                let status = status.or(said).unwrap_or_else(|| status_of(cause));
                 match next() {
                     Some(wait) => (later(wait), text, status),
                     None if self.soft_bounce_until().is_some() => {
@@ -210,7 +247,7 @@ impl Attempted<'_> {
                     None => {
                         // The host's own status code, or a permanent reason, says more than that
                         // the time is over.
-                        let tells = said(&text).is_some() || status.is_permanent();
+                        let tells = said.is_some() || status.is_permanent();
                         let status = if tells { status } else { Status::EXPIRED };
                         let text = format!("retry timeout exceeded; last: {text}");
                         (Verdict::Failed, text, status)
@@ -218,34 +255,52 @@ impl Attempted<'_> {
                 }
             }
         };
-        let text = printable(&text);
-        if verdict == Verdict::Failed && self.soft_bounce_until().is_some() {
-            let wait = next().unwrap_or_default().max(SOFTENED_RETRY);
-            return Some(Judgement { verdict: later(wait), text, status: status.in_class(4) });
+        let judged = Judgement { verdict, text: printable(&text), status, reason, reply };
+        if judged.verdict != Verdict::Failed {
+            return Some(judged);
+        }
+        let softened =
+            |wait| Judgement { verdict: later(wait), status: status.in_class(4), ..judged.clone() };
+        if self.soft_bounce_until().is_some() {
+            return Some(softened(next().unwrap_or_default().max(SOFTENED_RETRY)));
+        }
+        if let Some(wait) = next().filter(|_| self.is_borrowed()) {
+            return Some(softened(wait));
         }
         let ignored_until = self.routing.options().ignore_bounce_errors_after;
-        if verdict == Verdict::Failed && self.is_bounce() && self.known_age() < ignored_until {
+        if self.is_bounce() && self.known_age() < ignored_until {
             // Somebody may repair the table or the server that makes a bounce fail. Exim freezes
             // such a bounce until `auto_thaw`, and drops it when it is too old.
             let left = ignored_until.saturating_sub(self.known_age());
             let wait = self.routing.options().auto_thaw.min(left).max(Duration::from_secs(1));
-            return Some(Judgement { verdict: later(wait), text, status });
+            return Some(Judgement { verdict: later(wait), ..judged });
         }
-        Some(Judgement { verdict, text, status })
+        Some(judged)
     }
 
     /// Turns a failure into a suspension, if the grace period after a push protects the address.
-    pub(crate) fn spare(&self, plan: &Plan, address: &Address, judged: Judgement) -> Judgement {
+    pub(crate) fn spare(
+        &self,
+        plan: &Plan,
+        address: &Address,
+        judged: Judgement,
+        found_by: FoundBy,
+    ) -> Judgement {
         let grace = plan.spared.as_ref().and_then(|spared| spared.grace_of(&address.key));
         let Some(grace) = grace.filter(|_| judged.verdict == Verdict::Failed) else {
             return judged;
         };
-        grace.note_deferral();
+        match found_by {
+            FoundBy::Routing => grace.note_refusal(&address.rcpt.address),
+            FoundBy::Delivery => grace.note_bad_route(),
+        }
         let next_due = grace.suspension.until.min(self.now.plus(SUSPENDED_RETRY));
         Judgement {
             verdict: Verdict::Deferred { next_due },
             text: printable(&format!("{}: {}", grace.suspension.text, judged.text)),
             status: judged.status.in_class(4),
+            reason: Reason::Suspended { rule: grace.suspension.rule },
+            reply: judged.reply,
         }
     }
 
@@ -264,6 +319,7 @@ impl Attempted<'_> {
                     address: address.clone(),
                     verdict: result.verdict.clone(),
                     text: result.text.clone(),
+                    reason: result.reason,
                     host: result.host.as_ref().map(|host| host.name.clone()).unwrap_or_default(),
                 });
             }
@@ -338,6 +394,7 @@ impl Attempted<'_> {
                     text: result.text.clone(),
                     status: result.status,
                     remote: result.host.as_ref().map(|host| host.name.clone()),
+                    reply: result.reply.as_ref().map(|reply| printable(&reply.to_string())),
                     output: result.output.clone(),
                 };
                 let subject = (reported, (*recipient, result.address.key.clone()));
@@ -360,7 +417,7 @@ impl Attempted<'_> {
         let open = self.message.recipients.iter().filter(|attempt| attempt.is_open());
         let ages = open.map(|attempt| {
             let rule = self.routing.retry(&attempt.recipient.address, &DeliveryError::default());
-            if self.is_bounce() && Status::of_answer(&attempt.last_error)?.is_permanent() {
+            if self.is_bounce() && attempt.reason.status()?.is_permanent() {
                 return Some(self.routing.options().ignore_bounce_errors_after);
             }
             Some(rule.expires_after())

@@ -223,6 +223,10 @@ impl Deliverer {
         self.shared.context.transmitter.faults()
     }
 
+    pub(crate) fn detours(&self) -> Vec<ppsw_proto::control::Detour> {
+        self.shared.context.transmitter.detours()
+    }
+
     pub(crate) fn destinations(&self) -> &Arc<DestinationQueues> {
         &self.shared.context.destinations
     }
@@ -255,7 +259,7 @@ impl Shared {
     fn take(self: &Arc<Self>, replicas: &[Arc<Replica>], scan: Scan) -> (Vec<Ready>, bool) {
         let suspects = &self.containment.suspects;
         let clock = &*self.context.parts.clock;
-        let led: Vec<_> = replicas.iter().filter(|replica| replica.may_deliver()).collect();
+        let led: Vec<_> = replicas.iter().filter(|it| self.context.may_deliver(it)).collect();
         for replica in &led {
             suspects.inherit(replica.take_inherited(), clock);
         }

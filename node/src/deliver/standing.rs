@@ -4,10 +4,13 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream};
-use ppsw_base::{MessageId, PartitionId, UnixMs};
+use ppsw_base::{MessageId, PartitionId, Reason, UnixMs};
 use ppsw_control::{Order, Suspension, Verb};
 use ppsw_mail::{AddrSpec, canonical_user};
-use ppsw_spool::queue::{Delivered, MessageState, Outcome, QueuedMessage, Replica, Verdict};
+use ppsw_policy::retry::DeliveryError;
+use ppsw_spool::queue::{
+    Attempt, Delivered, MessageState, Outcome, QueuedMessage, Replica, Verdict,
+};
 use tokio::time::sleep;
 use tracing::{info, warn};
 
@@ -16,6 +19,7 @@ use super::{
     plan::{Decided, Decision, Plan},
     record::record,
     result::SUSPENDED_RETRY,
+    traits::Routing,
     verbs::{done, give_up, log_operator, redirect},
 };
 use crate::sys::limits::OPERATE_TIMEOUT;
@@ -90,6 +94,7 @@ pub(super) async fn wait_for_unlock(
         address: attempt.recipient.address.clone(),
         verdict: Verdict::Deferred { next_due },
         text: text.clone(),
+        reason: Reason::Locked,
         host: String::new(),
     });
     let outcome = Outcome {
@@ -128,7 +133,7 @@ pub(super) fn suspend(context: &DeliveryContext, plan: &mut Plan) {
                     decided.push(Decided {
                         address,
                         text,
-                        decision: Decision::Suspended { until },
+                        decision: Decision::Suspended { rule, until },
                     });
                 }
                 None => delivery.addresses.push(address),
@@ -170,7 +175,7 @@ pub(super) async fn follow_suspensions(context: &DeliveryContext) {
         let confirmed = (context.parts.confirmed_clock)();
         if confirmed > clock {
             clock = confirmed;
-            pending.push(Resumption::new(Cause::Clock(now.plus(RETRY_AHEAD_MAX))));
+            pending.push(Resumption::new(Cause::Clock(context.parts.router.current())));
         }
         for resumption in &mut pending {
             resumption.advance(context, now).await;
@@ -179,40 +184,52 @@ pub(super) async fn follow_suspensions(context: &DeliveryContext) {
     }
 }
 
-/// An attempt that is further away than this was planned by a wrong clock. If a retry rule really waits so long, the
-/// price is one early attempt after a restart.
-const RETRY_AHEAD_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// An attempt that is this much further away than its retry rule allows was planned by a wrong clock. If the mail really waits
+/// so long, for example under a rule for a certain error, the price is one early attempt.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 
 /// The reason why messages have waited.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 enum Cause {
     Lock(String),
     Suspension(u64),
     /// Any suspension but these has ended before this node could see it.
     SuspensionExcept(Vec<u64>),
-    /// A wrong clock may have planned their next attempt after this time.
-    Clock(UnixMs),
+    /// A wrong clock may have planned their next attempt later than these retry rules allow.
+    Clock(Arc<dyn Routing>),
 }
 
 impl Cause {
-    fn has_delayed(&self, message: &QueuedMessage) -> bool {
+    fn has_delayed(&self, message: &QueuedMessage, now: UnixMs) -> bool {
+        let mut open = message.recipients.iter().filter(|attempt| attempt.is_open());
         match self {
             Self::Lock(user) => canonical_user(&message.envelope.origin.authenticated) == *user,
-            Self::Clock(latest) => message
-                .recipients
-                .iter()
-                .any(|attempt| attempt.is_open() && attempt.next_due > *latest),
-            Self::SuspensionExcept(known) => message.recipients.iter().any(|attempt| {
-                attempt.is_open()
-                    && Suspension::is_text(&attempt.last_error)
-                    && !known.iter().any(|rule| Suspension::is_by(*rule, &attempt.last_error))
-            }),
+            Self::Clock(routing) => {
+                let age = now.since(message.envelope.received);
+                open.any(|attempt| is_too_late(attempt, &**routing, age, now))
+            }
+            Self::SuspensionExcept(known) => open.any(
+                |attempt| matches!(attempt.reason, Reason::Suspended { rule } if !known.contains(&rule)),
+            ),
             Self::Suspension(rule) => {
-                let mut open = message.recipients.iter().filter(|attempt| attempt.is_open());
-                open.any(|attempt| Suspension::is_by(*rule, &attempt.last_error))
+                open.any(|attempt| attempt.reason == Reason::Suspended { rule: *rule })
             }
         }
     }
+}
+
+/// Whether the next attempt for a recipient is further away than a right clock would have planned it.
+fn is_too_late(attempt: &Attempt, routing: &dyn Routing, age: Duration, now: UnixMs) -> bool {
+    let wait = attempt.next_due.since(now).saturating_sub(CLOCK_TOLERANCE);
+    let longest = || match attempt.reason {
+        Reason::Suspended { .. } | Reason::Locked => SUSPENDED_RETRY,
+        _ => {
+            let rule = routing.retry(&attempt.recipient.address, &DeliveryError::default());
+            // A node that doubts its clock plans as for new mail.
+            rule.next(age).max(rule.next(Duration::ZERO)).unwrap_or_default()
+        }
+    };
+    !wait.is_zero() && wait > longest()
 }
 
 /// A cause of delay that has ended. It is remembered for a while, because a partition may be
@@ -254,7 +271,7 @@ async fn resume(replica: &Arc<Replica>, now: UnixMs, cause: Cause) -> usize {
     // A search through a long queue takes a while.
     let kept = tokio::task::spawn_blocking(move || {
         let queued = looked.messages().filter(|message| message.state == MessageState::Queued);
-        queued.filter(|message| cause.has_delayed(message)).map(|message| message.id).collect()
+        queued.filter(|message| cause.has_delayed(message, now)).map(|message| message.id).collect()
     });
     let kept: Vec<MessageId> = kept.await.unwrap_or_default();
     let count = kept.len();

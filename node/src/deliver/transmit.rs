@@ -1,12 +1,19 @@
 //! Sends one message to one destination: tries the hosts until each recipient has an answer.
 
+mod checks;
 mod paths;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
 
-use ppsw_base::{Clock, units::format_duration};
-use ppsw_control::limits::SECOND_CONNECT_TIMEOUT;
-use ppsw_mail::AddrSpec;
+use ppsw_base::Clock;
+use ppsw_healing::{
+    detours::{Detours, Ends},
+    paths::Path,
+};
+use ppsw_mail::{AddrSpec, message::Status};
 use ppsw_policy::{
     retry::{Cause, DeliveryError, RetryRule},
     route::{Destination, Protocol, Tls},
@@ -16,15 +23,15 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{
     client::{
-        connect::{Connector, Exit},
+        connect::{Connector, Exit, is_shared},
         connections::Connections,
-        detours::{self, Detours, Path},
+        diagnostic::Diagnostic,
         down::{DownHosts, Waiter, Way},
         envelope::{Mail, Rcpt, RecipientResult, Sent},
-        hosts::{Candidate, HostPermits, Tries, candidates},
+        hosts::{Candidate, HostPermits, Tries},
         open::open,
         pool::Pool,
-        race::{Ends, Raced, race},
+        race::{Raced, race},
         session::{ConnectionKey, Remote, Session, SessionError},
         surplus::Further,
         tls::{Encryption, Trust},
@@ -66,14 +73,17 @@ impl HostReplies {
         let answer = match error {
             SessionError::Fenced => RecipientResult::Fenced,
             _ => RecipientResult::Deferred {
-                text: error.to_string(),
+                why: error.diagnostic(),
                 elsewhere: true,
                 cause: error.cause(),
             },
         };
-        let answers = vec![answer; recipients];
+        Self::all(answer, recipients)
+    }
+
+    fn all(answer: RecipientResult, recipients: usize) -> Self {
         Self {
-            answers,
+            answers: vec![answer; recipients],
             further: None,
             notifies: false,
             encryption: Encryption::default(),
@@ -90,7 +100,7 @@ pub(crate) struct Transmitter {
     name: String,
     pool: Pool,
     down: DownHosts,
-    detours: Detours,
+    detours: Mutex<Detours<Arc<checks::Ways>>>,
     hosts: HostPermits,
     /// The word by which the greeting of this cluster is recognised.
     own_tag: Option<String>,
@@ -126,7 +136,7 @@ impl Transmission<'_> {
         let client = &self.destination.client;
         let egress =
             || Egress { source: client.source.clone(), personality: self.personality.to_owned() };
-        (client.via.is_none() && detours::is_shared(host.address)).then(egress)
+        (client.via.is_none() && is_shared(host.address)).then(egress)
     }
 }
 
@@ -145,7 +155,7 @@ impl Transmitter {
             name,
             pool,
             down,
-            detours: Detours::default(),
+            detours: Mutex::default(),
             hosts: HostPermits::default(),
             own_tag: None,
             sources,
@@ -189,28 +199,32 @@ impl Transmitter {
         self.pool.drain()
     }
 
-    /// Tries the hosts. Returns one answer for each recipient, in their order.
-    pub(crate) async fn transmit(&self, what: &Transmission<'_>) -> Vec<Sent> {
-        let begin = self.clock.instant();
-        let nobody = "no host to deliver to".to_owned();
-        let untried = Sent::new(RecipientResult::Deferred {
-            text: nobody,
-            elsewhere: true,
-            cause: Cause::Other,
-        });
+    /// Tries the hosts by one path, for the recipients at the indexes `wanted`. Returns one answer for each recipient of the
+    /// transmission, in their order.
+    async fn try_hosts(
+        &self,
+        what: &Transmission<'_>,
+        hosts: &[Candidate],
+        path: Path,
+        wanted: &[usize],
+        begin: Instant,
+    ) -> Vec<Sent> {
+        let why = "no host to deliver to".into();
+        let untried =
+            Sent::new(RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Other });
         let mut sent = vec![untried; what.recipients.len()];
-        let hosts = candidates(&what.destination.hosts, what.destination.client.ip_family);
-        let mut tries = Tries::new(hosts.clone());
+        let mut tries = Tries::new(hosts.to_vec());
         // The hosts that this message could not have used anyway begin here.
         let mut own_preference = None;
         loop {
-            let mut asked: Vec<usize> = (0..sent.len()).filter(|i| sent[*i].is_open()).collect();
+            let mut asked: Vec<usize> =
+                wanted.iter().copied().filter(|index| sent[*index].is_open()).collect();
             if asked.is_empty() {
                 break;
             }
             let next = tokio::select! {
                 biased;
-                next = self.next_host(what, &mut tries) => next,
+                next = self.next_host(what, path, &mut tries) => next,
                 () = what.fence.broken() => {
                     asked.iter().for_each(|index| sent[*index].answer = RecipientResult::Fenced);
                     break;
@@ -225,8 +239,9 @@ impl Transmitter {
                 let later = asked.split_off(asked.len().min(room));
                 what.fence.settled(&sent).await;
                 let HostReplies { answers, further, notifies, encryption, is_us, failure } =
-                    self.transact_by_any_path(what, &candidate, connector, &asked).await;
-                if let Some(failure) = failure {
+                    self.transact(what, &candidate, connector, path, &asked).await;
+                let is_unreached = failure.as_ref().is_some_and(|it| it.1.is_unreached());
+                if let Some(failure) = failure.filter(|_| path == Path::Direct) {
                     self.note_failure(what, &candidate, *failure);
                 }
                 if is_us {
@@ -244,6 +259,7 @@ impl Transmitter {
                     sent[*index].hear(Sent {
                         host,
                         mx,
+                        is_unreached,
                         time,
                         notifies,
                         encryption,
@@ -256,9 +272,11 @@ impl Transmitter {
                 asked = surplus.chain(later).collect();
             }
         }
-        let usable =
-            hosts.iter().filter(|host| own_preference.is_none_or(|own| host.preference < own));
-        usable.for_each(|host| self.note_down(what, host, &mut sent));
+        if path == Path::Direct {
+            let usable =
+                hosts.iter().filter(|host| own_preference.is_none_or(|own| host.preference < own));
+            usable.for_each(|host| self.note_down(what, host, wanted, &mut sent));
+        }
         sent.iter_mut().for_each(Sent::decide);
         sent
     }
@@ -268,18 +286,21 @@ impl Transmitter {
     async fn next_host(
         &self,
         what: &Transmission<'_>,
+        path: Path,
         tries: &mut Tries,
     ) -> Option<(Candidate, Option<Raced>, Option<OwnedSemaphorePermit>)> {
-        let is_up = |host: &Candidate| self.down.is_down(host.address).is_none();
+        let is_up = |host: &Candidate| match path {
+            Path::Direct => self.down.is_down(host.address).is_none(),
+            Path::Through(_) => what.egress(host).is_some(),
+        };
         let first = tries.next(is_up)?;
         let permit = self.hosts.enter(first.address, what.is_own).await;
         let client = &what.destination.client;
         let ends = |host: &Candidate| self.ends(what, host);
-        let has_detour = |ends| self.detours.has(ends, self.clock.instant());
         let rival = tries
             .rival(&first, is_up)
             .filter(|_| client.via.is_none() && !self.pool.has(first.address))
-            .filter(|_| !ends(&first).is_some_and(has_detour));
+            .filter(|_| path == Path::Direct);
         let Some((rival, (from, rival_from))) =
             rival.and_then(|it| ends(&first).zip(ends(&it)).map(|ends| (it, ends)))
         else {
@@ -308,48 +329,91 @@ impl Transmitter {
 
     /// Has deferred mail follow when a host is back, and explains why the host was left out, if
     /// nothing tells more.
-    fn note_down(&self, what: &Transmission<'_>, host: &Candidate, sent: &mut [Sent]) {
-        let is_deferred =
-            |sent: &Sent| matches!(sent.answer, RecipientResult::Deferred { elsewhere: true, .. });
-        if !sent.iter().any(is_deferred) {
+    fn note_down(
+        &self,
+        what: &Transmission<'_>,
+        host: &Candidate,
+        wanted: &[usize],
+        sent: &mut [Sent],
+    ) {
+        let is_deferred = |index: &usize| {
+            matches!(sent[*index].answer, RecipientResult::Deferred { elsewhere: true, .. })
+        };
+        if !wanted.iter().any(is_deferred) {
             return;
         }
         if let Some(message) = what.message {
             self.down.wait_for(host.address, message);
         }
-        let Some((cause, left)) = self.down.is_down(host.address) else { return };
+        let Some((cause, _)) = self.down.is_down(host.address) else { return };
         let text = format!(
-            "retry time not reached for host {} [{}]: {cause}, asked again in {}",
+            "retry time not reached for host {} [{}]: {cause}",
             host.name,
-            host.address.ip(),
-            format_duration(Duration::from_secs(left.as_secs() + 1)),
+            host.address.ip()
         );
-        for slot in sent.iter_mut().filter(|slot| slot.is_open()) {
-            let answer = RecipientResult::Deferred { text: text.clone(), elsewhere: true, cause };
-            slot.hear(Sent { mx: Some(host.mx), ..Sent::new(answer) });
+        let answer = RecipientResult::Deferred { why: text.into(), elsewhere: true, cause };
+        for index in wanted {
+            if sent[*index].is_open() {
+                let skipped = Sent::new(answer.clone());
+                sent[*index].hear(Sent { mx: Some(host.mx), is_unreached: true, ..skipped });
+            }
         }
     }
 
     /// Finds out whether a host that is down is back.
     pub(crate) async fn probe(&self, way: Way) {
         let address = way.line.to;
-        match self.greet(&way.line, &way.name).await {
-            Ok(()) => self.down.mark_up(address),
-            Err(error) if has_answered(&error) => self.down.mark_up(address),
-            Err(error) if paths::is_unreached(&error) && self.is_reached_by_another(&way).await => {
-                self.down.mark_up(address)
+        match self.greet(&way.line, &way.name, CONNECT_TIMEOUT).await {
+            Err(error) if !has_answered(&error) => {
+                self.down.mark_down(way, error.cause(), PROBE_PAUSE_MAX);
             }
-            Err(error) => self.down.mark_down(way, error.cause(), PROBE_PAUSE_MAX),
+            _ => self.note_reached((way.line.from, address)),
         }
         self.down.probed(address);
     }
 
     /// Opens a session, and ends it.
-    async fn greet(&self, line: &ConnectionKey, name: &str) -> Result<(), SessionError> {
+    async fn greet(
+        &self,
+        line: &ConnectionKey,
+        name: &str,
+        limit: Duration,
+    ) -> Result<(), SessionError> {
         let remote = Remote { line, name, token: None, tracer: &self.tracer };
         let tokens = self.tokens.as_ref();
-        open(&*self.connector, tokens, remote, &self.name, CONNECT_TIMEOUT).await?.quit().await;
+        open(&*self.connector, tokens, remote, &self.name, limit).await?.quit().await;
         Ok(())
+    }
+
+    /// Describes the connection to a host by a path.
+    fn line(
+        &self,
+        what: &Transmission<'_>,
+        candidate: &Candidate,
+        path: Path,
+    ) -> Result<ConnectionKey, SessionError> {
+        let name = what.destination.client.source.as_deref();
+        let source = match self.sources.choose(name, what.personality, candidate.address.ip()) {
+            Ok(source) => source,
+            // A demo has none of the site's source addresses.
+            Err(_) if crate::sys::sandbox::sink().is_some() => None,
+            Err(error) => {
+                return Err(SessionError::Connect {
+                    text: error.to_string(),
+                    cause: Cause::NoRoute,
+                });
+            }
+        };
+        let from = source.map(|source| source.address);
+        let sender = what.mail.original_sender.as_ref().unwrap_or(&what.mail.sender);
+        let mut line = ConnectionKey::new(what.destination, candidate, from, sender)?;
+        if let Path::Through(node) = path {
+            line.exit = what.egress(candidate).map(|egress| Box::new(Exit { node, egress }));
+        }
+        if line.identity.helo_name.is_none() && line.exit.is_none() {
+            line.identity.helo_name = source.and_then(|source| source.helo_name.clone());
+        }
+        Ok(line)
     }
 
     /// Runs one transaction with one host, for the recipients at the indexes `asked`.
@@ -362,29 +426,10 @@ impl Transmitter {
         asked: &[usize],
     ) -> HostReplies {
         let recipients: Vec<Rcpt> = asked.iter().map(|i| what.recipients[*i].clone()).collect();
-        let name = what.destination.client.source.as_deref();
-        let source = match self.sources.choose(name, what.personality, candidate.address.ip()) {
-            Ok(source) => source,
-            // A demo has none of the site's source addresses.
-            Err(_) if crate::sys::sandbox::sink().is_some() => None,
-            Err(error) => {
-                let error =
-                    SessionError::Connect { text: error.to_string(), cause: Cause::NoRoute };
-                return HostReplies::unopened(&error, recipients.len());
-            }
-        };
-        let from = source.map(|source| source.address);
-        let sender = what.mail.original_sender.as_ref().unwrap_or(&what.mail.sender);
-        let mut line = match ConnectionKey::new(what.destination, candidate, from, sender) {
+        let line = match self.line(what, candidate, path) {
             Ok(line) => line,
-            Err(error) => return HostReplies::unopened(&error.into(), recipients.len()),
+            Err(error) => return HostReplies::unopened(&error, recipients.len()),
         };
-        if let Path::Through(node) = path {
-            line.exit = what.egress(candidate).map(|egress| Box::new(Exit { node, egress }));
-        }
-        if line.identity.helo_name.is_none() && line.exit.is_none() {
-            line.identity.helo_name = source.and_then(|source| source.helo_name.clone());
-        }
         // Number of transactions that a connection had carried when the host accepted no more over
         // it.
         let mut limit = None;
@@ -409,19 +454,21 @@ impl Transmitter {
             session.quit().await;
         }
         let opened = tokio::select! {
-            opened = self.open(what, candidate, connector, path, &line) => opened,
+            opened = self.open(what, candidate, connector, &line) => opened,
             () = what.fence.broken() => Err(SessionError::Fenced),
         };
         match opened {
             Ok(session) if self.is_us(candidate, &session) => {
                 session.quit().await;
                 let text = format!(
-                    "5.4.6 remote host address is the local host: {} greets as this cluster",
+                    "remote host address is the local host: {} greets as this cluster",
                     candidate.name
                 );
+                let why = Diagnostic::local(Status::LOOP, &text);
                 // It ranks below the failure of any better host.
-                let error = SessionError::Connect { text, cause: Cause::NoRoute };
-                HostReplies { is_us: true, ..HostReplies::unopened(&error, recipients.len()) }
+                let answer =
+                    RecipientResult::Deferred { why, elsewhere: true, cause: Cause::NoRoute };
+                HostReplies { is_us: true, ..HostReplies::all(answer, recipients.len()) }
             }
             Ok(mut session) => {
                 session.counted = counted;
@@ -521,16 +568,14 @@ impl Transmitter {
         what: &Transmission<'_>,
         candidate: &Candidate,
         connector: &dyn Connector,
-        path: Path,
         line: &ConnectionKey,
     ) -> Result<Session, SessionError> {
         let remote = Remote { line, name: &candidate.name, token: None, tracer: &self.tracer };
         let tokens = self.tokens.as_ref();
-        let limit = if path == Path::Direct { CONNECT_TIMEOUT } else { SECOND_CONNECT_TIMEOUT };
-        let opened = open(connector, tokens, remote, &self.name, limit).await;
+        let opened = open(connector, tokens, remote, &self.name, CONNECT_TIMEOUT).await;
         self.count(what, candidate, line, &opened);
-        if opened.as_ref().err().is_none_or(has_answered) {
-            self.down.mark_up(candidate.address);
+        if line.exit.is_none() && opened.as_ref().err().is_none_or(has_answered) {
+            self.note_reached((line.from, candidate.address));
         }
         opened
     }
@@ -550,13 +595,8 @@ impl Transmitter {
         }
         let rule = (what.retry)(DeliveryError { cause, mx: Some(host.mx) });
         let domain = what.recipients.first().map_or("", |to| AddrSpec::new(&to.address).domain());
-        let way = Way {
-            name: host.name.clone(),
-            line: ConnectionKey { exit: None, ..line },
-            domain: domain.to_owned(),
-            is_own: what.is_own,
-            egress: what.egress(host),
-        };
+        let way =
+            Way { name: host.name.clone(), line, domain: domain.to_owned(), is_own: what.is_own };
         self.down.mark_down(way, cause, rule.next(Duration::ZERO).unwrap_or(PROBE_PAUSE_MAX));
     }
 }
@@ -567,5 +607,5 @@ fn is_without_route(answer: &RecipientResult) -> bool {
 
 /// A host that answers is not down, even if it is busy or has no TLS, which others may not need.
 const fn has_answered(error: &SessionError) -> bool {
-    matches!(error, SessionError::Refused { .. } | SessionError::Tls(_) | SessionError::Auth(_))
+    matches!(error, SessionError::Refused { .. } | SessionError::Tls(_) | SessionError::Auth { .. })
 }

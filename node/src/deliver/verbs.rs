@@ -86,6 +86,7 @@ pub(super) async fn give_up(
         address: result.address.key.clone(),
         verdict: Verdict::Failed,
         text: result.text.clone(),
+        reason: result.reason,
         host: String::new(),
     };
     let mut outcome = Outcome {

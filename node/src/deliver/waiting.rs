@@ -8,7 +8,7 @@ use std::{
 
 use ppsw_base::MutexExt as _;
 use ppsw_mail::message::Status;
-use ppsw_policy::retry::{Cause, DeliveryError};
+use ppsw_policy::retry::DeliveryError;
 use ppsw_spool::queue::Verdict;
 
 use super::{
@@ -111,13 +111,9 @@ pub(super) fn age<'a>(
                 transport: delivery.destination.transport.clone(),
                 ..Result::without_host(address.clone(), still_due, wait.why.clone())
             };
-            let answer = RecipientResult::Deferred {
-                text: wait.why.clone(),
-                elsewhere: false,
-                cause: Cause::Other,
-            };
+            let answer = RecipientResult::later(wait.why.clone());
             match expiry.is_zero().then(|| attempted.judge(to, answer, None, None)).flatten() {
-                Some(Judgement { verdict: verdict @ Verdict::Failed, text, status }) => {
+                Some(Judgement { verdict: verdict @ Verdict::Failed, text, status, .. }) => {
                     result = Result { verdict, text, status, ..result };
                 }
                 _ if is_put_off || !attempted.reports(std::slice::from_ref(&result)).is_empty() => {

@@ -7,7 +7,10 @@ use ppsw_manage::Decision;
 use ppsw_spool::queue::BodyReader;
 
 use super::{Job, discarded, done};
-use crate::{client::envelope::RecipientResult, deliver::derived::derive};
+use crate::{
+    client::{diagnostic::Diagnostic, envelope::RecipientResult},
+    deliver::derived::derive,
+};
 
 pub(super) const AUTOMATIC: &str = "it is automatic mail";
 
@@ -63,7 +66,7 @@ impl Job<'_> {
             None => {
                 let text = "5.6.0 the first word of your reply must be approve, reject or discard, \
                             above any quotation and in a line without a question mark";
-                return Ok(RecipientResult::Failed(text.to_owned()));
+                return Ok(RecipientResult::Failed(Diagnostic::coded(text)));
             }
         };
         let by = self.received.authors.first().unwrap_or(&self.message.envelope.sender).clone();

@@ -35,10 +35,11 @@ use ppsw_mail::{
     message::{HeaderBuilder, local_origin},
 };
 use ppsw_manage::{Decision, Site};
-use ppsw_policy::{Configuration, dns::Dns, rate::Rates, retry::Cause};
+use ppsw_policy::{Configuration, dns::Dns, rate::Rates};
 use ppsw_spool::queue::{Created, QueuedMessage, Replica, Spool};
 use tokio::sync::watch;
 
+use crate::client::diagnostic::Diagnostic;
 use crate::{
     auth::{provenance::kind_of, sign},
     client::{envelope::RecipientResult, traits::Whole},
@@ -147,9 +148,11 @@ impl ListProgram for Lists {
         let local = full.as_deref().unwrap_or(local);
         let exists = |name: &str| configuration.tables().has(&format!("lists/{name}/members"));
         let Some((name, purpose)) = purpose(local, exists) else {
-            return Processed::from(RecipientResult::Failed(format!(
-                "5.1.1 there is no list {local}"
-            )));
+            let why = Diagnostic::local(
+                ppsw_base::Status::UNKNOWN_USER,
+                &format!("there is no list {local}"),
+            );
+            return Processed::from(RecipientResult::Failed(why));
         };
         let name = name.to_ascii_lowercase();
         let list = List { name: &name, domain };
@@ -271,14 +274,14 @@ impl ListDeps {
 fn later(message: &QueuedMessage, now: UnixMs, text: String) -> RecipientResult {
     let age = now.since(message.envelope.received);
     if age > SOON_MAX {
-        return RecipientResult::Deferred { text, elsewhere: false, cause: Cause::Other };
+        return RecipientResult::later(text);
     }
     let wait = (age / 4).clamp(RETRY_MIN, RETRY_MAX);
-    RecipientResult::Suspended { text, until: now.plus(wait) }
+    RecipientResult::Suspended { text, rule: None, until: now.plus(wait) }
 }
 
 /// Ends the delivery to a list's address. The mail log shows the text, which says what the list has done.
-fn done(text: impl Into<String>) -> RecipientResult {
+fn done(text: impl Into<Diagnostic>) -> RecipientResult {
     RecipientResult::Delivered(text.into())
 }
 
@@ -359,7 +362,7 @@ impl Job<'_> {
     /// Refuses a command. The bounce is an automatic reply, too.
     async fn refuse(&self, text: &str) -> RecipientResult {
         match self.may_reply_to(&AddrSpec::new(&self.message.envelope.sender).key()).await {
-            true => RecipientResult::Failed(text.to_owned()),
+            true => RecipientResult::Failed(Diagnostic::coded(text)),
             false => discarded(TOO_MANY_REPLIES),
         }
     }

@@ -82,7 +82,7 @@ impl Job<'_> {
     pub(super) async fn summarise(&mut self, due: UnixMs) -> Result<RecipientResult, String> {
         if self.parts().clock.now() < due {
             let text = "the next summary for the moderators is not due yet".to_owned();
-            return Ok(RecipientResult::Suspended { text, until: due });
+            return Ok(RecipientResult::Suspended { text, rule: None, until: due });
         }
         let (plane, mut held) = (&self.parts().plane, Vec::new());
         for recipient in held_recipients(&self.list) {

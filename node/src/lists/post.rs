@@ -17,14 +17,14 @@ use crate::{
         provenance::{inferred, signing_domain},
         sign::{Form, SharedHash, Signer, sign},
     },
-    client::envelope::RecipientResult,
+    client::{diagnostic::Diagnostic, envelope::RecipientResult},
     deliver::derived::derive,
 };
 
 /// Returns the answer for a post that reaches neither members nor moderators.
 pub(super) fn refusal(verdict: &Verdict) -> Option<RecipientResult> {
     match verdict {
-        Verdict::Refuse(why) => Some(RecipientResult::Failed(why.clone())),
+        Verdict::Refuse(why) => Some(RecipientResult::Failed(Diagnostic::coded(why))),
         Verdict::Discard(why) => Some(discarded(why)),
         Verdict::Distribute | Verdict::Moderate(_) | Verdict::Confirm(_) => None,
     }
@@ -53,7 +53,7 @@ impl Job<'_> {
         let mut composed = self.compose(settings.clone(), Author::Kept).await;
         if composed.body_start == self.head.bytes.len() && !self.head.is_whole() {
             let text = "5.3.4 the header is too long, or no empty line separates it from the body";
-            return Ok(RecipientResult::Failed(text.to_owned()));
+            return Ok(RecipientResult::Failed(Diagnostic::coded(text)));
         }
         match Box::pin(self.author(&settings, &provenance, &composed)).await? {
             Author::Kept => self.sign(&mut composed, &provenance).await?,

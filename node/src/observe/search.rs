@@ -4,7 +4,7 @@ mod queries;
 
 use std::{
     io,
-    path::{Path, PathBuf},
+    path::Path,
     sync::{Arc, Mutex},
     thread,
     time::{Duration, Instant},
@@ -85,9 +85,9 @@ impl Searcher {
         Self { index: Arc::new(Index::new(log.clone())), log, history, searches, quick_searches }
     }
 
-    /// Returns the file to which events are written now.
-    pub(crate) fn newest_file(&self) -> PathBuf {
-        self.log.dir.join(self.log.prefix)
+    /// Returns the place of the mail log and its rotated files.
+    pub(crate) fn mail_log(&self) -> Place {
+        self.log.clone()
     }
 
     /// Starts the thread that indexes the last week of the mail log while `is_needed` says so.

@@ -18,7 +18,7 @@ use ppsw_proto::control::{self as pb, FaultKind};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::hooks::Hooks;
-use crate::client::{connect::TcpConnector, detours};
+use crate::client::connect::{TcpConnector, is_shared};
 
 #[async_trait]
 impl HealingHooks for Hooks {
@@ -27,11 +27,7 @@ impl HealingHooks for Hooks {
             return Vec::new();
         };
         let Some(running) = self.live.running() else { return Vec::new() };
-        let mut names = Vec::new();
-        // No stranger controls these.
-        for name in [".", &running.options().qualify_domain] {
-            names.push(check(FaultKind::Resolver, name, dns.finds(name)));
-        }
+        let names = dns.check(&running.options().qualify_domain);
         let facts = facts(&front.host_name);
         let mut scans = Vec::new();
         for (name, filter) in running.used_filters() {
@@ -40,13 +36,17 @@ impl HealingHooks for Hooks {
                 scans.push(check(FaultKind::Scanner, name, Filters::works(filter, &facts)));
             }
         }
-        let (names, scans) = tokio::join!(join_all(names), join_all(scans));
+        let (names, scans) = tokio::join!(names, join_all(scans));
         [names, scans].concat()
     }
 
     fn faults(&self) -> Vec<pb::NodeFault> {
         let detours = self.parts.get().into_iter().flat_map(|(_, deliverer)| deliverer.faults());
         detours.chain(self.dns.get().and_then(|dns| dns.fault())).collect()
+    }
+
+    fn detours(&self) -> Vec<pb::Detour> {
+        self.parts.get().map(|(_, deliverer)| deliverer.detours()).unwrap_or_default()
     }
 
     async fn resolve(&self, request: pb::ResolveRequest) -> Option<Bytes> {
@@ -61,7 +61,7 @@ impl HealingHooks for Hooks {
         let parts = self.parts.get().zip(self.sources.get());
         let ((front, _), sources) =
             parts.ok_or_else(|| io::Error::other("the node is starting"))?;
-        if !detours::is_shared(to) {
+        if !is_shared(to) {
             return Err(io::ErrorKind::NetworkUnreachable.into());
         }
         let source = sources

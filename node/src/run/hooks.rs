@@ -294,7 +294,7 @@ impl ConfigurationHooks for Hooks {
     ) -> Result<pb::PushImpact, HookError> {
         let new = live::configuration_of(&*new).ok_or(Starting)?;
         let running = self.live.running().ok_or(Starting)?;
-        let log = self.searcher.get().ok_or(Starting)?.newest_file();
+        let log = self.searcher.get().ok_or(Starting)?.mail_log();
         let baseline = self.grace.get().and_then(|grace| grace.baseline.clone());
         // The simulation never waits, so it needs a thread of its own.
         let assess = move || {

@@ -1,13 +1,13 @@
-//! Finds out what a pushed version would do to the mail that this node has queued or recently accepted.
+//! Finds out what a new version would do to the mail that this node has queued or recently accepted.
 
 use std::{
     net::SocketAddr,
-    path::Path,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use ppsw_base::{Clock as _, SystemClock, UnixMs};
+use ppsw_control::limits::IMPACT_ADDRESSES_MAX;
 use ppsw_mail::message::date::rfc3339;
 use ppsw_policy::{
     Configuration,
@@ -15,13 +15,14 @@ use ppsw_policy::{
     route::{MessageContext, QueuedRecipient},
 };
 use ppsw_proto::control as pb;
+use ppsw_search::{Place, Since, newest_lines};
 use ppsw_spool::queue::Partition;
 use serde::Deserialize;
 
 use crate::{
     client::reply::printable,
     deliver::traits::{context_of, recipients_of},
-    sys::files,
+    shared::grace::person_of,
 };
 
 /// The time for each of the two samples, for which an operator waits.
@@ -33,8 +34,11 @@ const SAMPLE_MAX: u64 = 5_000;
 /// Recipients of one message in a sample, so that a mailing list does not fill it.
 const PER_MESSAGE_MAX: usize = 100;
 
-/// The end of the mail log that is read: some thousands of messages.
-const LOG_BYTES: u64 = 4 << 20;
+/// The end of the mail log that is read, across rotations: some thousands of messages.
+const LOG_BYTES: usize = 4 << 20;
+
+/// The time for decompressing rotated files.
+const LOG_TIME: Duration = Duration::from_millis(500);
 
 /// Mail that is older than a day is not recent.
 const RECENT_MS: u64 = 24 * 3_600_000;
@@ -102,12 +106,14 @@ impl Case<'_> {
 /// The counts of a sample, and the end of its time.
 struct Sample {
     counts: pb::ImpactCounts,
+    addresses: pb::ImpactAddresses,
     end: Instant,
 }
 
 impl Sample {
     fn begin() -> Self {
-        Self { counts: pb::ImpactCounts::default(), end: SystemClock.instant() + SAMPLE_TIME }
+        let end = SystemClock.instant() + SAMPLE_TIME;
+        Self { counts: pb::ImpactCounts::default(), addresses: pb::ImpactAddresses::default(), end }
     }
 
     fn is_full(&self) -> bool {
@@ -136,17 +142,25 @@ impl Assessment {
         }
     }
 
-    /// Checks the oldest mail in `partitions`, and the newest in the file `log`. Blocks.
-    pub(super) async fn run(mut self, partitions: &[Partition], log: &Path) -> pb::PushImpact {
-        self.impact.queued = Some(self.queued(partitions).await);
-        match files::read_end(log, LOG_BYTES) {
-            Ok(lines) => self.impact.recent = Some(self.recent(&lines).await),
-            Err(error) => self.impact.gaps.push(format!("its mail log cannot be read: {error}")),
+    /// Checks the oldest mail in `partitions`, and the newest in the mail log. Blocks.
+    pub(super) async fn run(mut self, partitions: &[Partition], log: &Place) -> pb::PushImpact {
+        let queued = self.queued(partitions).await;
+        let oldest = UnixMs(SystemClock.now().0.saturating_sub(RECENT_MS));
+        let end = SystemClock.instant() + LOG_TIME;
+        let (lines, problems) =
+            newest_lines(log, Since::new(oldest.0), LOG_BYTES, || SystemClock.instant() < end);
+        self.impact.gaps.extend(problems);
+        let recent = self.recent(&lines, oldest).await;
+        pb::PushImpact {
+            queued: Some(queued.counts),
+            queued_addresses: Some(queued.addresses),
+            recent: Some(recent.counts),
+            recent_addresses: Some(recent.addresses),
+            ..self.impact
         }
-        self.impact
     }
 
-    async fn queued(&mut self, partitions: &[Partition]) -> pb::ImpactCounts {
+    async fn queued(&mut self, partitions: &[Partition]) -> Sample {
         let mut sample = Sample::begin();
         for partition in partitions {
             self.impact.partitions.push(partition.id());
@@ -157,24 +171,25 @@ impl Assessment {
                 sample.counts.partial |= open.next().is_some();
                 for recipient in recipients_of(&message, &numbers) {
                     if sample.is_full() {
-                        return pb::ImpactCounts { partial: true, ..sample.counts };
+                        sample.counts.partial = true;
+                        return sample;
                     }
                     let case = Case { context: context_of(&message), recipient, envelope: None };
-                    self.check(&case, &mut sample.counts).await;
+                    self.check(&case, &mut sample).await;
                 }
             }
         }
-        sample.counts
+        sample
     }
 
-    async fn recent(&mut self, lines: &[u8]) -> pb::ImpactCounts {
+    async fn recent(&mut self, lines: &[u8], oldest: UnixMs) -> Sample {
         let mut sample = Sample::begin();
-        let oldest = rfc3339(UnixMs(SystemClock.now().0.saturating_sub(RECENT_MS)));
+        let oldest = rfc3339(oldest);
         for line in lines.rsplit(|byte| *byte == b'\n') {
             // The first and the last line may be incomplete, and other events have other members.
             let Ok(logged) = serde_json::from_slice::<Logged>(line) else { continue };
             if logged.time < oldest {
-                return sample.counts;
+                return sample;
             }
             if logged.event != "arrival" || logged.discarded {
                 continue;
@@ -187,25 +202,39 @@ impl Assessment {
             };
             for address in logged.recipients.iter().take(PER_MESSAGE_MAX) {
                 if sample.is_full() {
-                    return pb::ImpactCounts { partial: true, ..sample.counts };
+                    sample.counts.partial = true;
+                    return sample;
                 }
                 let recipient = QueuedRecipient { address, ancestors: Vec::new() };
                 let case = Case { context, recipient, envelope: logged.envelope(address) };
-                self.check(&case, &mut sample.counts).await;
+                self.check(&case, &mut sample).await;
             }
         }
-        sample.counts.partial |= lines.len() as u64 == LOG_BYTES;
-        sample.counts
+        sample.counts.partial |= lines.len() >= LOG_BYTES;
+        sample
     }
 
-    async fn check(&mut self, case: &Case<'_>, counts: &mut pb::ImpactCounts) {
+    async fn check(&mut self, case: &Case<'_>, sample: &mut Sample) {
+        let Sample { counts, addresses, .. } = sample;
+        let person = person_of(case.recipient.address);
+        let note = |all: &mut Vec<String>| {
+            if all.len() < IMPACT_ADDRESSES_MAX && !all.contains(&person) {
+                all.push(person.clone());
+            }
+        };
         counts.checked += 1;
+        note(&mut addresses.checked);
         match case.difference(&self.push).await {
             Some(Difference::Refused(why)) => {
                 counts.refused += 1;
+                note(&mut addresses.refused);
+                note(&mut addresses.affected);
                 self.add_example(case.recipient.address, &why);
             }
-            Some(Difference::Rerouted) => counts.rerouted += 1,
+            Some(Difference::Rerouted) => {
+                counts.rerouted += 1;
+                note(&mut addresses.affected);
+            }
             None => {}
         }
         let Some((running, new)) = &self.repair else { return };

@@ -63,6 +63,7 @@ async fn start_plane(config: &NodeConfig, hooks: Arc<Hooks>) -> Result<Plane, Pl
         takeover_grace: config.takeover_grace,
         drain_notice: config.drain_notice,
         self_healing: config.self_healing,
+        lend_address: config.lend_address,
         segment_bytes: config.segment_bytes,
         cache_bytes: config.cache_bytes,
     };

@@ -256,6 +256,14 @@ impl Node<'_> {
                 let plane = plane.clone();
                 Arc::new(move || plane.confirmed_clock())
             },
+            may_use_clock: {
+                let plane = plane.clone();
+                Arc::new(move || plane.may_use_clock())
+            },
+            stands_in_for: {
+                let plane = plane.clone();
+                Arc::new(move |partition| plane.stands_in_for(partition))
+            },
             tickets: hooks.tickets.clone(),
             loops: LoopGuard::new(&plane.cluster_id()),
             keys: keys.clone(),
@@ -433,6 +441,7 @@ impl Node<'_> {
         let pacing = crate::deliver::Pacing {
             queues: Arc::clone(deliverer.destinations()),
             node: plane.node(),
+            public_addresses: self.config.sources().public_addresses(),
             is_alone: Box::new(move || plane.sharing().len() <= 1),
         };
         let traffic = hooks.traffic.get_or_init(|| Arc::new(self.traffic()));

@@ -1,13 +1,19 @@
 //! The grace period after a push, as sessions and deliveries see it.
 
-use std::sync::{
-    Arc, Mutex,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use ppsw_base::{Clock as _, MutexExt as _, SystemClock};
 use ppsw_control::Suspension;
+use ppsw_mail::AddrSpec;
 use ppsw_policy::Configuration;
+
+const ALARMING_ADDRESSES: usize = 2;
 
 /// A time in which the failures that a push has caused are temporary.
 #[derive(Debug)]
@@ -15,17 +21,37 @@ pub struct Grace {
     pub(crate) suspension: Suspension,
     /// The configuration before the push. `None`: this node does not have it.
     pub(crate) baseline: Option<Arc<Configuration>>,
-    has_deferred: AtomicBool,
+    /// The first few people whose mail the new version refuses.
+    refused: Mutex<BTreeSet<String>>,
+    /// Mail has failed on a route that the new version has given it.
+    has_bad_route: AtomicBool,
 }
 
 impl Grace {
-    pub(crate) fn note_deferral(&self) {
-        self.has_deferred.store(true, Ordering::Relaxed);
+    /// Notes that mail for an address, or from a sender, would have been refused.
+    pub(crate) fn note_refusal(&self, address: &str) {
+        let mut refused = self.refused.locked();
+        if refused.len() < ALARMING_ADDRESSES {
+            refused.insert(person_of(address));
+        }
     }
 
-    pub(crate) fn has_deferred(&self) -> bool {
-        self.has_deferred.load(Ordering::Relaxed)
+    pub(crate) fn note_bad_route(&self) {
+        self.has_bad_route.store(true, Ordering::Relaxed);
     }
+
+    /// Whether the deferred failures are more than the departure of one person would cause.
+    pub(crate) fn has_deferred(&self) -> bool {
+        self.has_bad_route.load(Ordering::Relaxed)
+            || self.refused.locked().len() >= ALARMING_ADDRESSES
+    }
+}
+
+/// Returns an address without its case and its subaddress, so that its variants count as one.
+pub(crate) fn person_of(address: &str) -> String {
+    let address = AddrSpec::new(address);
+    let name = address.local().split('+').next().unwrap_or_default();
+    format!("{name}@{}", address.domain()).to_lowercase()
 }
 
 /// The grace period of this node. Clones share it.
@@ -34,7 +60,12 @@ pub(crate) struct CurrentGrace(Arc<Mutex<Option<Arc<Grace>>>>);
 
 impl CurrentGrace {
     pub(crate) fn begin(&self, suspension: Suspension, baseline: Option<Arc<Configuration>>) {
-        let grace = Grace { suspension, baseline, has_deferred: AtomicBool::new(false) };
+        let grace = Grace {
+            suspension,
+            baseline,
+            refused: Mutex::default(),
+            has_bad_route: AtomicBool::new(false),
+        };
         self.replace(Some(Arc::new(grace)));
     }
 

@@ -16,6 +16,7 @@ use ppsw_policy::route::{ClientOptions, Tls};
 use ppsw_spool::log::LogError;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
+use crate::client::diagnostic::Diagnostic;
 use crate::{
     client::{
         connect::TcpConnector,
@@ -131,9 +132,9 @@ impl Posting {
         session.quit().await;
         match outcome.answers.into_iter().next() {
             Some(RecipientResult::Delivered(_)) => Ended::new(0, ""),
-            Some(RecipientResult::Failed(text)) => Ended::new(EX_UNAVAILABLE, text),
+            Some(RecipientResult::Failed(why)) => Ended::new(EX_UNAVAILABLE, &why.text),
             Some(
-                RecipientResult::Deferred { text, .. }
+                RecipientResult::Deferred { why: Diagnostic { text, .. }, .. }
                 | RecipientResult::Unread(text)
                 | RecipientResult::Suspended { text, .. },
             ) => Ended::new(EX_TEMPFAIL, text),

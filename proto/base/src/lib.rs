@@ -9,7 +9,9 @@ mod ids;
 pub mod levels;
 pub mod people;
 mod provenance;
+mod reason;
 mod review;
+mod status;
 mod sync;
 pub mod units;
 
@@ -18,5 +20,7 @@ pub use envelope::{Envelope, Expansion, Origin, Quarantine, Recipient, TlsDemand
 pub use glob::Glob;
 pub use ids::{MessageId, NODE_IN_ID_MAX, NodeId, PartitionId};
 pub use provenance::{AuthResult, Authentication, FilterVerdict, Provenance, SenderKind};
+pub use reason::Reason;
 pub use review::Review;
+pub use status::Status;
 pub use sync::{MutexExt, RwLockExt};

@@ -1177,7 +1177,7 @@ pub struct StandingRule {
 /// The grace period after a push.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PushGrace {
-    /// The version whose push began it.
+    /// The version whose activation began it.
     #[prost(uint64, tag = "1")]
     pub version: u64,
     /// The version that was active before. 0: the nodes' own directories.
@@ -1209,6 +1209,11 @@ pub struct PushImpact {
     pub repaired: u64,
     #[prost(uint64, tag = "7")]
     pub unrepaired: u64,
+    /// Absent if a node runs version 0.4.0.
+    #[prost(message, optional, tag = "20")]
+    pub queued_addresses: ::core::option::Option<ImpactAddresses>,
+    #[prost(message, optional, tag = "21")]
+    pub recent_addresses: ::core::option::Option<ImpactAddresses>,
 }
 /// Numbers of recipients.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1222,6 +1227,17 @@ pub struct ImpactCounts {
     /// There are more than were checked.
     #[prost(bool, tag = "4")]
     pub partial: bool,
+}
+/// The different recipients in a sample, as far as they are needed to tell a few from many.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImpactAddresses {
+    #[prost(string, repeated, tag = "1")]
+    pub checked: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "2")]
+    pub refused: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Refused or rerouted.
+    #[prost(string, repeated, tag = "3")]
+    pub affected: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Shed {
@@ -2077,6 +2093,9 @@ pub struct ClientNews {
     pub password_uses: ::prost::alloc::vec::Vec<PasswordUse>,
     #[prost(message, repeated, tag = "75")]
     pub traffic: ::prost::alloc::vec::Vec<TrafficSample>,
+    /// With `paces`: the public source addresses in the node's configuration.
+    #[prost(string, repeated, tag = "90")]
+    pub public_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The last login with an application password.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2154,6 +2173,14 @@ pub struct Slowdown {
     /// Nothing has shown yet that the refusals are about the rate.
     #[prost(bool, tag = "8")]
     pub tentative: bool,
+    /// The codes of the reply in `reason`, as in ppsw.queue.v1.Reason. Absent from version 0.4.0 and older ones.
+    #[prost(uint32, optional, tag = "9")]
+    pub code: ::core::option::Option<u32>,
+    #[prost(uint32, tag = "10")]
+    pub status: u32,
+    /// The reply names the source address, so the limit does not concern other addresses.
+    #[prost(bool, tag = "11")]
+    pub of_source: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LearnedLimit {
@@ -2192,7 +2219,7 @@ pub struct DestinationRequest {
 pub struct Remembered {
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// `down`, `slowed` or `callout`.
+    /// `down`, `detour`, `slowed` or `callout`.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -2530,6 +2557,9 @@ pub struct AddressResult {
     pub text: ::prost::alloc::string::String,
     #[prost(string, tag = "60")]
     pub host: ::prost::alloc::string::String,
+    /// An encoded ppsw.queue.v1.Reason. Absent from version 0.4.0 and older ones.
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    pub reason: ::core::option::Option<::prost::bytes::Bytes>,
 }
 /// Nested message and enum types in `AddressResult`.
 pub mod address_result {
@@ -2708,6 +2738,11 @@ pub struct NodeReport {
     /// It leaves its work to the others because of a fault.
     #[prost(bool, tag = "98")]
     pub stands_aside: bool,
+    /// When it will stop standing aside. Absent while its checks fail.
+    #[prost(uint64, optional, tag = "99")]
+    pub returns_at_ms: ::core::option::Option<u64>,
+    #[prost(message, repeated, tag = "100")]
+    pub detours: ::prost::alloc::vec::Vec<Detour>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeFault {
@@ -2743,7 +2778,31 @@ pub struct CheckupReply {
     pub ready: bool,
     #[prost(bool, tag = "3")]
     pub stands_aside: bool,
+    /// It does not connect to mail servers for other nodes.
+    #[prost(bool, tag = "4")]
+    pub withholds_address: bool,
+    #[prost(message, repeated, tag = "5")]
+    pub detours: ::prost::alloc::vec::Vec<Detour>,
 }
+/// A mail server that has accepted a node's mail only from the address of another node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Detour {
+    /// Its IP address and port.
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub host: ::prost::alloc::string::String,
+    /// The node whose address it has accepted.
+    #[prost(uint64, tag = "3")]
+    pub through: u64,
+    /// The other peers that lend their addresses, and have not been turned away.
+    #[prost(uint64, repeated, tag = "4")]
+    pub untried: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReturnToServiceRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReturnToServiceReply {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResolveRequest {
     #[prost(string, tag = "1")]
@@ -5469,6 +5528,31 @@ pub mod node_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "Checkup"));
             self.inner.unary(req, path, codec).await
         }
+        /// Ends the wait of a node that stands aside. Version 0.4.0 does not know it.
+        pub async fn return_to_service(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReturnToServiceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReturnToServiceReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/ReturnToService",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "ReturnToService"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Asks this node's name servers. From feature level 7 on.
         pub async fn resolve(
             &mut self,
@@ -6273,6 +6357,14 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::CheckupRequest>,
         ) -> std::result::Result<tonic::Response<super::CheckupReply>, tonic::Status>;
+        /// Ends the wait of a node that stands aside. Version 0.4.0 does not know it.
+        async fn return_to_service(
+            &self,
+            request: tonic::Request<super::ReturnToServiceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReturnToServiceReply>,
+            tonic::Status,
+        >;
         /// Asks this node's name servers. From feature level 7 on.
         async fn resolve(
             &self,
@@ -6781,6 +6873,51 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CheckupSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/ReturnToService" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReturnToServiceSvc<T: Node>(pub Arc<T>);
+                    impl<
+                        T: Node,
+                    > tonic::server::UnaryService<super::ReturnToServiceRequest>
+                    for ReturnToServiceSvc<T> {
+                        type Response = super::ReturnToServiceReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReturnToServiceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::return_to_service(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReturnToServiceSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

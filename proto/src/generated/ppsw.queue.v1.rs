@@ -142,6 +142,26 @@ pub struct Delivered {
     /// Name of the host that answered, for the message history. The queue itself does not keep it.
     #[prost(string, tag = "60")]
     pub host: ::prost::alloc::string::String,
+    /// Absent after a delivery, and if version 0.4.0 or an older one has written the entry. Those versions ignore it, so it
+    /// needs no new version of the entry.
+    #[prost(message, optional, tag = "6")]
+    pub reason: ::core::option::Option<Reason>,
+}
+/// Why an address was not delivered. Without any field, there are no facts beyond the text.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Reason {
+    /// The code of the server's reply; 0 if no server has replied.
+    #[prost(uint32, tag = "1")]
+    pub code: u32,
+    /// The enhanced status code, as class * 1000000 + subject * 1000 + detail; 0 if there is none.
+    #[prost(uint32, tag = "2")]
+    pub status: u32,
+    /// The standing rule that has suspended the destination.
+    #[prost(uint64, optional, tag = "3")]
+    pub suspended_by: ::core::option::Option<u64>,
+    /// The user who sent the message is locked.
+    #[prost(bool, tag = "4")]
+    pub locked: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Created {
@@ -471,6 +491,9 @@ pub struct Attempt {
     /// 0: as accepted; else one more than the number of its expansion. From version 2 on.
     #[prost(uint32, tag = "7")]
     pub expansion: u32,
+    /// The facts behind `last_error`. See Delivered.reason.
+    #[prost(message, optional, tag = "8")]
+    pub reason: ::core::option::Option<Reason>,
 }
 /// State of a checkpoint of a partition: no message, only what keeps ids unique when the log before it is gone.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -21,6 +21,7 @@ use super::{
     handle::GroupDeps,
     leadership,
     lease::Probation,
+    links::Links,
     machine::{Adapter, Raft},
     network::Factory,
     peers::Peers,
@@ -58,6 +59,7 @@ struct Inner {
     failure: watch::Sender<Option<String>>,
     neighbours: Arc<Neighbours>,
     peers: Arc<Peers>,
+    links: Arc<Links>,
     abstains: Arc<AtomicBool>,
     ends: Arc<LogEnds>,
     /// Runs from the first group on.
@@ -104,6 +106,7 @@ impl Groups {
             failure,
             neighbours,
             peers,
+            links: Arc::default(),
             abstains: Arc::default(),
             ends,
             background: Mutex::default(),
@@ -147,6 +150,7 @@ impl Groups {
             clock: inner.clock.clone(),
             neighbours: inner.neighbours.clone(),
             peers: inner.peers.clone(),
+            links: inner.links.clone(),
             abstains: inner.abstains.clone(),
             catch_up: inner.catch_up.clone(),
             ends: inner.ends.clone(),
@@ -279,6 +283,16 @@ impl Groups {
             }));
         });
         written.await.is_ok()
+    }
+
+    /// Whether the link to a peer has carried large packets with entries since a moment, in either direction.
+    #[must_use]
+    pub fn has_carried_since(&self, peer: NodeId, since: std::time::Instant) -> bool {
+        self.inner.links.has_carried_since(peer, since)
+    }
+
+    pub(super) fn note_arrival(&self, peer: NodeId, bytes: usize) {
+        self.inner.links.note(peer, bytes, || self.inner.clock.instant());
     }
 
     /// Stops or resumes all requests of this node's replicas, so that the others elect new leaders. The

@@ -14,6 +14,7 @@ mod handle;
 mod history;
 mod leadership;
 mod lease;
+mod links;
 mod local;
 mod machine;
 mod membership;

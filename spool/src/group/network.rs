@@ -34,7 +34,9 @@ use super::{
     Dial, GroupId, PeerChannel, ProposeError, Reply,
     catch_up::{self, Piece},
     ends::LogEnds,
-    history, notifications,
+    history,
+    links::Links,
+    notifications,
     peers::Peers,
     promises::{Promises, Sent},
     space::Neighbours,
@@ -61,6 +63,7 @@ pub(crate) struct Factory {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) neighbours: Arc<Neighbours>,
     pub(super) peers: Arc<Peers>,
+    pub(super) links: Arc<Links>,
     /// See [`super::Groups::abstain`].
     pub(super) abstains: Arc<AtomicBool>,
     pub(super) catch_up: Arc<RateLimit>,
@@ -259,9 +262,11 @@ impl Peer {
                 (limit.clone(), Arc::clone(&follower), sending.clone());
             let ends = ends.clone();
             async move {
-                catch_up::admit(&limit, &follower, piece(&request)).await;
+                let piece = piece(&request);
+                let bytes = piece.bytes;
+                catch_up::admit(&limit, &follower, piece).await;
                 // Fails if nobody reads the replies any longer.
-                let _ = sending.send(Sent::now(&request));
+                let _ = sending.send((Sent::now(&request), bytes));
                 let mut request = append_to_wire(target, request, ends.tell(node));
                 if let Some(store) = store {
                     add_history(&store, &mut request).await;
@@ -309,8 +314,8 @@ struct Exchange {
     of: Factory,
     node: NodeId,
     replies: tonic::Streaming<wire::AppendReply>,
-    /// The requests that are not answered yet. The peer answers each of them, in order.
-    sent: mpsc::UnboundedReceiver<Sent>,
+    /// The requests that are not answered yet, with the size of their entries. The peer answers each of them, in order.
+    sent: mpsc::UnboundedReceiver<(Sent, usize)>,
 }
 
 impl Exchange {
@@ -327,7 +332,10 @@ impl Exchange {
             let was_idle = self.sent.is_empty();
             match timeout(limits::APPEND_IDLE_MAX, self.replies.message()).await {
                 Ok(Ok(Some(reply))) => {
-                    let Ok(sent) = self.sent.try_recv() else { return Some(Err(nonsense())) };
+                    let Ok((sent, bytes)) = self.sent.try_recv() else {
+                        return Some(Err(nonsense()));
+                    };
+                    self.of.links.note(self.node, bytes, || self.of.clock.instant());
                     self.of.note(self.node, sent, &reply);
                     return Some(Ok(reply));
                 }

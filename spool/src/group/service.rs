@@ -75,6 +75,8 @@ impl Service {
         group: &Group,
         request: &wire::AppendRequest,
     ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
+        let bytes = request.entries.iter().map(|entry| entry.payload.len()).sum();
+        self.groups.note_arrival(caller(request.ends.as_ref()), bytes);
         self.hear(request.ends.as_ref())?;
         divergence::check(group, self.groups.ends(), request).await?;
         append_from_wire(request)

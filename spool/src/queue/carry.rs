@@ -16,7 +16,7 @@ use tracing::{debug, info, warn};
 use super::{
     BodyReader,
     entry::{self, BodyBytes, DERIVE_VERSION, Rest, Tried},
-    message::{Body, QueuedMessage},
+    message::{Attempt, Body, QueuedMessage},
     replica::Replica,
 };
 use crate::{
@@ -275,7 +275,7 @@ impl Replica {
 }
 
 fn forget_errors(message: &mut QueuedMessage) {
-    message.recipients.iter_mut().for_each(|attempt| attempt.last_error.clear());
+    message.recipients.iter_mut().for_each(Attempt::forget_error);
 }
 
 /// Registers the chunks of a rewrite as an upload in progress.

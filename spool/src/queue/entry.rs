@@ -1,6 +1,7 @@
 //! The log entries of a partition: conversion between our types and bytes.
 
 mod convert;
+pub(super) mod reason;
 
 use bytes::Bytes;
 pub(super) use convert::{

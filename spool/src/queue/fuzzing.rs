@@ -107,7 +107,8 @@ mod tests {
                     _ => Verdict::Deferred { next_due: ppsw_base::UnixMs(7) },
                 };
                 let (address, text, host) = ("a@x".into(), "x".into(), "y".into());
-                let result = Delivered { recipient, address, verdict, text, host };
+                let result =
+                    Delivered { recipient, address, verdict, text, reason: <_>::default(), host };
                 outcome(&Outcome {
                     message: id(number),
                     results: vec![result],

@@ -3,7 +3,7 @@
 use std::{any::Any, collections::BTreeSet, fmt, sync::Arc};
 
 use bytes::Bytes;
-use ppsw_base::{Envelope, Expansion, MessageId, Recipient, SenderKind, UnixMs};
+use ppsw_base::{Envelope, Expansion, MessageId, Reason, Recipient, SenderKind, UnixMs};
 
 use crate::limits::EXPAND_PART_BYTES;
 
@@ -51,6 +51,8 @@ pub struct Attempt {
     pub attempts: u32,
     /// Reply of the last failure, at most 1 KiB.
     pub last_error: String,
+    /// The facts behind `last_error`.
+    pub reason: Reason,
     /// When the next attempt is due.
     pub next_due: UnixMs,
     /// Finished addresses that this recipient led to (by aliases): delivered, failed and reported,
@@ -62,6 +64,12 @@ pub struct Attempt {
 }
 
 impl Attempt {
+    /// Makes the record of the recipient shorter.
+    pub(super) fn forget_error(&mut self) {
+        self.last_error.clear();
+        self.reason = Reason::Other;
+    }
+
     /// Whether this recipient still has to be delivered.
     #[must_use]
     pub fn is_open(&self) -> bool {
@@ -155,6 +163,8 @@ pub struct Delivered {
     pub verdict: Verdict,
     /// Reply of the next hop, or our own reason; at most 1 KiB.
     pub text: String,
+    /// The facts behind `text`, unless the address was delivered.
+    pub reason: Reason,
     /// Name of the host that answered; empty if none did.
     pub host: String,
 }

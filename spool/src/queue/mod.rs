@@ -39,6 +39,7 @@ pub use carry::CarryError;
 pub use checkpoint::Checkpoints;
 pub use derive::Draft;
 pub use entry::DERIVE_VERSION;
+pub use entry::reason::{read_reason, write_reason};
 pub use import::Import;
 pub use index::{Summary, quarantine_key};
 pub use machine::accepted_total;

@@ -37,6 +37,7 @@ fn outcome(message: MessageId, recipient: u32, verdict: Verdict, finish: bool) -
     Outcome {
         message,
         results: vec![Delivered {
+            reason: ppsw_base::Reason::Other,
             recipient,
             address: format!("r{recipient}@example.org"),
             verdict,

@@ -19,10 +19,11 @@ use std::{
 };
 
 /// Folders of the crates that follow the rules.
-const CRATES: [&str; 18] = [
+const CRATES: [&str; 19] = [
     "proto/base",
     "proto",
     "spool",
+    "control/healing",
     "control",
     "node/mail",
     "node/auth",

@@ -84,7 +84,8 @@ fn rollback_saves_the_mail_that_a_push_refuses() {
     cluster.restart_sink();
     retry(&cluster);
     wait_for_errors(&cluster, "of the push of version");
-    wait_for_gauge(&cluster, true);
+    // One address may be a departure, which wakes nobody.
+    wait_for_gauge(&cluster, false);
     assert!(cluster.ctl(&["status"]).1.contains("are deferred until"));
 
     // A node finds the previous version again after a restart.
@@ -101,6 +102,34 @@ fn rollback_saves_the_mail_that_a_push_refuses() {
     wait_for_empty_queue(&cluster);
     wait_for_gauge(&cluster, false);
     assert_eq!(failures(&cluster), 1);
+}
+
+#[test]
+fn wrong_rollback_is_guarded_after_the_logs_were_rotated() {
+    let cluster = start();
+    let aliases: Vec<String> = (0..BACKLOG).map(|number| format!("u{number}")).collect();
+    let lines: String =
+        aliases.iter().map(|it| format!("{it}: spqr1@hermes.cam.ac.uk\n")).collect();
+    let version = push(&cluster, &format!("{LINE}{lines}"))["version"].as_u64().unwrap();
+    for alias in &aliases {
+        let to = format!("{alias}@botolph.cam.ac.uk");
+        send_message(cluster.node(1).smart, "a@example.org", &[&to], CONTENT).unwrap();
+    }
+    let log = cluster.dir().join("node-1/log/events.jsonl");
+    wait_for("the deliveries in the log", PATIENCE, || {
+        (fs::read_to_string(&log).ok()?.matches("\"completed\"").count() == BACKLOG).then_some(())
+    });
+    fs::rename(&log, log.with_extension("jsonl.1")).unwrap();
+
+    let roll_back = |version: u64| {
+        cluster.ctl_json(&["tables", "rollback", &version.to_string(), "--reason", "a test"])
+    };
+    let rolled = roll_back(version - 1);
+    assert_eq!(rolled["impact"]["recent"]["refused"], BACKLOG, "{rolled}");
+    assert_eq!(reply_to(&cluster, "u0@botolph.cam.ac.uk"), 450);
+    wait_for_gauge(&cluster, true);
+    assert_eq!(roll_back(version)["push_grace"], Value::Null);
+    wait_for_gauge(&cluster, false);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use clap::{Subcommand, builder::NonEmptyStringValueParser as NonEmpty};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DestinationCommand {
-    /// Show hosts that are down, slowdowns and the answers to callouts.
+    /// Show hosts that are down, detours, slowdowns and the answers to callouts.
     Show {
         /// A domain, an address, a host, an IP address, or the name of a `destination`. Without it, callouts are left out.
         #[arg(value_parser = NonEmpty::new())]

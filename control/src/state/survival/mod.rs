@@ -5,6 +5,7 @@
 
 mod members;
 mod quorums;
+mod ways;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +16,7 @@ use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
 
 pub(super) use self::quorums::voter_sets;
-use self::{members::Members, quorums::Quorums};
+use self::{members::Members, quorums::Quorums, ways::OnlyWays};
 use super::{CONTROL_GROUP, layout::Layout, unknown::are_down};
 
 /// A line names at most this many partitions in one list.
@@ -36,6 +37,8 @@ pub struct Survival {
     tight: Vec<u32>,
     members: Members,
     groups: Vec<Quorums>,
+    only_ways: OnlyWays,
+    feature_level: u32,
 }
 
 /// The result of losing all nodes of a site.
@@ -60,6 +63,9 @@ pub enum UnsafeStop {
     /// The cluster has too few nodes to do without this one, however healthy they are.
     #[error("{0}")]
     TooFew(String),
+    /// Some destination takes mail only from its address. A stranger's server can cause this, so it is only a warning.
+    #[error("{0}")]
+    OnlyWay(String),
 }
 
 impl Survival {
@@ -77,6 +83,8 @@ impl Survival {
             stopped: ids(groups.iter().filter(|group| !group.works())),
             leaderless,
             tight: ids(groups.iter().filter(|group| spare(group) == 0)),
+            only_ways: OnlyWays::of(status, &members),
+            feature_level: status.settings.unwrap_or_default().feature_level,
             members,
             groups,
         };
@@ -121,6 +129,14 @@ impl Survival {
                 groups => format!("unreachable; it keeps its votes in {}", names(groups)),
             });
         }
+        if let Some(report) =
+            node.report.as_ref().filter(|it| it.feature_level < self.feature_level)
+        {
+            notes.push(format!(
+                "it runs ppswd {} with feature level {}, but the cluster needs level {}: upgrade it, because it may mishandle mail",
+                report.version, report.feature_level, self.feature_level
+            ));
+        }
         if node.state == "drained" {
             let verdict = self.may_stop(id).map_err(|why| format!("do not stop it: {why}"));
             notes.push(verdict.map_or_else(|warning| warning, |()| "safe to stop".to_owned()));
@@ -129,11 +145,17 @@ impl Survival {
     }
 
     /// Checks that the groups in which a node votes go on working if it stops, and the nodes that are drained or
-    /// leaving stop too.
+    /// leaving stop too, and that no destination needs its address.
     ///
     /// # Errors
-    /// The groups that would stop, and why.
+    /// The groups or the mail that would stop, and why.
     pub fn may_stop(&self, node: NodeId) -> Result<(), UnsafeStop> {
+        self.groups_go_on(node)?;
+        self.only_ways.describe(node).map_or(Ok(()), |why| Err(UnsafeStop::OnlyWay(why)))
+    }
+
+    /// The part of [`Self::may_stop`] that concerns the groups.
+    pub(super) fn groups_go_on(&self, node: NodeId) -> Result<(), UnsafeStop> {
         let own = || self.groups.iter().filter(|group| group.has_voter(node));
         let is_heir =
             |other: &NodeId| *other != node && self.members.is(*other, |it| !it.is_witness);
@@ -231,6 +253,13 @@ impl Survival {
 
 impl fmt::Display for Survival {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.describe_groups(f)?;
+        self.only_ways.describe_all().try_for_each(|text| write!(f, "; {text}"))
+    }
+}
+
+impl Survival {
+    fn describe_groups(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if !self.stopped.is_empty() {
             let groups = names(&self.stopped);
             return write!(

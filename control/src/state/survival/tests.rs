@@ -146,3 +146,36 @@ fn group_without_a_leader_promises_nothing() {
     assert_eq!((survival.nodes, survival.any_site()), (0, Some(false)));
     assert!(matches!(survival.may_stop(1), Err(UnsafeStop::Unsettled(_))));
 }
+
+#[test]
+fn only_way_to_a_destination_is_not_safe_to_stop() {
+    let mut status = status("---", 3, &[]);
+    let report = |node, untried| {
+        let (address, host) = ("192.0.2.1:25".to_owned(), "mx.example".to_owned());
+        let detours = vec![pb::Detour { address, host, through: 1, untried }];
+        Some(pb::NodeReport { node, detours, ..pb::NodeReport::default() })
+    };
+    status.nodes[2].report = report(3, vec![2]);
+    assert_eq!(Survival::of(&status).may_stop(1), Ok(()), "node 2 may help");
+
+    status.nodes[1].report = report(2, vec![3]);
+    let survival = Survival::of(&status);
+    let why = "mail for mx.example leaves only through node 1, and waits while it is away";
+    assert_eq!(survival.may_stop(1), Err(UnsafeStop::OnlyWay(why.to_owned())));
+    assert_eq!(survival.to_string(), format!("survives the loss of any one node; {why}"));
+    assert_eq!(survival.may_stop(2), Ok(()));
+    assert_eq!(survival.groups_go_on(1), Ok(()), "a stranger's server must not prevent a drain");
+}
+
+#[test]
+fn node_below_the_feature_level_is_named() {
+    let mut status = status("---", 3, &[]);
+    status.settings = Some(pb::Settings { feature_level: 7, ..pb::Settings::default() });
+    for (node, feature_level) in status.nodes.iter_mut().zip([7, 8, 6]) {
+        node.report = Some(pb::NodeReport { feature_level, ..pb::NodeReport::default() });
+    }
+    let survival = Survival::of(&status);
+    let notes: Vec<_> = status.nodes.iter().map(|node| survival.notes(node)).collect();
+    assert!(notes[0].is_empty() && notes[1].is_empty());
+    assert!(notes[2][0].contains("feature level 6, but the cluster needs level 7"), "{notes:?}");
+}

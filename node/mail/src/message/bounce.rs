@@ -10,8 +10,7 @@ use bytes::Bytes;
 use ppsw_base::{Envelope, MessageId, UnixMs};
 
 use super::{
-    HeaderBuilder, OwnMessage, Status, field_values, header_and_body, plain, rfc5322_date,
-    status::reply_in, xtext,
+    HeaderBuilder, OwnMessage, Status, field_values, header_and_body, plain, rfc5322_date, xtext,
 };
 
 /// Longest bounce or warning. It is part of the log entry of an outcome, which reserves this much
@@ -63,6 +62,8 @@ pub struct Reported {
     pub status: Status,
     /// The host that replied. `None` if `text` is our own reason.
     pub remote: Option<String>,
+    /// The exact reply of that server, if it has given one.
+    pub reply: Option<String>,
     /// Output of the program, empty if it is not to be returned.
     pub output: String,
 }
@@ -310,7 +311,7 @@ impl Report<'_> {
             let _ = write!(out, "Remote-MTA: dns; {}\r\n", shown(remote));
         }
         // The type `smtp` is only for the exact reply of a server (RFC 3461 §9.2).
-        let text = match reported.remote.as_ref().and_then(|_| reply_in(&reported.text)) {
+        let text = match &reported.reply {
             Some(reply) => format!("smtp; {}", shown(reply)),
             None => format!("x-ppswitch; {}", shown(&reported.text)),
         };

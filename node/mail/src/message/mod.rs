@@ -16,7 +16,6 @@ mod header;
 mod mime;
 mod reader;
 mod received;
-mod status;
 mod text;
 mod transfer;
 mod values;
@@ -33,10 +32,10 @@ pub use fixups::{HeaderFacts, Submitter, TICKET_FIELD, UNSENT_FIELDS, fix_up, sc
 pub use fold::LineFolder;
 pub use header::Header;
 pub use mime::{MimeScan, Part, Parts};
+pub use ppsw_base::Status;
 pub use reader::{
     HeaderEnd, HeaderScan, RawField, field_values, fields, header_and_body, name_and_value,
 };
 pub use received::{Trace, rfc5322_date};
-pub use status::{Status, reply_in};
 pub use text::{delivery_status, files, first_text};
 pub use values::{Mailbox, MediaType, field_texts, mailboxes, without_open_words};

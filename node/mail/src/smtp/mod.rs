@@ -7,6 +7,9 @@ pub mod data;
 pub mod line;
 pub mod reply;
 pub mod scope;
+mod server_reply;
 
 pub use address::mailbox_fault;
 pub use data::{ContentReader, LineEnds, plain_length};
+
+pub use server_reply::ServerReply;

@@ -159,9 +159,7 @@ pub fn blocks_our_address(step: Step, code: u16, text: &str) -> bool {
     if is_limit || has(OF_RATE) || has(OF_OTHER_THINGS) || has(OF_UNKNOWN_USERS) {
         return false;
     }
-    let parts = words.split([' ', '[', ']', '(', ')', ',', ';', '=', '/']);
-    let mut parts = parts.map(|part| part.trim_end_matches(['.', ':']));
-    let names_ip = parts.any(|part| part == "ip" || part.parse::<IpAddr>().is_ok());
+    let names_ip = names_an_ip_address(text);
     // Some providers quote the address in every refusal.
     let is_blocked = has(OF_BLOCKING) && !has("this message");
     let is_permanent = code >= 500;
@@ -170,10 +168,29 @@ pub fn blocks_our_address(step: Step, code: u16, text: &str) -> bool {
         || step == Step::Connect && is_permanent
 }
 
-/// Leaves out mail addresses, which the sender chooses, and which say nothing about the server.
+/// Whether a reply quotes an IP address, or speaks of one.
+pub(super) fn names_an_ip_address(text: &str) -> bool {
+    let words = words_of(text);
+    let parts = words.split([' ', '[', ']', '(', ')', ',', ';', '=', '/']);
+    let mut parts = parts.map(|part| part.trim_end_matches(['.', ':']));
+    parts.any(|part| part == "ip" || part.parse::<IpAddr>().is_ok())
+}
+
+/// Returns the words in lower case, with one space around each. Mail addresses are left out, because the sender chooses them.
+/// So are the codes that each line of a reply repeats, because they would break a phrase apart.
 fn words_of(text: &str) -> String {
-    let words: Vec<&str> = text.split(' ').filter(|word| !word.contains('@')).collect();
-    words.join(" ").to_ascii_lowercase()
+    let mut words = String::from(" ");
+    for word in text.split_whitespace().filter(|word| !word.contains('@') && !is_code(word)) {
+        words.push_str(word);
+        words.push(' ');
+    }
+    words.to_ascii_lowercase()
+}
+
+/// Whether a word is like `550`, `5.7.1` or `550-5.7.1`.
+fn is_code(word: &str) -> bool {
+    let is_reply_code = |part: &str| part.len() == 3 && matches!(part.parse(), Ok(400..600));
+    word.split('-').all(|part| is_reply_code(part) || Status::parse(part).is_some())
 }
 
 impl Scope {
@@ -237,6 +254,7 @@ mod tests {
             (Rcpt, "550 Access denied - Invalid HELO name", Source, None),
             (Rcpt, "530 Must issue a STARTTLS command first", Source, None),
             (Data, "550 5.7.509 Access denied", Message, None),
+            (Mail, "421 4.7.0 Deferred due to unexpected 4.7.0 volume", Provider, Some(Rate)),
         ] {
             assert_eq!(meaning(step, reply), Meaning { scope, limit, is_known: true }, "{reply}");
         }
@@ -256,6 +274,9 @@ mod tests {
             (Rcpt, "550 5.7.708 Traffic not accepted from this IP.", true),
             (Rcpt, "550 Blocked - see https://bl.example/?ip=192.0.2.3", true),
             (Rcpt, "550 relay not permitted", true),
+            (Data, "550 5.7.1 This message breaks our rules about PTR 5.7.1 records.", true),
+            (Data, "550-5.7.1 You have no reverse  550-5.7.1 DNS. 550 5.7.1 Goodbye", true),
+            (Rcpt, "554 5.7.1 [192.0.2.3] is blocked, because of too 5.7.1 many errors", false),
             (Connect, "554 Too many connections from 192.0.2.3", false),
             (Connect, "421 Come back later", false),
             (Rcpt, "450 4.2.0 Client host rejected: Greylisted", false),

@@ -303,7 +303,7 @@ impl Caller {
             Ok(Err(
                 error @ (SessionError::Refused { .. }
                 | SessionError::Tls(_)
-                | SessionError::Auth(_)
+                | SessionError::Auth { .. }
                 | SessionError::File(_)),
             )) => later(error.to_string()),
             Ok(Err(error)) if error.cause() == Cause::NoRoute => {

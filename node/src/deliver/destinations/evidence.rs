@@ -5,9 +5,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ppsw_base::Reason;
 use ppsw_mail::{
-    message::{Status, reply_in},
-    smtp::scope::{Limit, Meaning, Scope, Step},
+    message::Status,
+    smtp::{
+        ServerReply,
+        scope::{Limit, Scope, Step},
+    },
 };
 
 use super::pattern::{DOMAIN, HOST, Mask, PARTS, Pattern, RECIPIENT, SENDER, bit};
@@ -37,13 +41,17 @@ const EXTENTS: [Mask; 8] = [
 
 /// The codes by which refusals of the same kind are recognised. Their texts differ, because they contain ids and addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Signature(u16, Option<Status>);
+pub(super) struct Signature {
+    pub(super) code: u16,
+    pub(super) status: Status,
+}
 
 impl Signature {
-    /// Reads the reply that one of our descriptions of a failure quotes.
-    pub(super) fn of(text: &str) -> Option<Self> {
-        let reply = reply_in(text)?;
-        Some(Self(reply.get(..3)?.parse().ok()?, Status::find(reply)))
+    pub(super) const fn of(reason: Reason) -> Option<Self> {
+        match reason {
+            Reason::Reply { code, status } => Some(Self { code, status }),
+            _ => None,
+        }
     }
 }
 
@@ -60,6 +68,8 @@ pub(super) struct Witness {
     pub(super) is_limit: bool,
     /// The host has refused a connection, or their number.
     pub(super) is_of_connection: bool,
+    /// The reply names our IP address, so it says nothing about other addresses.
+    pub(super) is_of_source: bool,
     /// The message waits for its retry schedule, unless it is woken.
     pub(super) sleeps: bool,
     pub(super) at: Instant,
@@ -72,9 +82,11 @@ impl Witness {
     pub(super) fn new(
         mail: &Pattern<&str>,
         message: Waiter,
-        (step, meaning, signature): (Step, Meaning, Signature),
+        reply: &ServerReply,
         at: Instant,
     ) -> Option<Self> {
+        let ServerReply { step, code, status, .. } = *reply;
+        let meaning = reply.meaning();
         let fixed = match meaning.scope {
             _ if !meaning.is_known => 0,
             Scope::Message | Scope::Recipient => return None,
@@ -91,10 +103,11 @@ impl Witness {
         Some(Self {
             mail: mail.keeping(seen),
             message,
-            signature,
+            signature: Signature { code, status },
             fixed,
             is_limit: meaning.is_known && meaning.limit.is_some(),
             is_of_connection,
+            is_of_source: reply.names_our_address(),
             sleeps: false,
             at,
             refuted: 0,

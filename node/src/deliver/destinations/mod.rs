@@ -24,7 +24,7 @@ use std::{
     time::Instant,
 };
 
-use ppsw_base::{Clock, MessageId, MutexExt as _, PartitionId};
+use ppsw_base::{Clock, MessageId, MutexExt as _, PartitionId, Reason};
 use ppsw_mail::AddrSpec;
 use ppsw_policy::destinations::DestinationLimits;
 use ppsw_spool::queue::QueuedMessage;
@@ -94,10 +94,13 @@ impl<'a> Request<'a> {
         Pattern { is_own: self.is_own, parts }
     }
 
-    /// Returns how often an address was tried, and the last error.
-    fn history(&self, address: &Address) -> (u32, &'a str) {
+    /// Returns how often an address was tried, and why it waits.
+    fn history(&self, address: &Address) -> (u32, Reason) {
         let number = address.recipients.first().map_or(0, |number| *number as usize);
-        self.message.recipients.get(number).map_or((0, ""), |it| (it.attempts, &it.last_error))
+        self.message
+            .recipients
+            .get(number)
+            .map_or((0, Reason::Other), |it| (it.attempts, it.reason))
     }
 }
 

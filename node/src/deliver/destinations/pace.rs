@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::slowdown::{Refusal, Slowdown};
+use super::slowdown::{Origin, Refusal, Slowdown};
 
 /// Transactions at once with one destination on a node: enough to be fast, few enough to be polite.
 pub(super) const CONNECTIONS_MAX: u32 = 20;
@@ -210,13 +210,14 @@ impl Pace {
     /// whether this begins a slowdown.
     pub(super) fn throttled(
         &mut self,
-        text: &str,
+        (text, origin): (&str, Origin),
         is_of_connection: bool,
         open: u32,
         now: Instant,
     ) -> bool {
         let connections = open + self.peers(now).map(|(_, peer)| peer.open).sum::<u32>();
-        let refusal = Refusal { text, is_of_connection, connections, rate: self.measured(now) };
+        let refusal =
+            Refusal { text, origin, is_of_connection, connections, rate: self.measured(now) };
         let is_first = self.slowdown(now).is_none();
         if let Some(slowdown) = Slowdown::after(self.slowdown.as_ref(), &refusal, now) {
             (self.slowdown, self.delivered, self.has_news) = (Some(slowdown), 0, true);

@@ -88,7 +88,7 @@ fn run(trial: Trial) -> Tally {
                     node.pace.delivered(now);
                 } else {
                     node.queued += 1;
-                    node.pace.throttled("421", false, node.demand().open, now);
+                    node.pace.throttled(("421", <_>::default()), false, node.demand().open, now);
                 }
             }
             let (limits, running) = (node.pace.limits(now), node.running.len() as u32);
@@ -106,7 +106,7 @@ fn run(trial: Trial) -> Tally {
             tally.attempts += 1;
             if node.idle == 0 && (connections >= HOST_CONNECTIONS || ms < trial.closed_ms) {
                 tally.refused += 1;
-                node.pace.throttled("421", true, node.demand().open, now);
+                node.pace.throttled(("421", <_>::default()), true, node.demand().open, now);
                 continue;
             }
             (node.queued, node.idle) = (node.queued - 1, node.idle.saturating_sub(1));

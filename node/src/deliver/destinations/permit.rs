@@ -16,7 +16,6 @@ use crate::{
     client::{
         connections::Connections,
         envelope::{RecipientResult, Sent},
-        reply::meaning_of,
     },
     deliver::plan::Address,
 };
@@ -51,11 +50,11 @@ impl<'a> Permit<'a> {
     /// Treats the replies that have turned out to be about the rate like those that say so.
     fn apply_learned(&self, sent: &mut [Sent]) {
         for sent in sent {
-            let RecipientResult::Deferred { text, cause, .. } = &mut sent.answer else { continue };
+            let RecipientResult::Deferred { why, cause, .. } = &mut sent.answer else { continue };
             let Cause::Reply { to, code, full: false } = *cause else { continue };
-            let Some(signature) = Signature::of(text) else { continue };
+            let Some(signature) = Signature::of(why.reason()) else { continue };
             // Greylisting may have the same codes.
-            let is_open = meaning_of(*cause, text).is_some_and(|(_, meaning)| !meaning.is_known);
+            let is_open = why.reply.as_ref().is_some_and(|reply| !reply.meaning().is_known);
             let (board, now) = (self.queues.board.locked(), self.queues.clock.instant());
             if is_open
                 && board
@@ -125,19 +124,23 @@ impl<'a> Permit<'a> {
         address: &'a Address,
         sent: &'s Sent,
     ) -> Option<(Witness, bool, &'s str)> {
-        let RecipientResult::Deferred { text, cause, .. } = &sent.answer else { return None };
-        let (request, host, signature) = (&self.request, sent.host.as_ref()?, Signature::of(text)?);
-        let (step, meaning) = meaning_of(*cause, text)?;
+        let RecipientResult::Deferred { why, cause, .. } = &sent.answer else { return None };
+        if !matches!(cause, Cause::Reply { .. } | Cause::Throttled { .. }) {
+            return None;
+        }
+        let request = &self.request;
+        let host = sent.host.as_ref()?;
+        let reply = why.reply.as_ref()?;
         let mail = request.pattern(std::slice::from_ref(address));
         let message = (request.partition, request.message.id);
-        let mut witness =
-            Witness::new(&mail, message, (step, meaning, signature), self.queues.clock.instant())?;
+        let mut witness = Witness::new(&mail, message, reply, self.queues.clock.instant())?;
         if !request.limits.speaks_for_queue(&request.delivery.destination, &host.name) {
             witness.confine(&mail);
         }
-        let (attempts, last_error) = request.history(address);
+        let (attempts, last) = request.history(address);
         witness.sleeps = attempts < WOKEN_ATTEMPTS_MAX && !matches!(cause, Cause::Throttled { .. });
-        Some((witness, Signature::of(last_error) == Some(signature), text))
+        let is_repeated = Signature::of(last) == Some(witness.signature);
+        Some((witness, is_repeated, &why.text))
     }
 }
 

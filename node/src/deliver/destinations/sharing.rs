@@ -1,4 +1,7 @@
 //! Exchanges the demand for destinations, and their slowdowns, with the other nodes.
+//!
+//! The limits of the policy hold for all nodes together. A slowdown is learned from replies to one address, so another node
+//! adopts it only if it has the same public address, or has got such a reply too and neither reply names an address.
 
 use std::{
     sync::Arc,
@@ -6,13 +9,15 @@ use std::{
 };
 
 use ppsw_base::{MutexExt as _, NodeId, UnixMs};
-use ppsw_proto::control as pb;
+use ppsw_proto::{control as pb, queue};
+use ppsw_spool::queue::read_reason;
 
 use super::{
     DestinationQueues,
+    evidence::Signature,
     pace::{Announcement, Pace},
     pattern::Pattern,
-    slowdown::{Learned, Slowdown},
+    slowdown::{Learned, Origin, Slowdown},
 };
 use crate::shared::broadcast::{PAGE_RECORDS, Topic};
 
@@ -28,6 +33,8 @@ const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 pub(crate) struct Pacing {
     pub(crate) queues: Arc<DestinationQueues>,
     pub(crate) node: NodeId,
+    /// The public source addresses in this node's configuration.
+    pub(crate) public_addresses: Vec<String>,
     /// Whether the cluster has no other nodes.
     pub(crate) is_alone: Box<dyn Fn() -> bool + Send + Sync>,
 }
@@ -58,12 +65,13 @@ impl Topic for Pacing {
             }
             queue.allow_connections(load);
         }
-        pb::ClientNews { paces, ..pb::ClientNews::default() }
+        self.news(paces)
     }
 
     fn learn(&self, update: &mut pb::ClientNews, _: UnixMs) {
         let Some(node) = update.stamp.as_ref().map(|stamp| stamp.node) else { return };
-        self.apply(std::mem::take(&mut update.paces), |pace, news, now| pace.hear(node, news, now));
+        let paces = std::mem::take(&mut update.paces);
+        self.apply(paces, &update.public_addresses, |pace, news, now| pace.hear(node, news, now));
     }
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
@@ -77,31 +85,49 @@ impl Topic for Pacing {
                 paces.push(to_proto(&trouble.pattern.encode(name), news, now));
             }
         }
-        let page = |paces: &[_]| pb::ClientNews { paces: paces.to_vec(), ..<_>::default() };
-        paces.chunks(PAGE_RECORDS).map(page).collect()
+        paces.chunks(PAGE_RECORDS).map(|paces| self.news(paces.to_vec())).collect()
     }
 
     fn merge(&self, page: pb::ClientNews, _: UnixMs) {
-        self.apply(page.paces, |pace, news, _| {
+        self.apply(page.paces, &page.public_addresses, |pace, news, _| {
             news.slowdown.into_iter().for_each(|it| pace.adopt(it))
         });
     }
 }
 
 impl Pacing {
-    fn apply(&self, paces: Vec<pb::PaceNews>, change: impl Fn(&mut Pace, Announcement, Instant)) {
+    fn news(&self, paces: Vec<pb::PaceNews>) -> pb::ClientNews {
+        // An update without any field is not sent.
+        let public_addresses =
+            if paces.is_empty() { Vec::new() } else { self.public_addresses.clone() };
+        pb::ClientNews { paces, public_addresses, ..pb::ClientNews::default() }
+    }
+
+    /// Applies the news of a node that has these public addresses.
+    fn apply(
+        &self,
+        paces: Vec<pb::PaceNews>,
+        addresses: &[String],
+        change: impl Fn(&mut Pace, Announcement, Instant),
+    ) {
+        let shares_address = addresses.iter().any(|it| self.public_addresses.contains(it));
         let (mut board, now) = (self.queues.board.locked(), self.queues.clock.instant());
         for news in paces {
             let (name, pattern) = Pattern::decode(&news.destination).unzip();
             let name = board.open(name.unwrap_or(&news.destination), false, now);
             let Some(queue) = board.queues.get_mut(&name) else { continue };
-            let pace =
-                match pattern.map(|pattern| queue.troubles.number_of(&pattern, &queue.pace, now)) {
-                    None => &mut queue.pace,
-                    Some(Some(number)) => &mut queue.troubles.list[number].pace,
-                    Some(None) => continue,
-                };
-            change(pace, from_proto(news, now), now);
+            let Some(pattern) = pattern else {
+                change(&mut queue.pace, from_proto(news, now), now);
+                continue;
+            };
+            let number = match &news.slowdown {
+                _ if shares_address => queue.troubles.number_of(&pattern, &queue.pace, now),
+                Some(slowdown) if slowdown.of_source => None,
+                _ => queue.troubles.in_common(&pattern, now),
+            };
+            if let Some(number) = number {
+                change(&mut queue.troubles.list[number].pace, from_proto(news, now), now);
+            }
         }
     }
 }
@@ -121,6 +147,9 @@ fn to_proto(name: &str, news: Announcement, now: Instant) -> pb::PaceNews {
         ends_in_us: micros(slowdown.ends.saturating_duration_since(now)),
         stalls_in_us: micros(slowdown.ends.saturating_duration_since(now)),
         tentative: slowdown.is_tentative,
+        code: Some(slowdown.origin.signature.map_or(0, |it| it.code.into())),
+        status: slowdown.origin.signature.map_or(0, |it| it.status.to_number()),
+        of_source: slowdown.origin.is_of_source,
     });
     let Announcement { wanted, claimed, open, spent, delivered, .. } = news;
     let (destination, spent_us) = (name.to_owned(), micros(spent));
@@ -134,7 +163,14 @@ fn from_proto(news: pb::PaceNews, now: Instant) -> Announcement {
         is_probing: limit.probing,
     };
     let slowdown = news.slowdown.and_then(|slowdown| {
+        let codes = slowdown.code.map(|code| queue::Reason {
+            code,
+            status: slowdown.status,
+            ..<_>::default()
+        });
+        let reason = read_reason(codes, &slowdown.reason);
         Some(Slowdown {
+            origin: Origin { signature: Signature::of(reason), is_of_source: slowdown.of_source },
             epoch: slowdown.epoch,
             rate: learned(slowdown.rate?),
             connections: slowdown.connections.map(learned),

@@ -6,6 +6,8 @@
 
 use std::time::{Duration, Instant};
 
+use super::evidence::Signature;
+
 /// Refusals within this time after a cut answer transactions that began before it took effect.
 const HOLD_OFF: Duration = Duration::from_millis(1_500);
 
@@ -46,10 +48,19 @@ impl Learned {
     }
 }
 
+/// The facts about the reply that has caused a cut.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Origin {
+    pub(super) signature: Option<Signature>,
+    /// It names the source address, so nodes with other addresses ignore the slowdown.
+    pub(super) is_of_source: bool,
+}
+
 /// A throttling reply, and the state of the cluster when it came.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Refusal<'a> {
     pub(super) text: &'a str,
+    pub(super) origin: Origin,
     /// The host refused the connection, not a message.
     pub(super) is_of_connection: bool,
     /// The connections that the host has accepted.
@@ -68,6 +79,7 @@ pub(super) struct Slowdown {
     pub(super) deliveries: u64,
     /// The reply that caused the last cut.
     pub(super) reason: String,
+    pub(super) origin: Origin,
     pub(super) ends: Instant,
     /// Nothing has shown yet that the refusals are about the rate.
     pub(super) is_tentative: bool,
@@ -90,6 +102,7 @@ impl Slowdown {
                 connections,
                 deliveries: 0,
                 reason,
+                origin: refusal.origin,
                 ends,
                 is_tentative,
             });
@@ -113,7 +126,16 @@ impl Slowdown {
             }
         }
         rate.base = rate.base.max(RATE_MIN);
-        Some(Self { epoch, rate, connections, deliveries: 0, reason, ends, ..*last })
+        Some(Self {
+            epoch,
+            rate,
+            connections,
+            deliveries: 0,
+            reason,
+            origin: refusal.origin,
+            ends,
+            ..*last
+        })
     }
 
     /// Takes over what another node knows, if that is later or stricter.

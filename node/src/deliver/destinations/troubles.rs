@@ -11,6 +11,7 @@ use super::{
     line::Lines,
     pace::{Load, Pace},
     pattern::{Pattern, RECIPIENT, bit},
+    slowdown::Origin,
 };
 use crate::client::down::Waiter;
 
@@ -90,7 +91,7 @@ impl Trouble {
     }
 
     fn signature(&self, now: Instant) -> Option<Signature> {
-        Signature::of(&self.pace.slowdown(now)?.reason)
+        self.pace.slowdown(now)?.origin.signature
     }
 
     fn remember(&mut self, witness: &Witness, is_bystander: bool) {
@@ -164,7 +165,9 @@ impl Troubles {
         let trouble = &mut self.list[number];
         trouble.remember(&witness, false);
         trouble.trial_ends = trouble.trial_ends.filter(|ends| now < *ends);
-        if !trouble.pace.throttled(reply, witness.is_of_connection, open, now) {
+        let origin =
+            Origin { signature: Some(witness.signature), is_of_source: witness.is_of_source };
+        if !trouble.pace.throttled((reply, origin), witness.is_of_connection, open, now) {
             return None;
         }
         trouble.pace.set_tentative(!is_limit);
@@ -210,6 +213,13 @@ impl Troubles {
                 woken.extend(trouble.wake(now));
             }
         }
+    }
+
+    /// Finds the trouble for a pattern, if this node has met it too, and it is not about this node's address alone.
+    pub(super) fn in_common(&self, pattern: &Pattern, now: Instant) -> Option<usize> {
+        let is_of_source =
+            |it: &Trouble| it.pace.slowdown(now).is_some_and(|it| it.origin.is_of_source);
+        self.list.iter().position(|it| it.pattern == *pattern && !is_of_source(it))
     }
 
     /// Finds or adds the trouble for a pattern. `None` if there are too many.

@@ -102,7 +102,7 @@ async fn long_content_is_sent_before_its_end_is_read() {
             let sent = transmit(&transmitter(), &there, &mail, &["a@y"], &body, &fence).await;
             if chunk.starts_with('5') {
                 assert!(
-                    matches!(&sent[0].answer, RecipientResult::Failed(why) if why.contains(chunk))
+                    matches!(&sent[0].answer, RecipientResult::Failed(why) if why.text.contains(chunk))
                 );
                 continue;
             }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use ppsw_base::NodeId;
+use ppsw_control::Lenders;
 use ppsw_policy::route::{Destination, Host, Protocol};
 
 use super::{
@@ -29,6 +29,7 @@ use crate::{
 
 const ACCEPTS: Option<&str> = Some("250 ok");
 const BLOCKS: Option<&str> = Some("554 5.7.1 Client host [192.0.2.3] blocked using bl.example.org");
+const OUTSIDE_SPF: Option<&str> = Some("550 5.7.23 SPF validation failed");
 const UNREACHABLE: Option<&str> = None;
 
 /// The host as one node sees it.
@@ -62,6 +63,8 @@ impl View {
 struct Network {
     own: View,
     other: View,
+    third: View,
+    lenders: Mutex<Lenders>,
 }
 
 #[async_trait]
@@ -74,11 +77,16 @@ impl Connector for Network {
     ) -> io::Result<Box<dyn Stream>> {
         self.own.connect().await
     }
-    fn substitutes(&self) -> Vec<NodeId> {
-        vec![2]
+    fn lenders(&self) -> Lenders {
+        self.lenders.lock().unwrap().clone()
     }
-    async fn connect_from(&self, _: &Exit, _: SocketAddr) -> io::Result<(Box<dyn Stream>, String)> {
-        Ok((self.other.connect().await?, "other.example".to_owned()))
+    async fn connect_from(
+        &self,
+        exit: &Exit,
+        _: SocketAddr,
+    ) -> io::Result<(Box<dyn Stream>, String)> {
+        let view = if exit.node == 2 { &self.other } else { &self.third };
+        Ok((view.connect().await?, "other.example".to_owned()))
     }
 }
 
@@ -92,6 +100,7 @@ struct Node {
 impl Node {
     async fn new(own: Option<&'static str>, other: Option<&'static str>) -> Self {
         let network = Arc::new(Network::default());
+        network.lenders.lock().unwrap().present = vec![2];
         network.own.set(own).await;
         network.other.set(other).await;
         let clock = Arc::new(TestClock(AtomicU64::new(START)));
@@ -128,6 +137,16 @@ impl Node {
         classes.collect()
     }
 
+    /// Lets seconds pass, in which the node checks its detours.
+    async fn wait(&self, seconds: u32) {
+        for _ in 0..seconds {
+            self.clock.0.fetch_add(1_000, Ordering::SeqCst);
+            for check in self.transmitter.begin_checks() {
+                self.transmitter.check(check).await;
+            }
+        }
+    }
+
     fn connections(&self) -> [usize; 2] {
         [&self.network.own, &self.network.other].map(|view| view.connections.load(Ordering::SeqCst))
     }
@@ -135,44 +154,103 @@ impl Node {
 
 #[tokio::test]
 async fn mail_leaves_through_another_node_until_the_direct_path_works() {
-    for (own, fault) in [(UNREACHABLE, "cannot connect to port 25 of"), (BLOCKS, "is blocked by")] {
+    for (own, direct, fault) in
+        [(UNREACHABLE, 1, "cannot connect to port 25 of"), (BLOCKS, 3, "is blocked by")]
+    {
         let node = Node::new(own, ACCEPTS).await;
-        for _ in 0..3 {
+        assert_eq!(node.send(&["a@y"]).await, [2]);
+        assert_eq!(node.transmitter.faults(), []);
+        for _ in 0..2 {
             assert_eq!(node.send(&["a@y"]).await, [2]);
         }
-        assert_eq!(node.connections(), [1, 3]);
+        assert_eq!(node.connections(), [direct, 3]);
         assert!(node.network.other.commands().contains("EHLO other.example"));
+        node.wait(10).await;
         assert_eq!(
             node.transmitter.faults()[0].text,
             format!("{fault} mx.y; that mail leaves through node 2")
         );
 
         node.network.own.set(ACCEPTS).await;
-        node.clock.0.fetch_add(31_000, Ordering::SeqCst);
+        node.wait(1).await;
+        let [own, other] = node.connections();
         assert_eq!(node.send(&["a@y"]).await, [2]);
-        assert_eq!(node.connections(), [2, 3]);
+        assert_eq!(node.connections(), [own + 1, other]);
         assert_eq!(node.transmitter.faults(), []);
     }
 }
 
 #[tokio::test]
-async fn blocked_address_bounces_only_what_another_node_confirms() {
+async fn mail_fails_only_by_an_answer_to_our_own_address() {
     for (own, other, class, connections) in [
         (BLOCKS, BLOCKS, 5, [3, 1]),
-        (BLOCKS, Some("554 5.7.1 Relay access denied"), 5, [3, 3]),
+        (BLOCKS, OUTSIDE_SPF, 5, [3, 3]),
+        (BLOCKS, Some("450 4.7.1 Greylisted"), 4, [3, 3]),
+        (BLOCKS, UNREACHABLE, 4, [3, 1]),
         (UNREACHABLE, UNREACHABLE, 4, [3, 1]),
-        (BLOCKS, UNREACHABLE, 4, [3, 3]),
-        (UNREACHABLE, BLOCKS, 4, [3, 3]),
+        (UNREACHABLE, BLOCKS, 4, [3, 1]),
+        (UNREACHABLE, OUTSIDE_SPF, 4, [3, 3]),
+        (UNREACHABLE, Some("550 5.1.1 No such user"), 4, [3, 3]),
+        (UNREACHABLE, Some("450 4.7.28 Your IP address is rate limited"), 4, [3, 1]),
         (Some("550 5.7.1 Sender address rejected"), ACCEPTS, 5, [3, 0]),
         (Some("450 4.7.1 Client host rejected: rate limit"), ACCEPTS, 4, [3, 0]),
     ] {
         let node = Node::new(own, other).await;
         for _ in 0..3 {
             assert_eq!(node.send(&["a@y"]).await, [class], "{own:?} {other:?}");
-            node.clock.0.fetch_add(5_000, Ordering::SeqCst);
+            node.wait(5).await;
         }
         assert_eq!(node.connections(), connections, "{own:?} {other:?}");
+        assert_eq!(node.transmitter.detours(), [], "{own:?} {other:?}");
     }
+}
+
+#[tokio::test]
+async fn next_peer_is_tried_after_anything_but_an_acceptance() {
+    for first in [UNREACHABLE, BLOCKS, OUTSIDE_SPF, Some("421 4.3.2 Service not available")] {
+        let node = Node::new(UNREACHABLE, first).await;
+        node.network.third.set(ACCEPTS).await;
+        node.network.lenders.lock().unwrap().present = vec![2, 3];
+        for _ in 0..2 {
+            assert_eq!(node.send(&["a@y"]).await, [2], "{first:?}");
+        }
+        assert_eq!(node.connections(), [1, 1], "{first:?}");
+        let detour = &node.transmitter.detours()[0];
+        assert_eq!((detour.through, detour.untried.len()), (3, 0), "{first:?}");
+    }
+}
+
+#[tokio::test]
+async fn mail_waits_while_the_peer_that_was_accepted_is_away() {
+    let away = Lenders { present: Vec::new(), away: vec![2] };
+    let node = Node::new(BLOCKS, ACCEPTS).await;
+    assert_eq!(node.send(&["a@y"]).await, [2]);
+    *node.network.lenders.lock().unwrap() = away.clone();
+    for _ in 0..5 {
+        node.clock.0.fetch_add(8 * 3_600_000, Ordering::SeqCst);
+        assert_eq!(node.send(&["a@y"]).await, [4]);
+    }
+
+    let without_detour = Node::new(BLOCKS, ACCEPTS).await;
+    *without_detour.network.lenders.lock().unwrap() = away;
+    assert_eq!(without_detour.send(&["a@y"]).await, [5]);
+}
+
+#[tokio::test]
+async fn short_failure_is_no_fault_of_the_node() {
+    let node = Node::new(UNREACHABLE, ACCEPTS).await;
+    assert_eq!(node.send(&["a@y"]).await, [2]);
+    node.wait(3).await;
+    assert_eq!(node.transmitter.faults(), []);
+    node.network.own.set(ACCEPTS).await;
+    node.wait(1).await;
+    assert_eq!(node.transmitter.detours(), []);
+}
+
+#[tokio::test]
+async fn refusal_is_understood_across_its_lines() {
+    let refusal = "550-5.7.1 This message breaks our rules about PTR\r\n550 5.7.1 records.";
+    assert_eq!(Node::new(Some(refusal), ACCEPTS).await.send(&["a@y"]).await, [2]);
 }
 
 #[tokio::test]

@@ -167,9 +167,9 @@ async fn answers(script: Script, rcpts: &[&str]) -> (Vec<RecipientResult>, Serve
 
 fn is(answer: &RecipientResult, kind: &str) -> bool {
     let (found, text) = match answer {
-        RecipientResult::Delivered(text) => ("delivered", text.as_str()),
-        RecipientResult::Failed(text) => ("failed", text.as_str()),
-        RecipientResult::Deferred { text, .. } => ("deferred", text.as_str()),
+        RecipientResult::Delivered(why) => ("delivered", why.text.as_str()),
+        RecipientResult::Failed(why) => ("failed", why.text.as_str()),
+        RecipientResult::Deferred { why, .. } => ("deferred", why.text.as_str()),
         RecipientResult::Unread(text) => ("unread", text.as_str()),
         RecipientResult::Suspended { text, .. } => ("suspended", text.as_str()),
         RecipientResult::Fenced => ("fenced", ""),

@@ -158,6 +158,14 @@ impl Forward for Forwarded {
     }
 }
 
+/// What the control plane tells the deliverer.
+#[derive(Default)]
+pub(super) struct ClusterFacts {
+    pub(super) clock_epoch: AtomicU64,
+    pub(super) is_clock_wrong: AtomicBool,
+    pub(super) stands_in: AtomicBool,
+}
+
 /// A deliverer with everything that it needs.
 pub(super) struct Setting {
     pub(super) queue: Arc<Replica>,
@@ -167,6 +175,7 @@ pub(super) struct Setting {
     pub(super) deliverer: Deliverer,
     /// Standing rules.
     pub(super) active_rules: Arc<Mutex<Arc<ActiveRules>>>,
+    pub(super) cluster: Arc<ClusterFacts>,
     /// The spans of the messages' traces.
     pub(super) spans: Mutex<mpsc::Receiver<Span>>,
     dir: tempfile::TempDir,
@@ -201,6 +210,7 @@ impl Setting {
         let (log, spans) = (log.traced(Spans::new(sender)), Mutex::new(spans));
         let active_rules: Arc<Mutex<Arc<ActiveRules>>> = Arc::default();
         let given = Arc::clone(&active_rules);
+        let cluster = Arc::new(ClusterFacts::default());
         let parts = DeliveryDeps {
             name: "us.example".into(),
             queues: Arc::new(Node { queue: Arc::clone(&queue), next: AtomicU64::new(1_000) }),
@@ -208,7 +218,18 @@ impl Setting {
             connector,
             sources,
             load: Arc::new(Load::new(load)),
-            confirmed_clock: Arc::new(|| Some(0)),
+            confirmed_clock: {
+                let cluster = Arc::clone(&cluster);
+                Arc::new(move || Some(cluster.clock_epoch.load(Ordering::SeqCst)))
+            },
+            may_use_clock: {
+                let cluster = Arc::clone(&cluster);
+                Arc::new(move || !cluster.is_clock_wrong.load(Ordering::SeqCst))
+            },
+            stands_in_for: {
+                let cluster = Arc::clone(&cluster);
+                Arc::new(move |_| cluster.stands_in.load(Ordering::SeqCst))
+            },
             active_rules: Arc::new(move || Arc::clone(&given.lock().unwrap())),
             tickets: <_>::default(),
             loops: LoopGuard::new("cluster"),
@@ -241,6 +262,7 @@ impl Setting {
             forwarded,
             deliverer,
             active_rules,
+            cluster,
             spans,
             dir,
             _thread: thread,

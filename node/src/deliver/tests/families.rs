@@ -97,9 +97,10 @@ async fn host_is_not_down_if_only_this_machine_has_no_route() {
     for tries in [2, 4] {
         let (fence, mail) = (Switch::default(), Mail::default());
         let sent = transmit(&us, &there, &mail, &["a@y"], BODY, &fence).await;
-        let RecipientResult::Deferred { text, .. } = &sent[0].answer else {
+        let RecipientResult::Deferred { why, .. } = &sent[0].answer else {
             panic!("{:?}", sent[0].answer)
         };
+        let text = &why.text;
         assert!(text.contains("2001:db8::") && !text.contains("retry time"), "{text}");
         assert_eq!(machine.asked.lock().unwrap().len(), tries, "there may be a route by now");
     }

@@ -52,7 +52,7 @@ async fn host_that_takes_no_mail_gets_one_connection_for_each_message() {
     for connections in 1..=3 {
         let sent = transmit(&us, &there, &mail, &["a@y"], BODY, &fence).await;
         assert!(
-            matches!(&sent[0].answer, RecipientResult::Deferred { text, .. } if text.contains("disk full"))
+            matches!(&sent[0].answer, RecipientResult::Deferred { why, .. } if why.text.contains("disk full"))
         );
         assert_eq!(server.connections(), connections, "one for each message");
     }

@@ -295,6 +295,7 @@ async fn deliveries_recorded_by_a_former_leader_are_not_repeated() {
     let in_data = |n| server.commands().iter().filter(|c| *c == "DATA").count() == n;
     setting.until("data", || in_data(1)).await;
     let delivered = Delivered {
+        reason: ppsw_base::Reason::Other,
         recipient: 0,
         address: "a@y".into(),
         verdict: Verdict::Delivered,

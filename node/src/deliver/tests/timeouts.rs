@@ -105,9 +105,10 @@ async fn silent_server_is_given_up_in_time() {
         let begun = Instant::now();
         let sent = us.transmit(&what).await;
         let waited = begun.elapsed();
-        let RecipientResult::Deferred { text, elsewhere, .. } = &sent[0].answer else {
+        let RecipientResult::Deferred { why, elsewhere, .. } = &sent[0].answer else {
             panic!("{:?}", sent[0].answer)
         };
+        let text = &why.text;
         assert!(
             text.contains(&format!("no answer from remote mail server after {stage}")),
             "{text}"

@@ -166,7 +166,79 @@ async fn backup_host_of_one_domain_does_not_slow_the_provider() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slowdown_reaches_other_nodes_but_not_our_own_domain_until_it_is_forgotten() {
+async fn slowdown_spares_a_node_with_another_address() {
+    use crate::shared::broadcast::Topic as _;
+    const OF_ADDRESS: &str = "421 4.7.28 Mail from your IP address is rate limited";
+    const OF_ALL: &str = "421 4.7.28 Unusual rate";
+    for (text, was_refused, is_slowed) in [
+        (OF_ADDRESS, false, false),
+        (OF_ADDRESS, true, false),
+        (OF_ALL, false, false),
+        (OF_ALL, true, true),
+    ] {
+        let first = Site::new(users("", &far()), move |step, _| reply(step == Step::Connect, text));
+        let mut refuses = was_refused;
+        let second =
+            Site::new(users("", &far()), move |_, _| reply(std::mem::take(&mut refuses), text));
+        let [one, two] = [(&first, 1), (&second, 2)].map(|(site, node)| Pacing {
+            queues: site.setting.deliverer.destinations().clone(),
+            node,
+            public_addresses: Vec::new(),
+            is_alone: Box::new(|| true),
+        });
+        (0..5).for_each(|_| _ = first.send("s@x", &["u1@far"], ""));
+        second.send("s@x", &["u1@far"], "");
+        pass(30.0).await;
+        one.snapshot().into_iter().for_each(|page| two.merge(page, second.setting.clock.now()));
+        (0..10).for_each(|_| _ = second.send("s@x", &["u1@far"], ""));
+        pass(4.0).await;
+        assert_eq!(second.delivered().len() < 11, is_slowed, "{text}, {was_refused}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_with_a_wrong_clock_attempts_nothing_and_its_plans_are_corrected() {
+    let mut is_full = true;
+    let site = Site::new(users("", &far()), move |step, _| {
+        reply(step == Step::Rcpt && std::mem::take(&mut is_full), "452 4.2.2 Mailbox is full")
+    });
+    let cluster = &site.setting.cluster;
+    cluster.is_clock_wrong.store(true, Ordering::SeqCst);
+    let number = site.send("s@x", &["u1@far"], "");
+    pass(5.0).await;
+    assert_eq!(site.refusals(), 0);
+    cluster.is_clock_wrong.store(false, Ordering::SeqCst);
+    pass(70.0).await;
+    assert_eq!((site.refusals(), site.has_arrived(number)), (1, false));
+
+    // Another member's clock is found to be wrong. Only mail that waits for too long is retried.
+    cluster.clock_epoch.fetch_add(1, Ordering::SeqCst);
+    pass(3.0).await;
+    assert!(!site.has_arrived(number));
+    let in_eight_hours = site.setting.clock.now().plus(8 * 3_600 * SECOND);
+    site.setting.queue.release(id(number), Some(in_eight_hours), SECOND).await.unwrap();
+    cluster.clock_epoch.fetch_add(1, Ordering::SeqCst);
+    pass(3.0).await;
+    assert!(site.has_arrived(number));
+}
+
+#[tokio::test(start_paused = true)]
+async fn mail_of_a_node_that_stands_aside_does_not_bounce_elsewhere() {
+    let site =
+        Site::new(users("", &far()), |step, _| reply(step == Step::Mail, "550 5.7.23 SPF failed"));
+    site.setting.cluster.stands_in.store(true, Ordering::SeqCst);
+    let number = site.send("s@x", &["u1@far"], "");
+    pass(5.0).await;
+    assert!(last_error(&site, number).contains("SPF failed"));
+    site.setting.cluster.stands_in.store(false, Ordering::SeqCst);
+    site.operate(number, Verb::Retry).await.unwrap();
+    pass(5.0).await;
+    assert!(site.setting.queue.get(id(number)).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn slowdown_reaches_nodes_with_the_same_address_but_not_our_own_domain_until_it_is_forgotten()
+{
     use crate::shared::broadcast::Topic as _;
     let table = || {
         routes(
@@ -180,6 +252,7 @@ async fn slowdown_reaches_other_nodes_but_not_our_own_domain_until_it_is_forgott
     let [one, two] = [(&first, 1), (&second, 2)].map(|(site, node)| Pacing {
         queues: site.setting.deliverer.destinations().clone(),
         node,
+        public_addresses: vec!["192.0.2.1".to_owned()],
         is_alone: Box::new(|| true),
     });
     (0..5).for_each(|_| _ = first.send("s@x", &["u@far"], ""));

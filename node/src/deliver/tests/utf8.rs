@@ -32,7 +32,7 @@ fn is_delivered(answer: &RecipientResult) -> bool {
 }
 
 fn needs_smtputf8(answer: &RecipientResult) -> bool {
-    matches!(answer, RecipientResult::Failed(text) if text.starts_with("5.6.7 "))
+    matches!(answer, RecipientResult::Failed(why) if why.status == ppsw_base::Status::parse("5.6.7"))
 }
 
 #[tokio::test]
@@ -117,6 +117,6 @@ async fn host_with_smtputf8_is_asked_before_mail_that_needs_it_fails() {
     let away = Server::start(Script { greeting: "421 later", ..Script::default() }).await;
     let got = answers(&[&without, &away], &flagged(), &["pelé@y"], "\r\n").await;
     assert!(
-        matches!(&got[0], RecipientResult::Deferred { text, .. } if text.contains("421 later"))
+        matches!(&got[0], RecipientResult::Deferred { why, .. } if why.text.contains("421 later"))
     );
 }

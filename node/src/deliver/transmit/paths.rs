@@ -1,220 +1,262 @@
-//! Tries a host from the addresses of other nodes, if this node cannot connect to it or is blocked
-//! by it.
+//! Tries a destination from the addresses of peers, if this node cannot connect to it or is blocked by it.
+//! [`ppsw_healing::paths`] makes the decisions.
 //!
-//! The other node only carries the bytes. This one speaks SMTP and TLS, so its lease and attempt
-//! mark apply as always.
+//! The peer only carries the bytes. This node speaks SMTP and TLS, so its lease and attempt mark apply as always.
 
-use std::net::IpAddr;
+use std::time::Instant;
 
-use ppsw_mail::{
-    AddrSpec,
-    message::reply_in,
-    smtp::scope::{Step, blocks_our_address},
+use ppsw_base::{MutexExt as _, NodeId};
+use ppsw_control::Lenders;
+use ppsw_healing::{
+    detours::Carried,
+    paths::{Choice, Obstacle, Outcome, Path, Search},
 };
+use ppsw_mail::AddrSpec;
 use ppsw_policy::retry::Cause;
-use ppsw_proto::control::NodeFault;
 
-use super::{HostReplies, Transmission, Transmitter, is_without_route};
+use super::{Transmission, Transmitter, checks::Ways, is_without_route};
 use crate::client::{
-    connect::{Connector, Exit},
-    detours::{Obstacle, Path},
-    down::Way,
-    envelope::RecipientResult,
-    hosts::Candidate,
-    race::Ends,
-    session::{ConnectionKey, GREETING, SessionError},
+    envelope::{RecipientResult, Sent},
+    hosts::{Candidate, candidates},
+    reply::printable,
 };
 
-impl HostReplies {
-    /// Returns the obstacle that the recipient at an index has met. After one, the host certainly
-    /// lacks the message.
-    fn obstacle(&self, index: usize) -> Option<Obstacle> {
-        let step = match self.failure.as_deref() {
-            Some((_, error)) if is_unreached(error) => return Some(Obstacle::Unreachable),
-            Some((_, SessionError::Refused { .. })) => Step::Connect,
-            Some(_) => return None,
-            None => Step::Rcpt,
-        };
-        let reply = self.refusal(index)?;
-        blocks_our_address(step, reply.get(..3)?.parse().ok()?, reply).then_some(Obstacle::Blocked)
-    }
+/// The answers of one path, for all recipients of the transmission.
+struct Tried {
+    path: Path,
+    sent: Vec<Sent>,
+}
 
-    fn refusal(&self, index: usize) -> Option<&str> {
-        match self.answers.get(index)? {
-            RecipientResult::Failed(text)
-            | RecipientResult::Deferred { text, elsewhere: true, .. } => reply_in(text),
-            _ => None,
-        }
-    }
-
-    /// Returns the words of a refusal without its addresses and ids, so that it can be compared.
-    fn wording(&self, index: usize) -> Option<String> {
-        let words = self.refusal(index)?.split(' ');
-        Some(words.filter(|word| word.chars().all(char::is_alphabetic)).collect())
-    }
-
-    /// Returns the indexes of the recipients that have met an obstacle.
-    fn hindered(&self) -> Vec<usize> {
-        (0..self.answers.len()).filter(|index| self.obstacle(*index).is_some()).collect()
-    }
-
-    /// Takes the answers that another path has got for the recipients at these indexes.
-    fn replace(&mut self, indexes: &[usize], other: Self) {
-        if indexes.len() == self.answers.len() {
-            *self = other;
-            return;
-        }
-        for (index, answer) in indexes.iter().zip(other.answers) {
-            self.answers[*index] = answer;
-        }
-    }
-
-    /// Makes refusals of our address temporary.
-    fn defer_hindered(&mut self) {
-        for index in self.hindered() {
-            if let RecipientResult::Failed(text) = &self.answers[index] {
-                let text = format!("{text} (no other node has confirmed this yet)");
-                self.answers[index] =
-                    RecipientResult::Deferred { text, elsewhere: true, cause: Cause::Other };
-            }
-        }
+impl Transmission<'_> {
+    fn domain(&self, index: usize) -> &str {
+        AddrSpec::new(&self.recipients[index].address).domain()
     }
 }
 
 impl Transmitter {
-    /// Describes the hosts that this node reaches only through others.
-    pub(crate) fn faults(&self) -> Vec<NodeFault> {
-        self.detours.faults(self.clock.instant())
-    }
-
-    /// Runs a transaction by the path that worked last, and by the others if that one meets an
-    /// obstacle.
-    pub(super) async fn transact_by_any_path(
-        &self,
-        what: &Transmission<'_>,
-        host: &Candidate,
-        direct: &dyn Connector,
-        asked: &[usize],
-    ) -> HostReplies {
-        let ends = self.ends(what, host);
-        let path =
-            ends.map_or(Path::Direct, |ends| self.detours.choose(ends, self.clock.instant()));
-        let (path, connector) = match path {
-            Path::Through(node) if self.connector.substitutes().contains(&node) => {
-                (path, &*self.connector)
+    /// Tries the hosts. Returns one answer for each recipient, in their order.
+    pub(crate) async fn transmit(&self, what: &Transmission<'_>) -> Vec<Sent> {
+        let begin = self.clock.instant();
+        let hosts = candidates(&what.destination.hosts, what.destination.client.ip_family);
+        let mut direct = None;
+        if !self.is_unreachable(what, &hosts) {
+            let all: Vec<usize> = (0..what.recipients.len()).collect();
+            let sent = self.try_hosts(what, &hosts, Path::Direct, &all, begin).await;
+            self.note_accepted(what, &sent);
+            let has_obstacle = sent.iter().any(|sent| obstacle(sent).is_some());
+            if !has_obstacle || hosts.iter().all(|host| what.egress(host).is_none()) {
+                return sent;
             }
-            Path::Through(_) => (Path::Trial, direct),
-            Path::Direct | Path::Trial => (path, direct),
-        };
-        let mut heard = self.transact(what, host, connector, path, asked).await;
-        let Some(ends) = ends else { return heard };
-        if !heard.hindered().is_empty() {
-            // Boxed, so that the future of every transaction does not grow.
-            Box::pin(self.try_other_paths(what, host, (ends, path), asked, &mut heard)).await;
-        } else if path == Path::Trial {
-            self.detours.end(ends);
+            direct = Some(sent);
         }
-        heard
+        // Boxed, so that the future of every transmission does not grow.
+        Box::pin(self.search(what, &hosts, direct, begin)).await
     }
 
-    async fn try_other_paths(
+    /// Whether the destination is known to need a peer, so that the message need not wait for timeouts first.
+    fn is_unreachable(&self, what: &Transmission<'_>, hosts: &[Candidate]) -> bool {
+        let detours = self.detours.locked();
+        let mut ends = hosts.iter().filter_map(|host| self.ends(what, host));
+        !detours.is_empty() && ends.any(|ends| detours.is_unreachable(ends, self.clock.instant()))
+    }
+
+    /// Tries all paths. `direct` has the answers of the direct one, if that has come first.
+    async fn search(
         &self,
         what: &Transmission<'_>,
-        host: &Candidate,
-        (ends, tried): (Ends, Path),
-        asked: &[usize],
-        heard: &mut HostReplies,
-    ) {
-        let hindered = heard.hindered();
-        let again: Vec<usize> = hindered.iter().map(|index| asked[*index]).collect();
-        let Some(first) = hindered.first().and_then(|index| heard.obstacle(*index)) else { return };
-        let finding = |index: &usize| {
-            let domain = AddrSpec::new(&what.recipients[asked[*index]].address).domain();
-            (ends, heard.wording(*index).map(|wording| (domain.to_owned(), wording)))
-        };
-        let findings: Vec<_> = hindered.iter().map(finding).collect();
-        let is_confirmed =
-            findings.iter().all(|it| self.detours.is_confirmed(it, self.clock.instant()));
-        if is_confirmed || what.egress(host).is_none() || can_do_without(what, host, heard) {
+        hosts: &[Candidate],
+        mut direct: Option<Vec<Sent>>,
+        begin: Instant,
+    ) -> Vec<Sent> {
+        let Lenders { mut present, away } = self.connector.lenders();
+        let proven = self.proven_lenders(what, hosts);
+        present.sort_by_key(|node| !proven.contains(node));
+        let is_unreachable = direct.is_none();
+        let mut search = Search::new(what.recipients.len(), &present, is_unreachable);
+        let mut tried: Vec<Tried> = Vec::new();
+        while let Some((path, wanted)) = search.next_path() {
+            if let Some(last) = tried.last() {
+                what.fence.settled(&last.sent).await;
+            }
+            let wanted = self.without_resting(what, hosts, path, wanted, &mut search);
+            let sent = match direct.take() {
+                Some(sent) => sent,
+                None => self.try_hosts(what, hosts, path, &wanted, begin).await,
+            };
+            for index in wanted {
+                let outcome = outcome(&sent[index], path);
+                search.hear(index, path, outcome);
+                self.note_rest(what.domain(index), path, &sent[index], outcome);
+            }
+            if path == Path::Direct && is_unreachable {
+                self.note_accepted(what, &sent);
+            }
+            tried.push(Tried { path, sent });
+        }
+        if proven.iter().any(|node| away.contains(node)) {
+            (0..what.recipients.len()).for_each(|index| search.await_peer(index));
+        }
+        self.note_carried(what, hosts, &search, &tried, &present);
+        let chosen = (0..what.recipients.len()).map(|index| choose(index, &search, &tried));
+        chosen.collect()
+    }
+
+    /// Returns the peers whose addresses the destination has accepted of late, for this node or another.
+    fn proven_lenders(&self, what: &Transmission<'_>, hosts: &[Candidate]) -> Vec<NodeId> {
+        let now = self.clock.instant();
+        let mut lenders = Vec::new();
+        for ends in hosts.iter().filter_map(|host| self.ends(what, host)) {
+            lenders.extend(self.detours.locked().lender(ends, now));
+            lenders.extend(self.connector.lenders_of_peers(ends.1));
+        }
+        lenders
+    }
+
+    /// Takes out the recipients for which the peer has just failed, and gives them that result again.
+    fn without_resting(
+        &self,
+        what: &Transmission<'_>,
+        hosts: &[Candidate],
+        path: Path,
+        mut wanted: Vec<usize>,
+        search: &mut Search,
+    ) -> Vec<usize> {
+        let Path::Through(peer) = path else { return wanted };
+        let detours = self.detours.locked();
+        let now = self.clock.instant();
+        wanted.retain(|index| {
+            let resting =
+                |host: &Candidate| detours.resting(peer, host.address, what.domain(*index), now);
+            let met = hosts.iter().find_map(resting);
+            met.inspect(|met| search.hear(*index, path, *met)).is_none()
+        });
+        wanted
+    }
+
+    fn note_rest(&self, domain: &str, path: Path, sent: &Sent, outcome: Outcome) {
+        let (Path::Through(peer), Some(host)) = (path, &sent.host) else { return };
+        if matches!(outcome, Outcome::Declined { obstacle: Some(_), .. }) || sent.is_throttled() {
+            self.detours.locked().rest(peer, host.address, domain, outcome, self.clock.instant());
+        }
+    }
+
+    /// Ends the detours that the answers of the direct path have shown to be needless.
+    fn note_accepted(&self, what: &Transmission<'_>, sent: &[Sent]) {
+        let mut detours = self.detours.locked();
+        if detours.is_empty() {
             return;
         }
-        let trial = matches!(tried, Path::Through(_)).then_some(Path::Trial);
-        let others = self.connector.substitutes().into_iter().map(Path::Through);
-        let mut own_obstacle = first;
-        let mut met = Vec::new();
-        let mut is_alike = false;
-        for path in trial.into_iter().chain(others).filter(|path| *path != tried) {
-            let other = self.transact(what, host, &*self.connector, path, &again).await;
-            if other.hindered().len() < again.len() {
-                match path {
-                    _ if other.answers.contains(&RecipientResult::Fenced) => {}
-                    Path::Through(node) => self.detours.begin(
-                        ends,
-                        &host.name,
-                        own_obstacle,
-                        node,
-                        self.clock.instant(),
-                    ),
-                    Path::Direct | Path::Trial => self.detours.end(ends),
-                }
-                heard.replace(&hindered, other);
-                if first == Obstacle::Unreachable {
-                    heard.defer_hindered();
-                }
-                return;
+        for (index, sent) in sent.iter().enumerate() {
+            if let (RecipientResult::Delivered(_), Some(host)) = (&sent.answer, &sent.host)
+                && let Some(ends) = self.ends(what, host)
+                && detours.accepted(ends, what.domain(index))
+            {
+                tracing::info!(address = %host.address, "delivering directly again");
             }
-            if path == Path::Trial {
-                own_obstacle = other.obstacle(0).unwrap_or(first);
-            }
-            is_alike |= other.wording(0) == heard.wording(hindered[0]);
-            // A node without a route or source address for the host cannot be asked.
-            met.extend(other.obstacle(0).filter(|_| !other.answers.iter().any(is_without_route)));
-        }
-        if !met.is_empty() && !met.contains(&first) {
-            heard.defer_hindered();
-        } else if is_alike {
-            // A refusal for another reason settles these recipients, but says nothing about the
-            // next ones.
-            findings.into_iter().for_each(|it| self.detours.confirm(it, self.clock.instant()));
         }
     }
 
-    /// Whether another node can connect to a host that a probe has not reached.
-    pub(super) async fn is_reached_by_another(&self, way: &Way) -> bool {
-        let ends = (way.line.from, way.line.to);
-        let finding = (ends, None);
-        let Some(egress) = &way.egress else { return false };
-        if self.detours.is_confirmed(&finding, self.clock.instant()) {
-            return false;
+    /// Remembers the peer that has delivered the message, or keeps the detours for which it waits.
+    fn note_carried(
+        &self,
+        what: &Transmission<'_>,
+        hosts: &[Candidate],
+        search: &Search,
+        tried: &[Tried],
+        lenders: &[NodeId],
+    ) {
+        let now = self.clock.instant();
+        let mut indexes = 0..what.recipients.len();
+        if indexes.clone().any(|index| search.choice(index) == Choice::Wait) {
+            let all = hosts.iter().filter_map(|host| self.ends(what, host));
+            all.for_each(|ends| self.detours.locked().keep(ends, now));
         }
-        for node in self.connector.substitutes() {
-            let exit = Some(Box::new(Exit { node, egress: egress.clone() }));
-            let line = ConnectionKey { exit, ..way.line.clone() };
-            if self.greet(&line, &way.name).await.is_ok() {
-                self.detours.begin(
-                    ends,
-                    &way.name,
-                    Obstacle::Unreachable,
-                    node,
-                    self.clock.instant(),
-                );
-                return true;
-            }
+        let delivered = indexes.find_map(|index| {
+            let Choice::Of(path @ Path::Through(through)) = search.choice(index) else {
+                return None;
+            };
+            let sent = &tried.iter().find(|it| it.path == path)?.sent[index];
+            let host = sent.host.as_ref()?;
+            matches!(sent.answer, RecipientResult::Delivered(_)).then_some((index, host, through))
+        });
+        let Some((index, host, through)) = delivered else { return };
+        let lines = [Path::Direct, Path::Through(through)].map(|path| self.line(what, host, path));
+        let [Ok(direct), Ok(borrowed)] = lines else { return };
+        let ends = (direct.from, host.address);
+        let obstacle = search.obstacle(index).unwrap_or(Obstacle::Unreachable);
+        let carried = Carried {
+            host: printable(&host.name),
+            domain: what.domain(index).to_owned(),
+            obstacle,
+            through,
+            untried: lenders.iter().copied().skip_while(|node| *node != through).skip(1).collect(),
+            way: Ways { name: host.name.clone(), direct, borrowed }.into(),
+        };
+        if self.detours.locked().carried(ends, carried, now) {
+            tracing::warn!(host = host.name, address = %host.address, ?obstacle, node = through, "delivering through another node");
+            hosts.iter().for_each(|host| self.down.release(host.address));
         }
-        self.detours.confirm(finding, self.clock.instant());
-        false
     }
 }
 
-/// Whether no server has spoken. A firewall's proxy may accept the connection before it closes it.
-pub(super) fn is_unreached(error: &SessionError) -> bool {
-    matches!(error, SessionError::Connect { .. } | SessionError::Broken { stage: GREETING, .. })
+/// Returns the obstacle that a recipient has met. After one, the host certainly lacks the message.
+fn obstacle(sent: &Sent) -> Option<Obstacle> {
+    let why = match &sent.answer {
+        RecipientResult::Deferred { .. } if sent.is_unreached => {
+            return Some(Obstacle::Unreachable);
+        }
+        RecipientResult::Failed(why) => why,
+        // The server has refused only because TLS has failed.
+        RecipientResult::Deferred { cause: Cause::Tls, .. } => return None,
+        RecipientResult::Deferred { why, elsewhere: true, .. } => why,
+        _ => return None,
+    };
+    why.reply.as_ref()?.blocks_our_address().then_some(Obstacle::Blocked)
 }
 
-/// A machine without IPv6 has no fault, as long as the destination also has IPv4.
-fn can_do_without(what: &Transmission<'_>, host: &Candidate, heard: &HostReplies) -> bool {
-    let mut addresses = what.destination.hosts.iter().flat_map(|host| &host.addresses);
-    host.address.is_ipv6()
-        && heard.answers.iter().any(is_without_route)
-        && addresses.any(IpAddr::is_ipv4)
+fn outcome(sent: &Sent, path: Path) -> Outcome {
+    let is_borrowed = path != Path::Direct;
+    match &sent.answer {
+        RecipientResult::Delivered(_) => Outcome::Accepted,
+        answer if is_borrowed && is_without_route(answer) => Outcome::Unavailable,
+        RecipientResult::Failed(_) => {
+            Outcome::Declined { is_permanent: true, obstacle: obstacle(sent) }
+        }
+        RecipientResult::Deferred { why, elsewhere: true, .. } => {
+            // A refusal of the whole session defers mail, but gives no hope for this peer.
+            let is_refused = why.reply.as_ref().is_some_and(|reply| reply.code >= 500);
+            Outcome::Declined { is_permanent: is_borrowed && is_refused, obstacle: obstacle(sent) }
+        }
+        _ => Outcome::Uncertain,
+    }
+}
+
+/// Returns the result that counts for a recipient. The answers on the other paths go to the mail log.
+fn choose(index: usize, search: &Search, tried: &[Tried]) -> Sent {
+    let choice = search.choice(index);
+    let path = if let Choice::Of(path) = choice { path } else { Path::Direct };
+    let (chosen, others): (Vec<&Tried>, Vec<&Tried>) = tried.iter().partition(|it| it.path == path);
+    let Some(chosen) = chosen.first() else { return Sent::new(RecipientResult::Fenced) };
+    let mut sent = chosen.sent[index].clone();
+    if let (Choice::Wait, RecipientResult::Failed(why)) = (choice, &mut sent.answer) {
+        why.text.push_str(" (the mail waits, because another node may be accepted)");
+        sent.answer = RecipientResult::later(std::mem::take(why));
+    }
+    for other in others {
+        let Sent { host: Some(host), answer, .. } = &other.sent[index] else { continue };
+        let Some(theirs) = answer.diagnostic() else { continue };
+        let text = match other.path {
+            Path::Direct => theirs.text.clone(),
+            Path::Through(node) => format!("through node {node}: {theirs}"),
+        };
+        // If this node cannot connect, only that reply tells people why the mail still waits.
+        if let RecipientResult::Deferred { why, .. } = &mut sent.answer
+            && sent.is_unreached
+            && theirs.reply.is_some()
+        {
+            why.text = format!("{why}; {text}");
+        }
+        sent.others.push((host.clone(), text));
+    }
+    sent
 }

@@ -1,10 +1,12 @@
 //! A resolver that asks recursive servers, with its own cache and limits.
 
+mod checks;
 mod dane;
 pub(super) mod peers;
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Mutex,
     time::Duration,
 };
 
@@ -70,6 +72,7 @@ pub struct Resolver {
     /// Whether all servers are on this machine. Only then nobody can change what they say about
     /// DNSSEC on the way (RFC 7672 §2.1.1).
     local: bool,
+    findings: Mutex<checks::Findings>,
     comparisons: peers::Comparisons,
 }
 
@@ -78,7 +81,7 @@ pub struct Resolver {
 enum Care {
     /// Only this node's servers are asked.
     Alone,
-    /// Another node is asked if there are no records.
+    /// Other nodes are asked if there are no records.
     Confirmed,
     /// In addition, the servers must say whether DNSSEC protects the answer.
     Checked,
@@ -124,6 +127,7 @@ impl Resolver {
             certificates: Answers::new("TLSA", dane::heap_bytes),
             signed_mx: Answers::new("MX", String::len),
             local: servers.iter().all(|server| server.ip().is_loopback()),
+            findings: Mutex::default(),
             comparisons: peers::Comparisons::default(),
         })
     }

@@ -1,34 +1,56 @@
-//! Asks another node before a name counts as missing, because this node's resolver may be the only one that lacks it.
+//! Asks other nodes before a name counts as missing, because this node's resolver may be the only one that lacks it.
+//! [`ppsw_healing::names`] decides whose answer counts.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     pin::pin,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use hickory_resolver::{
-    net::{DnsError as Answer, NetError},
+    net::{DnsError, NetError},
     proto::{
         op::{DnsResponse, Message, OpCode, Query, ResponseCode},
-        rr::{Name, RecordType},
+        rr::{Name, RData, RecordType},
     },
 };
 use moka::sync::Cache;
 use ppsw_base::{Clock as _, MutexExt as _, NodeId, SystemClock};
 use ppsw_control::Plane;
+use ppsw_healing::{
+    fitness,
+    names::{Answer, Health, Question, Verdict},
+};
 use ppsw_proto::control::{FaultKind, NodeFault, ResolveRequest};
 use tokio::{sync::Semaphore, time::timeout};
 
-use super::{Care, Resolver};
+use super::{
+    Care, Resolver,
+    checks::{Response, addresses_in, answer_of},
+};
 use crate::{dns::name, sys::limits::DNS_QUESTIONS_MAX};
 
-/// Time for the answer of one other node.
+/// Time for the answers of the peers, if this node has none that it can believe.
 const PEER_TIMEOUT: Duration = Duration::from_millis(2_500);
 
-/// How often a question that waits for our servers looks whether they have failed their check.
-const DOUBT_POLL: Duration = Duration::from_secs(1);
+/// The same if they only confirm this node's answer.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// For this long, nobody waits for the confirmation of a peer that has missed that time.
+const LATE_FOR: Duration = Duration::from_secs(30);
+
+/// The second peer is asked as well if the first has not answered in this time.
+const HEAD_START: Duration = Duration::from_millis(50);
+
+/// How long servers that fail their checks have to answer before the peers are asked.
+const PATIENCE: Duration = Duration::from_secs(1);
 
 /// How long other nodes are not asked again about a name that they lack too.
 const AGREED_FOR: Duration = Duration::from_secs(30);
@@ -74,9 +96,15 @@ impl Peers for Plane {
 pub(super) struct Comparisons {
     peers: OnceLock<Arc<dyn Peers>>,
     /// Questions to which no other node has had a better answer than this one.
-    agreed: Cache<(Query, Care, Knowledge), ()>,
-    /// The last name that our servers have denied, and the node that has found it.
-    denied: Mutex<Option<(Instant, String, NodeId)>>,
+    agreed: Cache<(Query, Care, Answer), ()>,
+    /// The last name that only the peers have found, as a sentence without its subject.
+    missed: Mutex<Option<(Instant, String)>>,
+    /// The peer that answered first last time.
+    quickest: AtomicU64,
+    /// The peers that have been too slow for a confirmation, and when.
+    late: Mutex<BTreeMap<NodeId, Instant>>,
+    /// Our servers fail their checks, and have not answered the last question in time either.
+    is_silent: AtomicBool,
     /// The start of the current second, and the number of new clients since then.
     clients: Mutex<(Instant, u32)>,
     /// Questions of other nodes have their own limit, so that two busy nodes do not wait for each other.
@@ -88,36 +116,36 @@ impl Default for Comparisons {
         Self {
             peers: OnceLock::new(),
             agreed: Cache::builder().time_to_live(AGREED_FOR).max_capacity(AGREED_MAX).build(),
-            denied: Mutex::default(),
+            missed: Mutex::default(),
+            quickest: AtomicU64::default(),
+            late: Mutex::default(),
+            is_silent: AtomicBool::default(),
             clients: Mutex::new((SystemClock.instant(), 0)),
             serving: Semaphore::new(DNS_QUESTIONS_MAX),
         }
     }
 }
 
-/// The amount that an answer knows about a name, from the least to the most.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Knowledge {
-    Failure,
-    NoName,
-    NoRecord,
-    Records,
+/// The answers of the peers to one question.
+#[derive(Default)]
+struct Views {
+    answers: Vec<(NodeId, Answer)>,
+    responses: BTreeMap<NodeId, Response>,
 }
 
-type Response = Result<DnsResponse, NetError>;
+impl Views {
+    /// Only mail hosts are compared, because large providers give each resolver other addresses for the same host.
+    fn add(&mut self, node: NodeId, response: Response) {
+        let hosts = mail_hosts(&response);
+        let mut earlier = self.responses.values().map(mail_hosts).filter(|it| !it.is_empty());
+        let differs = !hosts.is_empty() && earlier.any(|it| it.is_disjoint(&hosts));
+        self.answers
+            .push((node, if differs { Answer::OtherRecords } else { answer_of(&response) }));
+        self.responses.insert(node, response);
+    }
 
-impl Knowledge {
-    fn of(response: &Response) -> Self {
-        let (code, has_records) = match response {
-            Ok(response) => (response.response_code, !response.answers.is_empty()),
-            Err(NetError::Dns(Answer::NoRecordsFound(none))) => (none.response_code, false),
-            Err(_) => return Self::Failure,
-        };
-        match (code, has_records) {
-            (ResponseCode::NXDomain, _) => Self::NoName,
-            (_, false) => Self::NoRecord,
-            (_, true) => Self::Records,
-        }
+    fn take(&mut self, node: NodeId) -> Response {
+        self.responses.remove(&node).unwrap_or_else(unreliable)
     }
 }
 
@@ -141,25 +169,52 @@ impl Resolver {
         if is_flood && self.fault().is_none() { Care::Alone } else { Care::Confirmed }
     }
 
-    /// Asks our servers, and another node if they have no records.
+    /// Asks our servers, and the peers if they have no records.
     pub(super) async fn ask(&self, query: &Query, care: Care) -> Response {
         let mut own = pin!(self.servers.ask(query, care == Care::Checked));
-        let Some(peers) = self.comparisons.peers.get() else { return own.await };
-        while !peers.know_better() {
-            if let Ok(own) = timeout(DOUBT_POLL, &mut own).await {
-                return self.compare(&**peers, query, care, own).await;
+        let Some(peers) = self.comparisons.peers.get().map(|peers| &**peers) else {
+            return own.await;
+        };
+        let is_silent = &self.comparisons.is_silent;
+        while !(is_silent.load(Ordering::Relaxed) && self.health(peers) != Health::Sound) {
+            match timeout(PATIENCE, &mut own).await {
+                Ok(own) => return self.compare(peers, query, care, own).await,
+                Err(_) => is_silent.store(self.health(peers) != Health::Sound, Ordering::Relaxed),
             }
         }
-        if peers.may_stand_in()
-            && let Some((_, theirs)) = ask_peers(&**peers, query, care).await
-        {
-            return theirs;
+        // Boxed, so that the future of every question does not grow.
+        let borrowed = Box::pin(self.borrow(peers, query, care));
+        tokio::select! {
+            biased;
+            own = own => self.compare(peers, query, care, own).await,
+            Some(theirs) = borrowed => theirs,
         }
-        let own = own.await;
-        if Knowledge::of(&own) == Knowledge::Records { own } else { unreliable() }
     }
 
-    /// Returns our own response, unless another node knows more.
+    fn health(&self, peers: &dyn Peers) -> Health {
+        let findings = self.findings.locked();
+        if findings.denies && peers.know_better() {
+            Health::Lying
+        } else if findings.fails || !findings.invented.is_empty() && peers.know_better() {
+            Health::Failing
+        } else {
+            Health::Sound
+        }
+    }
+
+    /// Returns the answer of the peers in place of ours, if it may be used.
+    async fn borrow(&self, peers: &dyn Peers, query: &Query, care: Care) -> Option<Response> {
+        if !peers.may_stand_in() {
+            return None;
+        }
+        let question = question(query, care, Answer::Failure, self.health(peers));
+        let mut views = self.ask_peers(peers, query, care, question).await;
+        let Verdict::Borrowed(node) = question.judge(&views.answers) else { return None };
+        self.note_missed("gives no answer for", query, &views);
+        Some(views.take(node))
+    }
+
+    /// Returns our own response, unless the peers overrule it.
     async fn compare(
         &self,
         peers: &dyn Peers,
@@ -167,50 +222,155 @@ impl Resolver {
         care: Care,
         own: Response,
     ) -> Response {
-        let known = Knowledge::of(&own);
+        let health = self.health(peers);
+        let own =
+            if health != Health::Sound && self.is_invented(&own) { unreliable() } else { own };
+        let question = question(query, care, answer_of(&own), health);
+        if question.own != Answer::Failure {
+            self.comparisons.is_silent.store(false, Ordering::Relaxed);
+        }
         let lacks_only_ipv6 =
-            known == Knowledge::NoRecord && query.query_type() == RecordType::AAAA;
+            question.own == Answer::NoRecord && query.query_type() == RecordType::AAAA;
         // A failure may mean that DNSSEC has exposed a forgery, which another resolver might not notice.
-        let may_be_forged = known == Knowledge::Failure && care == Care::Checked;
-        if known == Knowledge::Records || care == Care::Alone || lacks_only_ipv6 || may_be_forged {
+        let may_be_forged = question.own == Answer::Failure && care == Care::Checked;
+        let is_final = care == Care::Alone || lacks_only_ipv6 || may_be_forged;
+        if question.own == Answer::Records || is_final && question.is_believed() {
             return own;
         }
-        let key = (query.clone(), care, known);
-        if self.comparisons.agreed.contains_key(&key) {
+        let key = (query.clone(), care, question.own);
+        if question.is_believed() && self.comparisons.agreed.contains_key(&key) {
             return own;
         }
-        let Some((node, theirs)) = ask_peers(peers, query, care).await else {
-            // A denial that nobody has confirmed is compared again the next time.
-            if known == Knowledge::Failure {
-                self.comparisons.agreed.insert(key, ());
+        let mut views = Box::pin(self.ask_peers(peers, query, care, question)).await;
+        match question.judge(&views.answers) {
+            Verdict::Own => {
+                // A denial that nobody has confirmed is compared again the next time.
+                if question.is_settled(&views.answers) || question.own == Answer::Failure {
+                    self.comparisons.agreed.insert(key, ());
+                }
+                own
             }
-            return own;
+            Verdict::Unknown => unreliable(),
+            Verdict::Borrowed(node) => {
+                if let Some(again) = Box::pin(self.ask_again(query, care, question, &views)).await {
+                    return again;
+                }
+                if peers.may_stand_in() { views.take(node) } else { unreliable() }
+            }
+        }
+    }
+
+    /// Returns the records if our servers have them after all. Otherwise, it notes their fault if they have one.
+    async fn ask_again(
+        &self,
+        query: &Query,
+        care: Care,
+        question: Question,
+        views: &Views,
+    ) -> Option<Response> {
+        if question.own == Answer::Failure {
+            // Strangers can make a healthy resolver fail.
+            if question.health != Health::Sound {
+                self.note_missed("gives no answer for", query, views);
+            }
+            return None;
+        }
+        let again = timeout(PATIENCE, self.servers.ask(query, care == Care::Checked)).await.ok()?;
+        match answer_of(&again) {
+            Answer::Records if !self.is_invented(&again) => return Some(again),
+            Answer::NoName | Answer::NoRecord => self.note_missed("denies", query, views),
+            Answer::Records | Answer::OtherRecords | Answer::Failure => {}
+        }
+        None
+    }
+
+    fn is_invented(&self, response: &Response) -> bool {
+        let findings = self.findings.locked();
+        addresses_in(response).any(|address| findings.invented.contains(&address))
+    }
+
+    fn note_missed(&self, verb: &str, query: &Query, views: &Views) {
+        let finders = views.answers.iter().filter(|(_, answer)| *answer == Answer::Records);
+        let finders: BTreeSet<NodeId> = finders.map(|(node, _)| *node).collect();
+        if finders.is_empty() {
+            return;
+        }
+        let name = name::text(query.name());
+        let finders = fitness::nodes(&finders);
+        let text =
+            format!("has a resolver that {verb} {}; {finders} can find it", name.escape_debug());
+        *self.comparisons.missed.locked() = Some((SystemClock.instant(), text));
+    }
+
+    /// Asks the peers until their answers settle the question, or the time is over.
+    async fn ask_peers(
+        &self,
+        peers: &dyn Peers,
+        query: &Query,
+        care: Care,
+        question: Question,
+    ) -> Views {
+        let begun = SystemClock.instant();
+        let is_confirmation = question.is_believed();
+        let is_late = |node: &NodeId| {
+            let late = self.comparisons.late.locked();
+            is_confirmation && late.get(node).is_some_and(|at| begun < *at + LATE_FOR)
         };
-        // After a failure here, a denial would rest on the other node alone.
-        let floor = if known == Knowledge::Failure { Knowledge::NoRecord } else { known };
-        if Knowledge::of(&theirs) <= floor {
-            self.comparisons.agreed.insert(key, ());
-            return own;
+        let quickest = self.comparisons.quickest.load(Ordering::Relaxed);
+        let mut waiting = peers.nodes();
+        waiting.sort_by_key(|node| (is_late(node), *node != quickest));
+        let mut unasked = waiting.clone().into_iter();
+        let mut views = Views::default();
+        let mut under_way = FuturesUnordered::new();
+        let ask_all = async {
+            while !waiting.is_empty() && !question.is_settled(&views.answers) {
+                let is_disputed = views.answers.iter().any(|(_, it)| *it == Answer::Records);
+                if !is_disputed && waiting.iter().all(is_late) {
+                    return;
+                }
+                under_way.extend(unasked.next().map(|node| ask_peer(peers, node, query, care)));
+                let pause = if unasked.len() > 0 { HEAD_START } else { PEER_TIMEOUT };
+                let Ok(Some((node, response))) = timeout(pause, under_way.next()).await else {
+                    continue;
+                };
+                waiting.retain(|it| *it != node);
+                if views.answers.is_empty() && response.is_ok() {
+                    self.comparisons.quickest.store(node, Ordering::Relaxed);
+                }
+                views.add(node, response);
+            }
+        };
+        let limit = if is_confirmation { CONFIRMATION_TIMEOUT } else { PEER_TIMEOUT };
+        // A name that has failed here is slow everywhere, which says nothing about a peer.
+        if timeout(limit, ask_all).await.is_err() && question.own != Answer::Failure {
+            let now = SystemClock.instant();
+            self.comparisons.late.locked().extend(waiting.into_iter().map(|node| (node, now)));
         }
-        if known != Knowledge::Failure && Knowledge::of(&theirs) == Knowledge::Records {
-            let name = name::text(query.name());
-            *self.comparisons.denied.locked() = Some((SystemClock.instant(), name, node));
-        }
-        if peers.may_stand_in() { theirs } else { unreliable() }
+        views
     }
 
     /// Answers the question of another node, if this one has a reliable answer.
     pub(crate) async fn answer_peer(&self, request: &ResolveRequest) -> Option<Bytes> {
-        let is_doubted = self.comparisons.peers.get().is_some_and(|peers| peers.know_better());
-        if is_doubted || request.checked && !self.local {
+        let peers = self.comparisons.peers.get();
+        let is_lying = peers.is_some_and(|peers| self.health(&**peers) == Health::Lying);
+        let invents = !self.findings.locked().invented.is_empty();
+        if is_lying || invents || request.checked && !self.local {
             return None;
         }
         let kind = u16::try_from(request.record_type).ok()?;
         let query = Query::query(name::parse(&request.name)?, kind.into());
         let _place = self.comparisons.serving.try_acquire().ok()?;
-        match timeout(PEER_TIMEOUT, self.servers.ask(&query, request.checked)).await.ok()? {
+        let response =
+            timeout(PEER_TIMEOUT, self.servers.ask(&query, request.checked)).await.ok()?;
+        // Our servers may have begun to invent addresses since the last check.
+        if addresses_in(&response).next().is_some()
+            && timeout(PATIENCE, self.invented()).await.is_ok_and(|it| !it.is_empty())
+        {
+            return None;
+        }
+        match response {
             Ok(response) => Some(response.into_buffer().into()),
-            Err(NetError::Dns(Answer::NoRecordsFound(none))) => {
+            Err(NetError::Dns(DnsError::NoRecordsFound(none))) => {
                 let denial = Message::error_msg(0, OpCode::Query, none.response_code);
                 denial.to_vec().ok().map(Bytes::from)
             }
@@ -218,49 +378,45 @@ impl Resolver {
         }
     }
 
-    /// Whether our own servers know a domain now. The caller limits the time.
-    pub(crate) async fn finds(&self, domain: &str) -> bool {
-        let query = match name::parse(domain) {
-            Some(name) => Query::query(name, RecordType::MX),
-            None => Query::query(Name::root(), RecordType::NS),
-        };
-        Knowledge::of(&self.servers.ask(&query, false).await) > Knowledge::NoName
-    }
-
-    /// Describes a name that only our servers have denied lately.
+    /// Describes a name that only the peers have found lately.
     pub(crate) fn fault(&self) -> Option<NodeFault> {
-        let (at, name, node) = self.comparisons.denied.locked().clone()?;
-        let text =
-            format!("has a resolver that denies {}; node {node} finds it", name.escape_debug());
+        let (at, text) = self.comparisons.missed.locked().clone()?;
         (SystemClock.instant() < at + REPORTED_FOR)
             .then(|| NodeFault { kind: FaultKind::Names.into(), text })
     }
 }
 
-fn unreliable() -> Response {
-    Err(Answer::ResponseCode(ResponseCode::ServFail).into())
+fn question(query: &Query, care: Care, own: Answer, health: Health) -> Question {
+    // DNS lists use address records too, but their absence is good news.
+    let is_needed = care != Care::Alone;
+    let needs_records = is_needed && matches!(query.query_type(), RecordType::A | RecordType::PTR);
+    let needs_name = needs_records || is_needed && query.query_type() == RecordType::MX;
+    Question { own, health, needs_name, needs_records }
 }
 
-/// Returns the first response. If the route of mail depends on it, looks further for one with records, because two nodes may
-/// share a broken resolver.
-async fn ask_peers(peers: &dyn Peers, query: &Query, care: Care) -> Option<(NodeId, Response)> {
-    let is_for_route = matches!(query.query_type(), RecordType::MX | RecordType::A);
-    let mut responses = Vec::new();
-    for node in peers.nodes() {
-        let request = ResolveRequest {
-            name: name::text(query.name()),
-            record_type: u16::from(query.query_type()).into(),
-            checked: care == Care::Checked,
-        };
-        if let Ok(Some(bytes)) = timeout(PEER_TIMEOUT, peers.resolve(node, request)).await
-            && let Ok(response) = DnsResponse::from_buffer(bytes.into())
-        {
-            let response = Ok(response);
-            if !is_for_route || Knowledge::of(&response) == Knowledge::Records {
-                return Some((node, response));
-            }
-            responses.push((node, response));
-        }
-    }
-    responses.into_iter().max_by_key(|(_, response)| Knowledge::of(response))
+fn mail_hosts(response: &Response) -> BTreeSet<&Name> {
+    let records = response.iter().flat_map(|it| &it.answers);
+    records
+        .filter_map(|it| if let RData::MX(mx) = &it.data { Some(&mx.exchange) } else { None })
+        .collect()
+}
+
+fn unreliable() -> Response {
+    Err(DnsError::ResponseCode(ResponseCode::ServFail).into())
+}
+
+async fn ask_peer(
+    peers: &dyn Peers,
+    node: NodeId,
+    query: &Query,
+    care: Care,
+) -> (NodeId, Response) {
+    let request = ResolveRequest {
+        name: name::text(query.name()),
+        record_type: u16::from(query.query_type()).into(),
+        checked: care == Care::Checked,
+    };
+    let bytes = peers.resolve(node, request).await;
+    let response = bytes.and_then(|bytes| DnsResponse::from_buffer(bytes.into()).ok());
+    (node, response.map_or_else(unreliable, Ok))
 }

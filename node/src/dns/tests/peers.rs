@@ -4,7 +4,7 @@ use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::FutureExt as _;
+use futures::{FutureExt as _, future::join_all};
 use hickory_resolver::proto::op::ResponseCode;
 use ppsw_base::NodeId;
 use ppsw_policy::dns::{Dns as _, DnsError};
@@ -24,10 +24,22 @@ struct Peer {
 }
 
 impl Peer {
-    fn new(dns: Resolver) -> Self {
-        Self { dns: vec![dns], knows_better: false, may_stand_in: true }
+    fn new(dns: impl IntoIterator<Item = Resolver>) -> Self {
+        Self { dns: dns.into_iter().collect(), knows_better: false, may_stand_in: true }
     }
 }
+
+/// Returns a resolver, and the servers of it and of its peers.
+async fn compared(own: Behaviour, others: &[Behaviour]) -> (Vec<NameServer>, Resolver) {
+    let (server, dns) = with(own).await;
+    let (mut servers, peers): (Vec<_>, Vec<_>) =
+        join_all(others.iter().copied().map(with)).await.into_iter().unzip();
+    dns.compare_with(Arc::new(Peer::new(peers)));
+    servers.push(server);
+    (servers, dns)
+}
+
+const DENIES: Behaviour = Behaviour::Code(ResponseCode::NXDomain);
 
 #[async_trait]
 impl Peers for Peer {
@@ -46,10 +58,9 @@ impl Peers for Peer {
 }
 
 #[tokio::test]
-async fn name_that_another_node_finds_is_not_missing() {
+async fn name_that_two_other_nodes_find_is_not_missing() {
     for code in [ResponseCode::NXDomain, ResponseCode::NoError, ResponseCode::ServFail] {
-        let (_server, dns) = with(Behaviour::Code(code)).await;
-        dns.compare_with(Arc::new(Peer::new(with(Behaviour::Good).await.1)));
+        let (_servers, dns) = compared(Behaviour::Code(code), &[Behaviour::Good; 2]).await;
         assert_eq!(dns.mx("example.org").await.unwrap().len(), 2, "{code}");
         assert_eq!(dns.addresses("a.example.org").await.unwrap(), [ip("192.0.2.1")]);
         assert_eq!(dns.fault().is_some(), code != ResponseCode::ServFail);
@@ -65,7 +76,7 @@ async fn name_that_another_node_finds_is_not_missing() {
 async fn missing_name_is_confirmed_once_and_dns_lists_never() {
     let (_server, dns) = with(Behaviour::Code(ResponseCode::NXDomain)).await;
     let (server, other) = with(Behaviour::Good).await;
-    dns.compare_with(Arc::new(Peer::new(other)));
+    dns.compare_with(Arc::new(Peer::new([other])));
     for _ in 0..5 {
         assert_eq!(dns.mx("nosuch.example.org").await, Err(DnsError::NoName));
         assert_eq!(dns.listing("1.2.0.192.bl.example.org").await, Err(DnsError::NoName));
@@ -89,7 +100,9 @@ async fn flood_of_clients_is_sampled_but_refusals_are_confirmed() {
     let good = NameServer::start(Behaviour::Good).await;
     let new_resolver = || {
         let dns = Resolver::new(&[broken.address]).unwrap();
-        dns.compare_with(Arc::new(Peer::new(Resolver::new(&[good.address]).unwrap())));
+        dns.compare_with(Arc::new(Peer::new(
+            [(); 2].map(|()| Resolver::new(&[good.address]).unwrap()),
+        )));
         dns
     };
     let client = "192.0.2.1";
@@ -118,21 +131,62 @@ async fn denial_is_temporary_if_it_is_contradicted_or_doubted() {
         [(Behaviour::Good, false, true), (broken, true, true), (broken, false, false)]
     {
         let (_server, dns) = with(Behaviour::Code(ResponseCode::NXDomain)).await;
-        dns.compare_with(Arc::new(Peer {
-            dns: vec![with(behaviour).await.1],
-            knows_better,
-            may_stand_in: false,
-        }));
+        let (_other, peer) = with(behaviour).await;
+        dns.compare_with(Arc::new(Peer { dns: vec![peer], knows_better, may_stand_in: false }));
+        dns.check("example.org").await;
         let error = dns.mx("example.org").await.unwrap_err();
         assert_eq!(matches!(error, DnsError::Temporary(_)), is_temporary, "{behaviour:?}");
     }
 }
 
 #[tokio::test]
-async fn two_nodes_with_the_same_broken_resolver_do_not_confirm_each_other() {
-    let (server, dns) = with(Behaviour::Code(ResponseCode::NXDomain)).await;
-    let mut peers = Peer::new(Resolver::new(&[server.address]).unwrap());
-    peers.dns.push(with(Behaviour::Good).await.1);
-    dns.compare_with(Arc::new(peers));
+async fn two_nodes_that_fail_their_checks_do_not_confirm_each_other() {
+    let (server, dns) = with(DENIES).await;
+    let (_good, healthy) = with(Behaviour::Good).await;
+    let sick = Resolver::new(&[server.address]).unwrap();
+    sick.compare_with(Arc::new(Peer { knows_better: true, ..Peer::new([]) }));
+    sick.check("example.org").await;
+    dns.compare_with(Arc::new(Peer { knows_better: true, ..Peer::new([sick, healthy]) }));
+    dns.check("example.org").await;
     assert_eq!(dns.mx("example.org").await.unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn one_peer_does_not_overrule_two_nodes() {
+    for others in [[Behaviour::Good, DENIES], [DENIES, Behaviour::Good]] {
+        let (_servers, dns) = compared(DENIES, &others).await;
+        assert_eq!(dns.mx("example.org").await, Err(DnsError::NoName));
+        assert_eq!(dns.fault(), None);
+    }
+}
+
+#[tokio::test]
+async fn invented_addresses_are_neither_lent_nor_used() {
+    let (_servers, dns) = compared(Behaviour::Good, &[Behaviour::Invents; 2]).await;
+    assert_eq!(dns.addresses("nosuch.example.org").await, Err(DnsError::NoName));
+
+    let (_server, dns) = with(Behaviour::Invents).await;
+    let (_good, healthy) = with(Behaviour::Good).await;
+    dns.compare_with(Arc::new(Peer { knows_better: true, ..Peer::new([healthy]) }));
+    assert!(!dns.check("example.org").await.iter().all(|check| check.passed));
+    assert!(matches!(dns.addresses("nosuch.example.org").await, Err(DnsError::Temporary(_))));
+}
+
+#[tokio::test]
+async fn silent_peer_does_not_slow_a_healthy_node() {
+    for others in [[Behaviour::Silent, DENIES], [Behaviour::Silent; 2]] {
+        let (_servers, dns) = compared(DENIES, &others).await;
+        let begun = Instant::now();
+        for number in 0..30 {
+            assert_eq!(dns.texts(&format!("d{number}.example.org")).await, Err(DnsError::NoName));
+        }
+        // Waiting for the peer would take a second for each name.
+        assert!(begun.elapsed() < Duration::from_secs(10), "{others:?}");
+    }
+}
+
+#[tokio::test]
+async fn resolver_that_refuses_only_the_root_zone_passes_its_checks() {
+    let (_server, dns) = with(Behaviour::RefusesRoot).await;
+    assert!(dns.check("example.org").await.iter().all(|check| check.passed));
 }

@@ -30,6 +30,10 @@ pub(super) enum Behaviour {
     Slow,
     /// Each question with this code.
     Code(ResponseCode),
+    /// As it should, but it refuses questions about the root zone.
+    RefusesRoot,
+    /// With an address for every name.
+    Invents,
     /// Not at all.
     Silent,
     /// Its port is closed.
@@ -119,6 +123,8 @@ fn reply(question: &[u8], behaviour: Behaviour, asked: &Mutex<Vec<String>>) -> M
     let mut answer = Message::response(question.metadata.id, OpCode::Query);
     let found = match behaviour {
         Behaviour::Code(code) => Err(code),
+        Behaviour::RefusesRoot if query.name().is_root() => Err(ResponseCode::Refused),
+        Behaviour::Invents => answers("a.example.org.", query.query_type()),
         _ => answers(&name, query.query_type()),
     };
     match found {

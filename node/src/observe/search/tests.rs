@@ -141,6 +141,7 @@ async fn message_history_can_be_searched() {
     let history = History::open(dir.path().join("history"), Duration::MAX, 0).unwrap();
     let history_writer = HistoryWriter::new(Arc::clone(&history), Arc::new(SystemClock));
     let result = |recipient, address: &str| Delivered {
+        reason: ppsw_base::Reason::Other,
         recipient,
         address: address.to_owned(),
         verdict: Verdict::Delivered,

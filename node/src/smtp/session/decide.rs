@@ -158,8 +158,9 @@ impl Session {
             original: recipient.original.clone(),
             address: recipient.address.clone(),
             text: text.clone(),
-            status: Status::of_answer(&text).unwrap_or(Status::UNDEFINED),
+            status: Status::of_reply(refusal.code(), &text, false),
             remote: None,
+            reply: None,
             output: String::new(),
         };
         let all = receiving.mail.recipients.iter();

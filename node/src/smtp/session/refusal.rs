@@ -58,7 +58,7 @@ impl Session {
         if Comparison::new(baseline, &running).new_refusal(&envelope).await.is_none() {
             return reply;
         }
-        grace.note_deferral();
+        grace.note_refusal(recipient.unwrap_or(sender));
         reply.softened()
     }
 

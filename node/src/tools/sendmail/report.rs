@@ -41,6 +41,7 @@ pub(super) fn bounce(
         text: why.clone(),
         status: Status::find(why).unwrap_or(Status::UNDEFINED),
         remote: None,
+        reply: None,
         output: String::new(),
     };
     let header = header_and_body(&message.content).0;

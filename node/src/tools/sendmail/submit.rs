@@ -12,6 +12,7 @@ use ppsw_policy::{
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::{compose::Message, report::Refusal};
+use crate::client::diagnostic::Diagnostic;
 use crate::{
     client::{
         connect::TcpConnector,
@@ -192,8 +193,10 @@ impl Attempt<'_> {
         for (Rcpt { address, .. }, answer) in recipients.into_iter().zip(outcome.answers) {
             match answer {
                 RecipientResult::Delivered(_) => {}
-                RecipientResult::Failed(why) => answers.refused.push(Refusal { address, why }),
-                RecipientResult::Deferred { text, .. }
+                RecipientResult::Failed(why) => {
+                    answers.refused.push(Refusal { address, why: why.text })
+                }
+                RecipientResult::Deferred { why: Diagnostic { text, .. }, .. }
                 | RecipientResult::Unread(text)
                 | RecipientResult::Suspended { text, .. } => {
                     answers.why = text;

@@ -1,9 +1,12 @@
 //! Conversion between our types and the parts of entries.
 
 use bytes::Bytes;
-use ppsw_base::{Envelope, Expansion, MessageId, Origin, Quarantine, Recipient, TlsDemand, UnixMs};
+use ppsw_base::{
+    Envelope, Expansion, MessageId, Origin, Quarantine, Reason, Recipient, TlsDemand, UnixMs,
+};
 use ppsw_proto::queue as pb;
 
+use super::reason::{read_reason, write_reason};
 use super::{Record, Tried, cut};
 use crate::queue::{
     message::{
@@ -126,6 +129,7 @@ pub(super) fn write_delivered(result: &Delivered) -> pb::Delivered {
         verdict: verdict.into(),
         next_due_ms,
         text: cut(&result.text).to_owned(),
+        reason: (result.verdict != Verdict::Delivered).then(|| write_reason(result.reason)),
         host: result.host.clone(),
     }
 }
@@ -158,8 +162,12 @@ pub(super) fn read_outcome(outcome: pb::Outcome) -> Result<Outcome, String> {
                 return Err(format!("unknown verdict {}", result.verdict));
             }
         };
-        let pb::Delivered { recipient, address, text, host, .. } = result;
-        results.push(Delivered { recipient, address, verdict, text, host });
+        let pb::Delivered { recipient, address, text, reason, host, .. } = result;
+        let reason = match verdict {
+            Verdict::Delivered => Reason::Other,
+            Verdict::Failed | Verdict::Deferred { .. } => read_reason(reason, &text),
+        };
+        results.push(Delivered { recipient, address, verdict, text, reason, host });
     }
     let mut creates = Vec::with_capacity(outcome.creates.len());
     for made in outcome.creates {
@@ -193,11 +201,13 @@ pub(in crate::queue) fn write_progress(attempt: &Attempt) -> pb::Attempt {
         RecipientState::Delivered => pb::RecipientState::Delivered,
         RecipientState::Failed => pb::RecipientState::Failed,
     };
+    let has_error = !attempt.last_error.is_empty() || attempt.reason != Reason::Other;
     pb::Attempt {
         recipient: None,
         state: state.into(),
         attempts: attempt.attempts,
         last_error: attempt.last_error.clone(),
+        reason: has_error.then(|| write_reason(attempt.reason)),
         next_due_ms: attempt.next_due.0,
         done: attempt.done.iter().cloned().collect(),
         expansion: attempt.expansion.map_or(0, |number| number.saturating_add(1)),
@@ -225,6 +235,7 @@ pub(in crate::queue) fn read_attempts(
             recipient: recipient.or_else(|| accepted.get(number).cloned()).unwrap_or_default(),
             state,
             attempts: attempt.attempts,
+            reason: read_reason(attempt.reason, &attempt.last_error),
             last_error: attempt.last_error,
             next_due: UnixMs(attempt.next_due_ms),
             done: attempt.done.into_iter().collect(),

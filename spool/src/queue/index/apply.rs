@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ppsw_base::{Envelope, Expansion, MessageId, Recipient, UnixMs};
+use ppsw_base::{Envelope, Expansion, MessageId, Reason, Recipient, UnixMs};
 
 use super::{Effects, Handover, Index, Key, Partial, Refusal};
 use crate::{
@@ -429,6 +429,7 @@ fn untried(recipient: Recipient, due: UnixMs) -> Attempt {
         state: RecipientState::New,
         attempts: 0,
         last_error: String::new(),
+        reason: Reason::Other,
         next_due: due,
         done: BTreeSet::new(),
         expansion: None,
@@ -510,10 +511,12 @@ fn record(message: &mut QueuedMessage, outcome: &Outcome) {
                 *failed = true;
                 attempt.done.insert(result.address.clone());
                 cut(&result.text).clone_into(&mut attempt.last_error);
+                attempt.reason = result.reason;
             }
             Verdict::Deferred { next_due: due } => {
                 *next_due = Some(next_due.map_or(due, |earlier| earlier.min(due)));
                 cut(&result.text).clone_into(&mut attempt.last_error);
+                attempt.reason = result.reason;
             }
         }
     }

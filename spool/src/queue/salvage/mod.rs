@@ -21,7 +21,7 @@ use super::{
     entry::{self, Change, NewBody, Part, Unread},
     imports::Imports,
     index::Index,
-    message::{Body, QueuedMessage},
+    message::{Attempt, Body, QueuedMessage},
 };
 use crate::{
     env::Disk,
@@ -219,7 +219,7 @@ impl Salvage {
             return Ok(record.into());
         }
         // Thousands of recipients: their errors must not keep the message out.
-        message.recipients.iter_mut().for_each(|attempt| attempt.last_error.clear());
+        message.recipients.iter_mut().for_each(Attempt::forget_error);
         Ok(entry::record(&message, tried, body_bytes).encode_to_vec().into())
     }
 

@@ -63,6 +63,7 @@ fn message() -> QueuedMessage {
         state,
         attempts: 2,
         last_error: "451 4.2.2 later".to_owned(),
+        reason: ppsw_base::Reason::Other,
         next_due: UnixMs(1_700_000_900_000),
         done: BTreeSet::from(["x@example.com".to_owned()]),
         expansion: None,
@@ -135,6 +136,7 @@ fn entries_of_version_2() -> Vec<Bytes> {
         state: RecipientState::New,
         attempts: 0,
         last_error: String::new(),
+        reason: ppsw_base::Reason::Other,
         next_due: UnixMs(1_700_000_000_123),
         done: BTreeSet::new(),
         expansion: Some(0),
@@ -204,7 +206,9 @@ fn entries_of_version_5() -> Vec<Bytes> {
     };
     let chunks = CreatedBody::Chunks { count: 2, bytes: 20 };
     let small = BodyBytes::Inline(Bytes::from_static(b"small"));
-    let rest = entry::carried_rest(&message());
+    let mut rest = pb::Record::decode(entry::carried_rest(&message())).unwrap();
+    forget_reasons(&mut rest);
+    let rest = Bytes::from(rest.encode_to_vec());
     let place = Rest { count: 1, checksum: crc32c::crc32c(&rest) };
     vec![
         creating(Created::new(id(10), full_envelope(), Bytes::from_static(b"sorry"))),
@@ -217,6 +221,25 @@ fn entries_of_version_5() -> Vec<Bytes> {
 fn entries_of_versions() -> [(u32, Vec<Bytes>); 5] {
     let (two, three) = (entries_of_version_2(), entries_of_version_3());
     [(1, entries()), (2, two), (3, three), (4, entries_of_version_4()), (5, entries_of_version_5())]
+        .map(|(version, entries)| (version, entries.into_iter().map(without_reasons).collect()))
+}
+
+/// Returns an entry as the released versions see it, which skip the field `reason`.
+fn without_reasons(payload: Bytes) -> Bytes {
+    use pb::spool_entry::Kind;
+    let mut entry = pb::SpoolEntry::decode(payload).unwrap();
+    match &mut entry.kind {
+        Some(Kind::Outcome(outcome)) => outcome.results.iter_mut().for_each(|it| it.reason = None),
+        Some(Kind::Carry(pb::Carry { record, .. }) | Kind::Import(pb::Import { record, .. })) => {
+            record.iter_mut().for_each(forget_reasons);
+        }
+        _ => {}
+    }
+    entry.encode_to_vec().into()
+}
+
+fn forget_reasons(record: &mut pb::Record) {
+    record.recipients.iter_mut().for_each(|attempt| attempt.reason = None);
 }
 
 /// A line of the file: the bytes of an entry, and the decoded entry.

@@ -263,6 +263,7 @@ pub(super) fn tried() -> QueuedMessage {
         state: RecipientState::Deferred,
         attempts: 1,
         last_error: "451 later".to_owned(),
+        reason: ppsw_base::Reason::Other,
         next_due: UnixMs(7),
         done: BTreeSet::new(),
         expansion: None,

@@ -53,6 +53,7 @@ async fn aliased_recipient_is_finished_address_by_address() {
     let world = world();
     let id = accept(&world, 1, 1);
     let result = |address: &str, verdict| Delivered {
+        reason: ppsw_base::Reason::Other,
         recipient: 0,
         address: address.into(),
         verdict,
@@ -205,6 +206,7 @@ async fn long_outcome_is_recorded_in_parts() {
     world.fake.elect();
     let id = accept(&world, 1, 4001);
     let result = |recipient| Delivered {
+        reason: ppsw_base::Reason::Other,
         recipient,
         address: "x".repeat(300),
         verdict: Verdict::Failed,
@@ -332,6 +334,7 @@ fn largest_expansion_fits_into_a_carry() {
         state,
         attempts: 200,
         last_error: String::new(),
+        reason: ppsw_base::Reason::Other,
         next_due: UnixMs(1_795_464_000_000),
         done: BTreeSet::new(),
         expansion: Some(0),

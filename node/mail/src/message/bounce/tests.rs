@@ -43,6 +43,7 @@ fn reported() -> Reported {
         text: "SMTP error from remote mail server after RCPT: 550 5.1.1 no such user".into(),
         status: Status::UNKNOWN_USER,
         remote: Some("mx.theirs.example".into()),
+        reply: Some("550 5.1.1 no such user".into()),
         output: String::new(),
     }
 }
@@ -148,10 +149,9 @@ fn xtext_from_the_sender_is_decoded() {
 
 #[test]
 fn only_non_ascii_addresses_need_a_global_report() {
-    let text =
-        "SMTP error from remote mail server after RCPT: 550 5.1.1 inconnu \u{e0} cette adresse";
+    let text = "550 5.1.1 inconnu \u{e0} cette adresse";
     let envelope = Envelope { smtputf8: true, ..envelope() };
-    let (kind, text) = status(&envelope, Reported { text: text.into(), ..reported() });
+    let (kind, text) = status(&envelope, Reported { reply: Some(text.into()), ..reported() });
     assert_eq!(kind, "delivery-status");
     assert!(text.is_ascii() && text.contains(r"550 5.1.1 inconnu \x{E0} cette"), "{text}");
     let (kind, _) = status(&envelope, Reported { address: "gr\u{e5}@b".into(), ..reported() });
@@ -166,25 +166,6 @@ fn only_non_ascii_addresses_need_a_global_report() {
         let bytes = report(&envelope, &[reported()], &excerpt).to_message().1;
         let text = String::from_utf8(bytes.to_vec()).unwrap();
         assert!(text.contains(&format!("Content-Type: {part}\r\n")), "{text}");
-    }
-}
-
-#[test]
-fn reply_is_found_after_our_own_words() {
-    for (text, reply) in [
-        (
-            "SMTP error from remote mail server after RCPT TO:<a@b>: 550 5.1.1 who: you",
-            Some("550 5.1.1 who: you"),
-        ),
-        (
-            "retry timeout exceeded; last: SMTP error from remote mail server after DATA: 451",
-            Some("451"),
-        ),
-        ("552 5.2.2 full", Some("552 5.2.2 full")),
-        ("192.0.2.1:25: connection timed out", None),
-        ("no answer after MAIL: 5500 x", None),
-    ] {
-        assert_eq!(reply_in(text), reply);
     }
 }
 
@@ -206,7 +187,7 @@ proptest! {
         original in prop::collection::vec(any::<u8>(), 0..200),
     ) {
         let envelope = envelope();
-        let one = Reported { text, ..reported() };
+        let one = Reported { reply: Some(text.clone()), text, ..reported() };
         let recipients = vec![one; count];
         let bytes = original.iter().copied().cycle().take(
             if original.is_empty() { 0 } else { BOUNCE_RETURN_BYTES_MAX }).collect();

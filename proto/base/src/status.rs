@@ -44,6 +44,8 @@ impl Status {
     pub const LOOP: Self = Self::new(5, 4, 6);
     /// The message has been in the queue for too long.
     pub const EXPIRED: Self = Self::new(4, 4, 7);
+    /// The host does not accept the content as it is, and we do not convert it.
+    pub const NO_CONVERSION: Self = Self::new(5, 6, 3);
     /// The policy refuses the message.
     pub const REFUSED: Self = Self::new(5, 7, 1);
     /// The host does not offer the required encryption.
@@ -109,31 +111,36 @@ impl Status {
         words.filter_map(|word| Self::parse(word.strip_prefix('#').unwrap_or(word)))
     }
 
-    /// Returns the code for one of our descriptions of a failure: from the server's reply if it
-    /// quotes one, else from the start of the text.
+    /// Returns the code as one number, such as 5001001 for `5.1.1`.
     #[must_use]
-    pub fn of_answer(text: &str) -> Option<Self> {
-        let Some(reply) = reply_in(text) else { return Self::split(text).0 };
-        let about_recipient = text[..text.len() - reply.len()].contains(" RCPT ");
-        Some(Self::of_reply(reply, about_recipient))
+    pub fn to_number(self) -> u32 {
+        u32::from(self.class) * 1_000_000 + u32::from(self.subject) * 1_000 + u32::from(self.detail)
     }
 
-    /// Returns the code in a server's reply. If there is none, derives one from the three-digit
-    /// code (RFC 5321 §4.2.3).
-    fn of_reply(reply: &str, about_recipient: bool) -> Self {
-        let class = reply.bytes().next().map_or(5, |digit| digit.wrapping_sub(b'0'));
+    /// Reverses [`Self::to_number`].
+    #[must_use]
+    pub fn from_number(number: u32) -> Option<Self> {
+        let class = u8::try_from(number / 1_000_000).ok().filter(|it| matches!(it, 2 | 4 | 5))?;
+        Some(Self::new(class, (number / 1_000 % 1_000) as u16, (number % 1_000) as u16))
+    }
+
+    /// Returns the code in the text of a server's reply. If there is none, derives one from the three-digit code (RFC 5321
+    /// §4.2.3).
+    #[must_use]
+    pub fn of_reply(code: u16, text: &str, about_recipient: bool) -> Self {
+        let class = (code / 100 % 10) as u8;
         // Both codes must have the same class (RFC 2034 §4). Other numbers with dots are versions
         // and the like.
-        if let Some(status) = Self::all(reply).find(|status| status.class == class) {
+        if let Some(status) = Self::all(text).find(|status| status.class == class) {
             return status;
         }
-        let (subject, detail) = match (reply.get(1..3), about_recipient) {
-            (Some("50"), true) if class == 5 => (2, 0),
-            (Some("51"), true) => (1, 6),
+        let (subject, detail) = match (code % 100, about_recipient) {
+            (50, true) if class == 5 => (2, 0),
+            (51, true) => (1, 6),
             // For a recipient: mailbox full. For a message: too big for the server (RFC 1870 §6.2).
-            (Some("52"), true) if class == 5 => (2, 2),
-            (Some("52"), false) if class == 5 => (3, 4),
-            (Some("53"), true) => (1, 3),
+            (52, true) if class == 5 => (2, 2),
+            (52, false) if class == 5 => (3, 4),
+            (53, true) => (1, 3),
             _ => (0, 0),
         };
         Self { class, subject, detail }
@@ -144,20 +151,6 @@ impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}.{}", self.class, self.subject, self.detail)
     }
-}
-
-/// Finds the server's reply in one of our texts, which describes the failure before it quotes the
-/// reply.
-#[must_use]
-pub fn reply_in(text: &str) -> Option<&str> {
-    let is_reply = |rest: &str| {
-        let mut bytes = rest.bytes();
-        matches!(bytes.next(), Some(b'2'..=b'5'))
-            && bytes.by_ref().take(2).filter(u8::is_ascii_digit).count() == 2
-            && matches!(bytes.next(), None | Some(b' '))
-    };
-    let behind = text.match_indices(": ").map(|(at, colon)| &text[at + colon.len()..]);
-    std::iter::once(text).chain(behind).find(|rest| is_reply(rest))
 }
 
 #[cfg(test)]
@@ -177,6 +170,8 @@ mod tests {
             ("+5.1.1", None),
         ] {
             assert_eq!(Status::parse(text).map(|s| s.to_string()).as_deref(), code, "{text}");
+            let number = Status::parse(text).map_or(0, Status::to_number);
+            assert_eq!(Status::from_number(number), Status::parse(text), "{text}");
         }
         assert_eq!(Status::split("5.1.1 gone"), (Some(Status::UNKNOWN_USER), "gone"));
         assert_eq!(Status::split("gone 5.1.1"), (None, "gone 5.1.1"));
@@ -184,9 +179,8 @@ mod tests {
 
     #[test]
     fn replies_without_enhanced_code_get_one() {
-        let after = |stage: &str, reply: &str| {
-            let text = format!("SMTP error from remote mail server after {stage}: {reply}");
-            Status::of_answer(&text).unwrap().to_string()
+        let of = |reply: &str, about_recipient| {
+            Status::of_reply(reply[..3].parse().unwrap(), &reply[3..], about_recipient).to_string()
         };
         for (reply, to_recipient, to_message) in [
             ("550 #5.1.0 Address rejected.", "5.1.0", "5.1.0"),
@@ -196,9 +190,8 @@ mod tests {
             ("452 later", "4.0.0", "4.0.0"),
             ("554", "5.0.0", "5.0.0"),
         ] {
-            assert_eq!(after("RCPT TO:<a@b>", reply), to_recipient, "{reply}");
-            assert_eq!(after("end of data", reply), to_message, "{reply}");
+            assert_eq!(of(reply, true), to_recipient, "{reply}");
+            assert_eq!(of(reply, false), to_message, "{reply}");
         }
-        assert_eq!(Status::of_answer("no host to deliver to"), None);
     }
 }

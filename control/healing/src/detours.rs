@@ -1,0 +1,358 @@
+//! Remembers the mail servers that have accepted a node's mail only from the address of a peer, and decides whether that is
+//! the node's fault.
+//!
+//! One failure here and one success there prove nothing, because the server may drop connections at random. So the node
+//! checks such a server again and again, and each time has the peer do the same.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, SocketAddr},
+    time::{Duration, Instant},
+};
+
+use ppsw_base::NodeId;
+use ppsw_proto::control::{self as pb, FaultKind, NodeFault};
+
+use crate::{
+    fitness,
+    paths::{Obstacle, Outcome},
+    rules::{Rule, is_broken},
+};
+
+/// The checks in a row that the node must fail while the peer passes them. A server that drops connections at random gets
+/// through this less than once in a million times.
+const CHECKS_FOR_FAULT: u32 = 10;
+
+/// The messages that must be refused here and accepted from a peer.
+const REFUSALS_FOR_FAULT: u32 = 2;
+
+/// The pause between two checks of a server: while the fault is in doubt, and afterwards.
+const CHECK_SOON: Duration = Duration::from_secs(1);
+const CHECK_LATER: Duration = Duration::from_secs(10);
+
+/// The checks that begin at once. A blocked port affects thousands of servers, and a few are enough to show it.
+const CHECKS_AT_ONCE: usize = 4;
+
+/// How long a peer is not asked about a server again after it has met an obstacle or a rate limit there.
+const REST: Duration = Duration::from_secs(30);
+
+/// How long a detour is used and reported after the last message that needed it.
+const CURRENT_FOR: Duration = Duration::from_secs(600);
+
+/// How long mail waits for the peer of a detour. Each attempt renews it, so it need only outlast the usual retry intervals.
+const REMEMBERED_FOR: Duration = Duration::from_secs(24 * 3_600);
+
+const SERVERS_MAX: usize = 10_000;
+
+/// The detours that a node tells the others about.
+const REPORTED_MAX: usize = 100;
+
+/// The source address of this node, if it has chosen one, and the address of a server.
+pub type Ends = (Option<IpAddr>, SocketAddr);
+
+/// A message that a server has accepted from a peer's address.
+#[derive(Clone, Debug)]
+pub struct Carried<T> {
+    pub host: String,
+    /// The recipient's domain. Each customer of a provider may block other addresses.
+    pub domain: String,
+    /// What had stopped the direct path.
+    pub obstacle: Obstacle,
+    pub through: NodeId,
+    /// The other lenders that were not turned away.
+    pub untried: Vec<NodeId>,
+    /// What the caller needs in order to check the server.
+    pub way: T,
+}
+
+#[derive(Debug)]
+struct Detour<T> {
+    last: Carried<T>,
+    used: Instant,
+    /// The checks or the refusals that have pointed to this node, with nothing in between that has not.
+    evidence: u32,
+    /// The peer has failed the last check.
+    has_peer_failed: bool,
+    next_check: Instant,
+}
+
+/// A server that this node must try to reach, without any mail.
+#[derive(Clone, Debug)]
+pub struct Check<T> {
+    pub ends: Ends,
+    pub way: T,
+    /// The peer that must try too, if this node fails.
+    pub peer: NodeId,
+}
+
+/// A peer, a server, and a domain if the failure may concern only that.
+type Rested = (NodeId, SocketAddr, Option<String>);
+
+#[derive(Debug)]
+pub struct Detours<T> {
+    detours: BTreeMap<Ends, Detour<T>>,
+    rests: BTreeMap<Rested, (Instant, Outcome)>,
+}
+
+impl<T> Default for Detours<T> {
+    fn default() -> Self {
+        Self { detours: BTreeMap::new(), rests: BTreeMap::new() }
+    }
+}
+
+impl<T> Detour<T> {
+    fn is_current(&self, now: Instant) -> bool {
+        now < self.used + CURRENT_FOR
+    }
+
+    fn is(&self, obstacle: Obstacle, now: Instant) -> bool {
+        self.last.obstacle == obstacle && self.is_current(now)
+    }
+}
+
+impl<T: Clone> Detours<T> {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.detours.is_empty()
+    }
+
+    /// Returns the peer whose address a server has accepted last.
+    #[must_use]
+    pub fn lender(&self, ends: Ends, now: Instant) -> Option<NodeId> {
+        let detour = self.detours.get(&ends)?;
+        (now < detour.used + REMEMBERED_FOR).then_some(detour.last.through)
+    }
+
+    /// Whether this node has not reached a server since a peer has.
+    #[must_use]
+    pub fn is_unreachable(&self, ends: Ends, now: Instant) -> bool {
+        self.detours.get(&ends).is_some_and(|detour| detour.is(Obstacle::Unreachable, now))
+    }
+
+    /// Notes the only thing that proves a path. Returns whether the detour is new.
+    pub fn carried(&mut self, ends: Ends, mut last: Carried<T>, now: Instant) -> bool {
+        if self.detours.len() >= SERVERS_MAX && !self.detours.contains_key(&ends) {
+            let oldest = self.detours.iter().min_by_key(|(_, detour)| detour.used);
+            let oldest = oldest.map(|(ends, _)| *ends);
+            oldest.and_then(|ends| self.detours.remove(&ends));
+        }
+        let known = self.detours.remove(&ends).filter(|detour| detour.is(last.obstacle, now));
+        if let Some(known) = &known {
+            // The last lender comes first, so the others were not asked this time.
+            let was_turned_away = |node: &NodeId| !known.last.untried.contains(node);
+            let is_same = known.last.through == last.through;
+            last.untried.retain(|node| !(is_same && was_turned_away(node)));
+        }
+        let refusals = u32::from(last.obstacle == Obstacle::Blocked);
+        let evidence = known.as_ref().map_or(0, |known| known.evidence).saturating_add(refusals);
+        let next_check = known.as_ref().map_or(now, |known| known.next_check);
+        let detour = Detour { last, used: now, evidence, has_peer_failed: false, next_check };
+        self.detours.insert(ends, detour);
+        known.is_none()
+    }
+
+    /// Keeps a detour, because mail waits for its peer.
+    pub fn keep(&mut self, ends: Ends, now: Instant) {
+        if let Some(detour) = self.detours.get_mut(&ends) {
+            detour.used = now;
+        }
+    }
+
+    /// Notes that a server has spoken to this node. Returns whether that ends a detour.
+    pub fn reached(&mut self, ends: Ends) -> bool {
+        self.end_if(ends, |last| last.obstacle == Obstacle::Unreachable)
+    }
+
+    /// Notes that a server has accepted mail from this node's own address. Returns whether that ends a detour.
+    pub fn accepted(&mut self, ends: Ends, domain: &str) -> bool {
+        if let Some(detour) = self.detours.get_mut(&ends) {
+            detour.evidence = 0;
+        }
+        self.end_if(ends, |last| last.obstacle == Obstacle::Unreachable || last.domain == domain)
+    }
+
+    fn end_if(&mut self, ends: Ends, is_over: impl Fn(&Carried<T>) -> bool) -> bool {
+        self.detours.get(&ends).is_some_and(|detour| is_over(&detour.last))
+            && self.detours.remove(&ends).is_some()
+    }
+
+    /// Forgets the detours that an operator has named, and returns them. With `keeps`, it only returns them.
+    pub fn recall(
+        &mut self,
+        is_named: impl Fn(Ends, &Carried<T>) -> bool,
+        keeps: bool,
+        now: Instant,
+    ) -> Vec<(Ends, Carried<T>, Duration)> {
+        let mut found = Vec::new();
+        self.detours.retain(|ends, detour| {
+            let is_named = is_named(*ends, &detour.last);
+            if is_named && detour.is_current(now) {
+                found.push((*ends, detour.last.clone(), detour.used + CURRENT_FOR - now));
+            }
+            keeps || !is_named
+        });
+        if !keeps {
+            self.rests.clear();
+        }
+        found
+    }
+
+    /// Lets a peer rest that has met an obstacle or a rate limit. Its own mail would suffer if ours went on.
+    pub fn rest(&mut self, peer: NodeId, to: SocketAddr, domain: &str, met: Outcome, now: Instant) {
+        if self.rests.len() >= SERVERS_MAX {
+            self.rests.clear();
+        }
+        let is_blocked = matches!(met, Outcome::Declined { obstacle: Some(Obstacle::Blocked), .. });
+        self.rests.insert((peer, to, is_blocked.then(|| domain.to_owned())), (now + REST, met));
+    }
+
+    /// Returns what a peer has met at a server, if it still rests.
+    #[must_use]
+    pub fn resting(
+        &self,
+        peer: NodeId,
+        to: SocketAddr,
+        domain: &str,
+        now: Instant,
+    ) -> Option<Outcome> {
+        let rests = [None, Some(domain.to_owned())].map(|it| self.rests.get(&(peer, to, it)));
+        rests.into_iter().flatten().find(|(until, _)| now < *until).map(|(_, met)| *met)
+    }
+
+    /// Returns the checks that must begin now. The caller reports each result to [`Self::reached`] or [`Self::missed`].
+    pub fn begin_checks(&mut self, now: Instant) -> Vec<Check<T>> {
+        self.detours.retain(|_, detour| now < detour.used + REMEMBERED_FOR);
+        let is_at_fault = self.has_fault(Obstacle::Unreachable, now);
+        let is_due =
+            |detour: &Detour<T>| detour.is(Obstacle::Unreachable, now) && detour.next_check <= now;
+        let mut due: Vec<_> = self.detours.iter_mut().filter(|(_, it)| is_due(it)).collect();
+        if is_at_fault {
+            due.sort_by_key(|(_, detour)| (detour.evidence < CHECKS_FOR_FAULT, detour.next_check));
+        } else {
+            due.sort_by_key(|(_, detour)| (u32::MAX - detour.evidence, detour.next_check));
+        }
+        let begun = due.into_iter().take(CHECKS_AT_ONCE).map(|(ends, detour)| {
+            detour.next_check = now + if is_at_fault { CHECK_LATER } else { CHECK_SOON };
+            Check { ends: *ends, way: detour.last.way.clone(), peer: detour.last.through }
+        });
+        begun.collect()
+    }
+
+    /// Notes that this node has failed a check, and whether the peer has passed it. Returns whether the peer is back after a
+    /// failure of its own, so that waiting mail should be tried again.
+    pub fn missed(&mut self, ends: Ends, has_peer_passed: bool) -> bool {
+        let detour = self.detours.get_mut(&ends);
+        let Some(detour) = detour.filter(|it| it.last.obstacle == Obstacle::Unreachable) else {
+            return false;
+        };
+        let had_peer_failed = std::mem::replace(&mut detour.has_peer_failed, !has_peer_passed);
+        if !has_peer_passed {
+            if detour.evidence < CHECKS_FOR_FAULT {
+                detour.evidence = 0;
+            }
+            return false;
+        }
+        detour.evidence = detour.evidence.saturating_add(1);
+        let rested = (detour.last.through, ends.1, None);
+        let is_unreachable = |(_, met): &(Instant, Outcome)| {
+            matches!(met, Outcome::Declined { obstacle: Some(Obstacle::Unreachable), .. })
+        };
+        let has_rested = self.rests.get(&rested).is_some_and(is_unreachable)
+            && self.rests.remove(&rested).is_some();
+        had_peer_failed || has_rested
+    }
+
+    fn has_fault(&self, obstacle: Obstacle, now: Instant) -> bool {
+        let detours = self.detours.values().filter(|detour| detour.is(obstacle, now));
+        let mut evidence = detours.map(|detour| detour.evidence);
+        match obstacle {
+            _ if is_broken(Rule::Difference) => evidence.next().is_some(),
+            Obstacle::Unreachable => evidence.any(|checks| checks >= CHECKS_FOR_FAULT),
+            Obstacle::Blocked => evidence.fold(0, u32::saturating_add) >= REFUSALS_FOR_FAULT,
+        }
+    }
+
+    /// Describes the faults that are confirmed, in one sentence for each kind of obstacle.
+    #[must_use]
+    pub fn faults(&self, now: Instant) -> Vec<NodeFault> {
+        let describe = |obstacle| {
+            let found = self.detours.iter().filter(|(_, detour)| detour.is(obstacle, now));
+            let ((_, to), clearest) = found.clone().max_by_key(|(_, detour)| detour.evidence)?;
+            let hosts = match found.clone().count() - 1 {
+                0 => clearest.last.host.clone(),
+                more => format!("{} and {more} more", clearest.last.host),
+            };
+            let nodes: BTreeSet<NodeId> = found.map(|(_, detour)| detour.last.through).collect();
+            let (kind, text) = match obstacle {
+                Obstacle::Unreachable => {
+                    (FaultKind::Connect, format!("cannot connect to port {} of {hosts}", to.port()))
+                }
+                Obstacle::Blocked => (FaultKind::Blocked, format!("is blocked by {hosts}")),
+            };
+            let text = format!("{text}; that mail leaves through {}", fitness::nodes(&nodes));
+            Some(NodeFault { kind: kind.into(), text })
+        };
+        let obstacles = [Obstacle::Unreachable, Obstacle::Blocked].into_iter();
+        obstacles.filter(|obstacle| self.has_fault(*obstacle, now)).filter_map(describe).collect()
+    }
+
+    /// Returns the newest detours, from which the cluster learns which nodes it needs.
+    #[must_use]
+    pub fn report(&self, now: Instant) -> Vec<pb::Detour> {
+        let mut current: Vec<_> =
+            self.detours.iter().filter(|(_, it)| it.is_current(now)).collect();
+        current.sort_by_key(|(_, detour)| std::cmp::Reverse(detour.used));
+        let reported = current.into_iter().take(REPORTED_MAX).map(|((_, to), detour)| pb::Detour {
+            address: to.to_string(),
+            host: detour.last.host.clone(),
+            through: detour.last.through,
+            untried: detour.last.untried.clone(),
+        });
+        reported.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_base::{Clock as _, SystemClock};
+
+    use super::*;
+
+    const ENDS: Ends =
+        (None, SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1)), 25));
+
+    fn carried(obstacle: Obstacle) -> Carried<()> {
+        let host = "mx.example".to_owned();
+        Carried { host, domain: "example".into(), obstacle, through: 1, untried: vec![2], way: () }
+    }
+
+    #[test]
+    fn node_is_blamed_only_after_it_has_failed_many_checks_that_the_peer_has_passed() {
+        let now = SystemClock.instant();
+        let mut detours = Detours::default();
+        detours.carried(ENDS, carried(Obstacle::Unreachable), now);
+        for has_peer_passed in [[true; 9].as_slice(), &[false], &[true; 9]].concat() {
+            detours.missed(ENDS, has_peer_passed);
+            assert_eq!(detours.faults(now), []);
+        }
+        detours.missed(ENDS, true);
+        let text = "cannot connect to port 25 of mx.example; that mail leaves through node 1";
+        assert_eq!(detours.faults(now)[0].text, text);
+        assert!(detours.reached(ENDS));
+        assert_eq!(detours.faults(now), []);
+    }
+
+    #[test]
+    fn block_by_one_customer_of_a_provider_is_no_fault_but_is_remembered() {
+        let now = SystemClock.instant();
+        let mut detours = Detours::default();
+        for _ in 0..3 {
+            detours.carried(ENDS, carried(Obstacle::Blocked), now);
+            assert_eq!(detours.faults(now), []);
+            assert!(!detours.accepted(ENDS, "other.example"));
+        }
+        assert_eq!(detours.lender(ENDS, now + CURRENT_FOR), Some(1));
+        assert!(detours.accepted(ENDS, "example"));
+        assert_eq!(detours.lender(ENDS, now), None);
+    }
+}

@@ -1,0 +1,326 @@
+//! Decides whether a node stands aside.
+//!
+//! It does so only while its own mail is stuck, and a check of its disk or its links explains why. It gives way only to a
+//! peer that is ready and passes these checks, so nobody does if all have the same trouble, and the last ready node stays.
+//! Other failed checks are only reported, because they hinder only some of the mail.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use ppsw_base::NodeId;
+use ppsw_proto::control::{CheckupReply, FaultKind, NodeFault, SelfCheck};
+
+/// How long a fault must last. The nodes notice common trouble up to one round of checks apart.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Rounds in a row that must agree, because a single answer may be lost or out of date.
+const ROUNDS_MIN: u32 = 3;
+
+/// How long the checks must pass before a node returns. The time doubles with each relapse.
+const RECOVERY: Duration = Duration::from_secs(30);
+const RELAPSES_MAX: u32 = 5;
+
+/// A fault within this time of a return is a relapse.
+const RELAPSE_TIME: Duration = Duration::from_secs(3_600);
+
+/// The subject of the check that a resolver does not invent addresses. This name cannot exist (RFC 6761 §6.5).
+pub const MISSING_NAME: &str = "resolver-check.ppswitch.example";
+
+/// The last answers of a node's peers.
+pub type Checkups = BTreeMap<NodeId, CheckupReply>;
+
+/// Measures for how long a condition has held.
+#[derive(Clone, Copy, Debug, Default)]
+struct Streak {
+    since: Option<Instant>,
+    rounds: u32,
+}
+
+impl Streak {
+    /// Adds a round, and returns whether the condition has held for `time`.
+    fn lasts(&mut self, holds: bool, time: Duration, now: Instant) -> bool {
+        if !holds {
+            *self = Self::default();
+            return false;
+        }
+        self.rounds = self.rounds.saturating_add(1);
+        let since = *self.since.get_or_insert(now);
+        self.rounds >= ROUNDS_MIN && now >= since + time
+    }
+}
+
+/// What a node has seen in one round.
+#[derive(Clone, Copy, Debug)]
+pub struct Round<'a> {
+    pub own: &'a [SelfCheck],
+    pub peers: &'a Checkups,
+    /// Entries of a partition that the node leads are waiting, and none has been committed since the last round.
+    pub is_mail_stuck: bool,
+    /// Without this, faults are only reported.
+    pub may_act: bool,
+}
+
+/// Why a node stands aside, and until when.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Aside {
+    /// A sentence without its subject, which is the node.
+    pub cause: String,
+    /// How long its checks must pass.
+    pub wait: Duration,
+    /// `None` while they fail.
+    pub returns_at: Option<Instant>,
+}
+
+/// The conclusions that a node draws from its rounds of checks.
+#[derive(Debug, Default)]
+pub struct Fitness {
+    pub aside: Option<Aside>,
+    pub faults: Vec<NodeFault>,
+    differing: Streak,
+    stuck: Streak,
+    outdone: Streak,
+    needed: Streak,
+    relapses: u32,
+    returned: Option<Instant>,
+}
+
+impl Fitness {
+    /// Adds a round.
+    pub fn update(&mut self, round: Round<'_>, now: Instant) {
+        let Round { own, peers, is_mail_stuck, may_act } = round;
+        let is_fit = |checks: &[SelfCheck]| !checks.iter().any(stops_all_mail);
+        let has_substitute = peers.values().any(|peer| peer.ready && is_fit(&peer.checks));
+        let is_stuck = self.stuck.lasts(is_mail_stuck, PATIENCE, now);
+        let is_outdone = self.outdone.lasts(has_substitute && !is_fit(own), Duration::ZERO, now);
+        let is_needed = self.needed.lasts(!has_substitute, Duration::ZERO, now);
+        let failed = own.iter().find(|check| stops_all_mail(check));
+        match (&mut self.aside, failed) {
+            (Some(_), _) if is_needed => self.come_back(now),
+            (Some(aside), Some(_)) => aside.returns_at = None,
+            (Some(aside), None) => {
+                if now >= *aside.returns_at.get_or_insert(now + aside.wait) {
+                    self.come_back(now);
+                }
+            }
+            (None, Some(check)) if is_stuck && is_outdone && may_act => {
+                let is_relapse = self.returned.is_some_and(|at| now < at + RELAPSE_TIME);
+                self.relapses = if is_relapse { RELAPSES_MAX.min(self.relapses + 1) } else { 0 };
+                let cause = problem(check);
+                let wait = RECOVERY * (1 << self.relapses);
+                self.aside = Some(Aside { cause, wait, returns_at: None });
+            }
+            (None, _) => {}
+        }
+        self.find_faults(own, peers, now);
+    }
+
+    /// Ends the wait at an operator's request. If mail is stuck again, the node stands aside again.
+    pub fn end_wait(&mut self) {
+        if self.aside.is_some() {
+            *self = Self { faults: std::mem::take(&mut self.faults), ..Self::default() };
+        }
+    }
+
+    fn come_back(&mut self, now: Instant) {
+        self.aside = None;
+        self.stuck = Streak::default();
+        self.returned = Some(now);
+    }
+
+    fn find_faults(&mut self, own: &[SelfCheck], peers: &Checkups, now: Instant) {
+        let differs = peers.values().any(|peer| falls_short(own, &peer.checks).next().is_some());
+        let is_lasting = self.differing.lasts(differs, PATIENCE, now) || self.aside.is_some();
+        let faults = own.iter().filter(|check| !check.passed).filter_map(|check| {
+            let passing = peers.iter().filter(|(_, peer)| passes(&peer.checks, check));
+            let passing: BTreeSet<NodeId> = passing.map(|(node, _)| *node).collect();
+            let is_own_fault = is_lasting && !passing.is_empty();
+            (is_own_fault || check.kind() == FaultKind::Disk).then(|| describe(check, &passing))
+        });
+        self.faults = faults.collect();
+        self.faults.dedup_by_key(|fault| fault.kind);
+    }
+}
+
+/// Whether this is a failed check of something that every message needs, and that no peer can do for the node.
+#[must_use]
+pub fn stops_all_mail(check: &SelfCheck) -> bool {
+    !check.passed && matches!(check.kind(), FaultKind::Disk | FaultKind::Links)
+}
+
+/// Returns the checks that one node fails and another passes.
+pub fn falls_short<'a>(
+    one: &'a [SelfCheck],
+    other: &'a [SelfCheck],
+) -> impl Iterator<Item = &'a SelfCheck> {
+    one.iter().filter(|check| !check.passed && passes(other, check))
+}
+
+fn passes(checks: &[SelfCheck], wanted: &SelfCheck) -> bool {
+    checks.iter().any(|it| it.passed && it.kind == wanted.kind && it.subject == wanted.subject)
+}
+
+fn problem(check: &SelfCheck) -> String {
+    match (check.kind(), check.subject.as_str()) {
+        (FaultKind::Disk, _) => "has a disk that hangs".to_owned(),
+        (FaultKind::Links, _) => "cannot exchange large packets with its peers".to_owned(),
+        (FaultKind::Scanner, name) => format!("cannot use the scanner {name}"),
+        (_, MISSING_NAME) => "has a resolver that invents addresses for missing names".to_owned(),
+        (_, ".") => "has a resolver that cannot find the root zone".to_owned(),
+        (_, name) => format!("has a resolver that cannot find {name}"),
+    }
+}
+
+fn describe(check: &SelfCheck, passing: &BTreeSet<NodeId>) -> NodeFault {
+    let text = match check.kind() {
+        FaultKind::Disk => problem(check),
+        _ if check.subject == MISSING_NAME => problem(check),
+        _ => format!("{}; {} can", problem(check), nodes(passing)),
+    };
+    NodeFault { kind: check.kind, text }
+}
+
+/// Names some nodes, as in "nodes 1, 2 and 4".
+#[must_use]
+pub fn nodes(nodes: &BTreeSet<NodeId>) -> String {
+    let numbers: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+    match numbers.as_slice() {
+        [] => "no node".to_owned(),
+        [only] => format!("node {only}"),
+        [first @ .., last] => format!("nodes {} and {last}", first.join(", ")),
+    }
+}
+
+/// Returns the name of a kind of fault in metrics and JSON.
+#[must_use]
+pub fn label(kind: FaultKind) -> String {
+    kind.as_str_name().trim_start_matches("FAULT_KIND_").to_ascii_lowercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_base::{Clock as _, SystemClock};
+
+    use super::*;
+
+    const KINDS: [FaultKind; 3] = [FaultKind::Links, FaultKind::Disk, FaultKind::Scanner];
+
+    /// Three nodes that all decide at the same moment, from the answers of the previous round.
+    struct Trio {
+        nodes: [Fitness; 3],
+        now: Instant,
+        is_drained: [bool; 3],
+        is_mail_stuck: bool,
+        may_act: bool,
+    }
+
+    impl Trio {
+        fn new() -> Self {
+            Self {
+                nodes: Default::default(),
+                now: SystemClock.instant(),
+                is_drained: [false; 3],
+                is_mail_stuck: true,
+                may_act: true,
+            }
+        }
+
+        /// Each node's `failing` has one bit for each of [`KINDS`]. Returns who stands aside in the end.
+        fn run(&mut self, failing: [u8; 3], seconds: u32) -> [bool; 3] {
+            for _ in 0..seconds / 2 {
+                self.now += Duration::from_secs(2);
+                let checkup = |node: usize| {
+                    let checks = KINDS.iter().zip(0..).map(|(kind, bit)| SelfCheck {
+                        kind: (*kind).into(),
+                        subject: "x".to_owned(),
+                        passed: failing[node] >> bit & 1 == 0,
+                    });
+                    let stands_aside = self.nodes[node].aside.is_some();
+                    let ready = !stands_aside && !self.is_drained[node];
+                    CheckupReply { checks: checks.collect(), ready, stands_aside, ..<_>::default() }
+                };
+                let all: Checkups = (1..).zip((0..3).map(checkup)).collect();
+                for (id, node) in (1..).zip(&mut self.nodes) {
+                    let mut peers = all.clone();
+                    let own = peers.remove(&id).unwrap();
+                    let round = Round {
+                        own: &own.checks,
+                        peers: &peers,
+                        is_mail_stuck: self.is_mail_stuck && failing != [0; 3],
+                        may_act: self.may_act,
+                    };
+                    node.update(round, self.now);
+                }
+                assert!(!self.nodes.iter().all(|node| node.aside.is_some()), "{failing:?}");
+            }
+            self.nodes.each_ref().map(|node| node.aside.is_some())
+        }
+    }
+
+    #[test]
+    fn sick_node_stands_aside_and_returns_later_after_a_relapse() {
+        let mut trio = Trio::new();
+        for recovery in [30, 60, 120] {
+            assert_eq!(trio.run([0, 0, 2], 8), [false; 3]);
+            assert_eq!(trio.run([0, 0, 2], 4), [false, false, true]);
+            assert_eq!(trio.nodes[2].faults[0].text, "has a disk that hangs");
+            assert_eq!(trio.run([0; 3], recovery), [false, false, true]);
+            let returns_at = trio.nodes[2].aside.as_ref().unwrap().returns_at;
+            assert_eq!(returns_at, Some(trio.now + Duration::from_secs(2)));
+            assert_eq!(trio.run([0; 3], 2), [false; 3]);
+        }
+    }
+
+    #[test]
+    fn failed_check_is_only_reported_while_mail_flows() {
+        let mut trio = Trio { is_mail_stuck: false, ..Trio::new() };
+        assert_eq!(trio.run([0, 1, 2], 60), [false; 3]);
+        assert_eq!(trio.nodes.each_ref().map(|node| node.faults.len()), [0, 1, 1]);
+    }
+
+    #[test]
+    fn failed_scanner_is_only_reported() {
+        let mut trio = Trio::new();
+        assert_eq!(trio.run([0, 4, 4], 60), [false; 3]);
+        assert_eq!(trio.nodes[2].faults[0].text, "cannot use the scanner x; node 1 can");
+    }
+
+    #[test]
+    fn operator_ends_the_wait() {
+        let mut trio = Trio::new();
+        assert_eq!(trio.run([0, 0, 2], 20), [false, false, true]);
+        trio.nodes[2].end_wait();
+        assert_eq!(trio.run([0; 3], 2), [false; 3]);
+    }
+
+    #[test]
+    fn some_node_stays_whatever_faults_follow_each_other() {
+        let faults = |bits: u8| [bits & 3, bits >> 2 & 3, bits >> 4];
+        for (first, second) in (0..64).flat_map(|first| (0..64).map(move |it| (first, it))) {
+            let mut trio = Trio::new();
+            for failing in [faults(first), faults(second)] {
+                let aside = trio.run(failing, 40);
+                if failing == [failing[0]; 3] {
+                    assert_eq!(aside, [false; 3], "{first} {second}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn sick_node_returns_when_no_other_is_ready() {
+        let mut trio = Trio::new();
+        assert_eq!(trio.run([0, 1, 1], 20), [false, true, true]);
+        trio.is_drained[0] = true;
+        assert_eq!(trio.run([0, 1, 1], 6), [false; 3]);
+        assert_eq!(trio.run([0, 1, 1], 100), [false; 3]);
+    }
+
+    #[test]
+    fn faults_are_reported_without_automatic_steps() {
+        let mut trio = Trio { may_act: false, ..Trio::new() };
+        assert_eq!(trio.run([2, 2, 3], 60), [false; 3]);
+        assert_eq!(trio.nodes.each_ref().map(|node| node.faults.len()), [1, 1, 2]);
+    }
+}

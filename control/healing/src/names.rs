@@ -1,0 +1,156 @@
+//! Decides whose answer counts when a node's resolver has no records for a name.
+
+use ppsw_base::NodeId;
+
+use crate::rules::{Rule, is_broken};
+
+/// What an answer says about a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Answer {
+    /// There is no answer, or none that can be trusted.
+    Failure,
+    NoName,
+    NoRecord,
+    Records,
+    /// Mail hosts that have nothing in common with those that the other peer has found.
+    OtherRecords,
+}
+
+/// What a node's checks have shown about its own resolver.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Health {
+    #[default]
+    Sound,
+    /// It gives no answer for a name that must exist, or invents addresses. Its denials are still believed.
+    Failing,
+    /// It denies a name that must exist, and that a peer finds.
+    Lying,
+}
+
+/// A question for which a node's own resolver has no records.
+#[derive(Clone, Copy, Debug)]
+pub struct Question {
+    pub own: Answer,
+    pub health: Health,
+    /// Mail is refused or returned if the name does not exist.
+    pub needs_name: bool,
+    /// The same happens if it has no records of this type.
+    pub needs_records: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Own,
+    /// The answer of this peer counts.
+    Borrowed(NodeId),
+    /// Nobody can be believed, so the result is a temporary error.
+    Unknown,
+}
+
+impl Question {
+    /// Whether the answers of further peers could not change the verdict.
+    #[must_use]
+    pub fn is_settled(&self, peers: &[(NodeId, Answer)]) -> bool {
+        let is_confirmed = |(_, answer): &(NodeId, Answer)| self.confirms(*answer);
+        self.is_believed() && peers.iter().any(is_confirmed) && !is_broken(Rule::Difference)
+    }
+
+    /// Judges the answers of the peers that were asked, which are at most two.
+    #[must_use]
+    pub fn judge(&self, peers: &[(NodeId, Answer)]) -> Verdict {
+        let finders = || peers.iter().filter(|(_, answer)| *answer == Answer::Records);
+        let finder = finders().next().map(|(node, _)| *node);
+        if is_broken(Rule::Difference) {
+            return finder.map_or(Verdict::Own, Verdict::Borrowed);
+        }
+        if self.is_believed() {
+            return match finder {
+                Some(node) if finders().count() >= 2 => Verdict::Borrowed(node),
+                // With one node against another, mail must not fail for good.
+                Some(_) if !self.is_settled(peers) && self.is_fatal(self.own) => Verdict::Unknown,
+                _ => Verdict::Own,
+            };
+        }
+        let denier = peers.iter().find(|(_, answer)| is_denial(*answer));
+        let is_disputed = peers.iter().any(|(_, answer)| *answer == Answer::OtherRecords);
+        match (finder, denier) {
+            (Some(node), None) if !is_disputed => Verdict::Borrowed(node),
+            (None, Some(_)) if is_denial(self.own) => Verdict::Own,
+            (None, Some((node, answer))) if !self.is_fatal(*answer) => Verdict::Borrowed(*node),
+            (None, Some((node, _))) if is_broken(Rule::BorrowedPath) => Verdict::Borrowed(*node),
+            _ if self.own == Answer::Failure => Verdict::Own,
+            _ => Verdict::Unknown,
+        }
+    }
+
+    /// Whether the node's own answer stands unless a majority contradicts it.
+    #[must_use]
+    pub const fn is_believed(&self) -> bool {
+        match self.health {
+            Health::Sound => true,
+            Health::Failing => is_denial(self.own),
+            Health::Lying => false,
+        }
+    }
+
+    /// Whether a peer has fared like this node. A peer that fails does not confirm a denial.
+    fn confirms(&self, answer: Answer) -> bool {
+        is_denial(answer) || answer == self.own
+    }
+
+    const fn is_fatal(&self, answer: Answer) -> bool {
+        match answer {
+            Answer::NoName => self.needs_name,
+            Answer::NoRecord => self.needs_records,
+            Answer::Failure | Answer::Records | Answer::OtherRecords => false,
+        }
+    }
+}
+
+const fn is_denial(answer: Answer) -> bool {
+    matches!(answer, Answer::NoName | Answer::NoRecord)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Answer::*, Health::*, Verdict::*, *};
+
+    fn judge(own: Answer, health: Health, needs_name: bool, peers: &[Answer]) -> Verdict {
+        let peers: Vec<_> = (2..).zip(peers.iter().copied()).collect();
+        Question { own, health, needs_name, needs_records: false }.judge(&peers)
+    }
+
+    #[test]
+    fn only_a_majority_overrules_a_sound_resolver() {
+        assert_eq!(judge(NoName, Sound, true, &[Records, Records]), Borrowed(2));
+        assert_eq!(judge(Failure, Sound, true, &[Records, Records]), Borrowed(2));
+        assert_eq!(judge(NoName, Sound, true, &[Records, NoName]), Own);
+        assert_eq!(judge(Failure, Sound, true, &[Failure, Records]), Own);
+        assert_eq!(judge(NoName, Failing, true, &[NoName, Records]), Own);
+        assert_eq!(judge(NoName, Sound, true, &[]), Own);
+    }
+
+    #[test]
+    fn tie_defers_only_mail_that_would_fail() {
+        assert_eq!(judge(NoName, Sound, true, &[Records, Failure]), Unknown);
+        assert_eq!(judge(NoName, Sound, false, &[Records]), Own);
+        assert_eq!(judge(NoRecord, Sound, true, &[Records]), Own);
+    }
+
+    #[test]
+    fn resolver_that_fails_its_own_check_needs_only_peers_that_agree() {
+        assert_eq!(judge(NoName, Lying, true, &[Failure, Records]), Borrowed(3));
+        assert_eq!(judge(Failure, Failing, true, &[Records]), Borrowed(2));
+        assert_eq!(judge(NoName, Lying, true, &[NoName, Records]), Unknown);
+        assert_eq!(judge(Failure, Failing, true, &[Records, OtherRecords]), Own);
+        assert_eq!(judge(NoName, Lying, true, &[NoName]), Own);
+        assert_eq!(judge(NoName, Lying, true, &[]), Unknown);
+    }
+
+    #[test]
+    fn borrowed_denial_never_makes_mail_fail() {
+        assert_eq!(judge(Failure, Failing, true, &[NoName, NoName]), Own);
+        assert_eq!(judge(Failure, Failing, false, &[NoName, NoName]), Borrowed(2));
+        assert_eq!(judge(Failure, Failing, true, &[NoRecord, NoRecord]), Borrowed(2));
+    }
+}

@@ -1,0 +1,191 @@
+//! Decides by which paths a message tries its destination, and whose answer counts for each recipient.
+//!
+//! A node does all that it would do alone. The address of a peer is only a further try, for the recipients that this node's
+//! own address cannot serve. So a peer's answer counts only if it is an acceptance.
+
+use std::collections::VecDeque;
+
+use ppsw_base::NodeId;
+
+use crate::rules::{Rule, is_broken};
+
+/// The way in which a connection leaves the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Path {
+    Direct,
+    /// From the address of this peer.
+    Through(NodeId),
+}
+
+/// A failure that may concern only the address that has met it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Obstacle {
+    /// No server has spoken.
+    Unreachable,
+    /// The server refuses the source address.
+    Blocked,
+}
+
+/// The result of one path for one recipient, after all hosts were tried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Accepted,
+    /// The server may have the message, or this node must stop. Nothing more may be tried.
+    Uncertain,
+    /// The server has not taken the message.
+    Declined {
+        is_permanent: bool,
+        obstacle: Option<Obstacle>,
+    },
+    /// The path does not exist, for example because the peer lacks the source address.
+    Unavailable,
+}
+
+/// The result that counts for a recipient.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Choice {
+    /// That of this path, as it is.
+    Of(Path),
+    /// The refusal of the direct path, but as a temporary one, because a peer may be accepted later.
+    Wait,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Recipient {
+    own: Option<Outcome>,
+    /// The peer whose answer has ended the search.
+    settled_by: Option<NodeId>,
+    /// A peer has failed only temporarily, or is away.
+    has_hope: bool,
+}
+
+/// The search for a path, for one message and one destination.
+#[derive(Debug)]
+pub struct Search {
+    paths: VecDeque<Path>,
+    recipients: Vec<Recipient>,
+}
+
+impl Search {
+    /// Begins a search. The direct path comes last if it is known to be unreachable, because it may take long to fail.
+    #[must_use]
+    pub fn new(recipients: usize, lenders: &[NodeId], is_unreachable: bool) -> Self {
+        let mut paths: VecDeque<Path> = lenders.iter().copied().map(Path::Through).collect();
+        if is_unreachable {
+            paths.push_back(Path::Direct);
+        } else {
+            paths.push_front(Path::Direct);
+        }
+        Self { paths, recipients: vec![Recipient::default(); recipients] }
+    }
+
+    /// Returns the next path, and the indexes of the recipients that need it.
+    pub fn next_path(&mut self) -> Option<(Path, Vec<usize>)> {
+        let is_open = |index: &usize| self.recipients[*index].is_open();
+        let open: Vec<usize> = (0..self.recipients.len()).filter(is_open).collect();
+        self.paths.pop_front().filter(|_| !open.is_empty()).map(|path| (path, open))
+    }
+
+    /// Takes the result of a path for the recipient at an index.
+    pub fn hear(&mut self, index: usize, path: Path, outcome: Outcome) {
+        let recipient = &mut self.recipients[index];
+        let Path::Through(node) = path else {
+            recipient.own = Some(outcome);
+            return;
+        };
+        match outcome {
+            Outcome::Accepted | Outcome::Uncertain => recipient.settled_by = Some(node),
+            Outcome::Declined { obstacle: None, .. } if is_broken(Rule::BorrowedPath) => {
+                recipient.settled_by = Some(node);
+            }
+            Outcome::Declined { is_permanent, .. } => recipient.has_hope |= !is_permanent,
+            Outcome::Unavailable => {}
+        }
+    }
+
+    /// Notes that the destination has accepted a peer that is away now.
+    pub fn await_peer(&mut self, index: usize) {
+        self.recipients[index].has_hope = true;
+    }
+
+    /// Returns the obstacle that the direct path has met.
+    #[must_use]
+    pub fn obstacle(&self, index: usize) -> Option<Obstacle> {
+        match self.recipients[index].own? {
+            Outcome::Declined { obstacle, .. } => obstacle,
+            _ => None,
+        }
+    }
+
+    /// Returns the result that counts, after the last path.
+    #[must_use]
+    pub fn choice(&self, index: usize) -> Choice {
+        let recipient = self.recipients[index];
+        match (recipient.settled_by, recipient.own) {
+            (Some(node), _) => Choice::Of(Path::Through(node)),
+            (None, Some(Outcome::Declined { is_permanent: true, obstacle: Some(_) }))
+                if recipient.has_hope =>
+            {
+                Choice::Wait
+            }
+            (None, _) => Choice::Of(Path::Direct),
+        }
+    }
+}
+
+impl Recipient {
+    const fn is_open(&self) -> bool {
+        self.settled_by.is_none()
+            && matches!(self.own, None | Some(Outcome::Declined { obstacle: Some(_), .. }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Choice::*, Outcome::*, Path::*, *};
+
+    const UNREACHABLE: Outcome =
+        Declined { is_permanent: false, obstacle: Some(Obstacle::Unreachable) };
+    const LISTED: Outcome = Declined { is_permanent: true, obstacle: Some(Obstacle::Blocked) };
+    const REFUSED: Outcome = Declined { is_permanent: true, obstacle: None };
+    const DEFERRED: Outcome = Declined { is_permanent: false, obstacle: None };
+
+    /// Returns the choice and the number of tries. The outcomes are those of the direct path, and of nodes 1 and 2.
+    fn search(outcomes: [Outcome; 3], is_unreachable: bool) -> (Choice, usize) {
+        let mut search = Search::new(1, &[1, 2], is_unreachable);
+        let mut tries = 0;
+        while let Some((path, _)) = search.next_path() {
+            let number = if let Through(node) = path { node as usize } else { 0 };
+            search.hear(0, path, outcomes[number]);
+            tries += 1;
+        }
+        (search.choice(0), tries)
+    }
+
+    #[test]
+    fn only_acceptance_by_a_peer_counts() {
+        assert_eq!(search([UNREACHABLE, REFUSED, Accepted], false), (Of(Through(2)), 3));
+        assert_eq!(search([UNREACHABLE, DEFERRED, Accepted], false), (Of(Through(2)), 3));
+        assert_eq!(search([UNREACHABLE, REFUSED, REFUSED], false), (Of(Direct), 3));
+        assert_eq!(search([Accepted, REFUSED, REFUSED], true), (Of(Direct), 3));
+    }
+
+    #[test]
+    fn decision_about_the_mail_is_not_taken_to_a_peer() {
+        assert_eq!(search([REFUSED, Accepted, Accepted], false), (Of(Direct), 1));
+        assert_eq!(search([DEFERRED, Accepted, Accepted], false), (Of(Direct), 1));
+    }
+
+    #[test]
+    fn message_that_may_have_arrived_is_not_sent_again() {
+        assert_eq!(search([Accepted, Uncertain, Accepted], true), (Of(Through(1)), 1));
+    }
+
+    #[test]
+    fn blocked_mail_waits_while_a_peer_may_still_be_accepted() {
+        assert_eq!(search([LISTED, LISTED, DEFERRED], false).0, Wait);
+        assert_eq!(search([LISTED, UNREACHABLE, LISTED], false).0, Wait);
+        assert_eq!(search([LISTED, LISTED, REFUSED], false).0, Of(Direct));
+        assert_eq!(search([LISTED, Unavailable, Unavailable], false).0, Of(Direct));
+    }
+}

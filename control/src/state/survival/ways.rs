@@ -1,0 +1,49 @@
+//! Finds the nodes from whose addresses alone some destination takes mail.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ppsw_base::NodeId;
+use ppsw_proto::control as pb;
+
+use super::members::Members;
+
+/// The host names for which each such node is the only way.
+#[derive(Clone, Debug)]
+pub(super) struct OnlyWays(BTreeMap<NodeId, BTreeSet<String>>);
+
+impl OnlyWays {
+    pub(super) fn of(status: &pb::StatusReply, members: &Members) -> Self {
+        let reports = status.nodes.iter().filter_map(|node| node.report.as_ref());
+        let detours = reports.flat_map(|it| it.detours.iter().map(|detour| (it.node, detour)));
+        let hindered: BTreeSet<(NodeId, &str)> =
+            detours.clone().map(|(node, detour)| (node, detour.address.as_str())).collect();
+        let mut ways: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
+        for (_, detour) in detours {
+            let is_hindered = |node: NodeId| hindered.contains(&(node, detour.address.as_str()));
+            let may_help = |node: &NodeId| {
+                members.is(*node, |it| it.answers) && members.can_lead(*node) && !is_hindered(*node)
+            };
+            if members.is(detour.through, |_| true) && !detour.untried.iter().any(may_help) {
+                ways.entry(detour.through).or_default().insert(detour.host.clone());
+            }
+        }
+        Self(ways)
+    }
+
+    /// Says which mail depends on a node.
+    pub(super) fn describe(&self, node: NodeId) -> Option<String> {
+        let hosts = self.0.get(&node)?;
+        let first = hosts.first()?;
+        let more = match hosts.len() - 1 {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        Some(format!(
+            "mail for {first}{more} leaves only through node {node}, and waits while it is away"
+        ))
+    }
+
+    pub(super) fn describe_all(&self) -> impl Iterator<Item = String> {
+        self.0.keys().filter_map(|node| self.describe(*node))
+    }
+}

@@ -1,0 +1,90 @@
+//! The checks by which a node finds out whether its own resolver can be believed. No stranger controls their names.
+
+use std::net::IpAddr;
+
+use hickory_resolver::{
+    net::{DnsError, NetError},
+    proto::{
+        op::{DnsResponse, Query, ResponseCode},
+        rr::{Name, RecordType},
+    },
+};
+use ppsw_base::MutexExt as _;
+use ppsw_control::limits::SELF_CHECK_TIMEOUT;
+use ppsw_healing::{fitness::MISSING_NAME, names::Answer};
+use ppsw_proto::control::{FaultKind, SelfCheck};
+use tokio::time::timeout;
+
+use super::Resolver;
+use crate::dns::name;
+
+pub(super) type Response = Result<DnsResponse, NetError>;
+
+/// The results of the last checks.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Findings {
+    /// A name that must exist was denied.
+    pub(super) denies: bool,
+    /// A name that must exist got no answer.
+    pub(super) fails: bool,
+    /// The addresses that were given for a name that cannot exist.
+    pub(super) invented: Vec<IpAddr>,
+}
+
+pub(super) fn answer_of(response: &Response) -> Answer {
+    let (code, has_records) = match response {
+        Ok(response) => (response.response_code, !response.answers.is_empty()),
+        Err(NetError::Dns(DnsError::NoRecordsFound(none))) => (none.response_code, false),
+        Err(_) => return Answer::Failure,
+    };
+    match (code, has_records) {
+        (ResponseCode::NXDomain, _) => Answer::NoName,
+        (_, false) => Answer::NoRecord,
+        (_, true) => Answer::Records,
+    }
+}
+
+pub(super) fn addresses_in(response: &Response) -> impl Iterator<Item = IpAddr> {
+    response.iter().flat_map(|it| &it.answers).filter_map(|record| record.data.ip_addr())
+}
+
+impl Resolver {
+    /// Asks this node's servers for the root zone, for one of our domains, and for a name that cannot exist.
+    pub(crate) async fn check(&self, domain: &str) -> Vec<SelfCheck> {
+        let root = Query::query(Name::root(), RecordType::NS);
+        let ours =
+            name::parse(domain).map_or_else(|| root.clone(), |it| Query::query(it, RecordType::MX));
+        let (root, ours, invented) =
+            tokio::join!(self.ask_in_time(root), self.ask_in_time(ours), self.invented());
+        // DNS firewalls refuse questions about the root zone, which no mail needs.
+        let is_root_refused =
+            matches!(root, Err(NetError::Dns(DnsError::ResponseCode(ResponseCode::Refused))));
+        let (root, ours) = (answer_of(&root), answer_of(&ours));
+        let is_silent = root == Answer::Failure && ours == Answer::Failure;
+        let result = |subject: &str, passed| SelfCheck {
+            kind: FaultKind::Resolver.into(),
+            subject: subject.to_owned(),
+            passed,
+        };
+        let results = vec![
+            result(".", root != Answer::NoName && !is_silent),
+            result(domain, ours != Answer::NoName && !is_silent),
+            result(MISSING_NAME, invented.is_empty()),
+        ];
+        let denies = root == Answer::NoName || ours == Answer::NoName;
+        let fails = ours == Answer::Failure || root == Answer::Failure && !is_root_refused;
+        *self.findings.locked() = Findings { denies, fails, invented };
+        results
+    }
+
+    /// Returns the addresses that our servers give now for a name that cannot exist.
+    pub(super) async fn invented(&self) -> Vec<IpAddr> {
+        let Some(name) = name::parse(MISSING_NAME) else { return Vec::new() };
+        addresses_in(&self.ask_in_time(Query::query(name, RecordType::A)).await).collect()
+    }
+
+    async fn ask_in_time(&self, query: Query) -> Response {
+        let response = timeout(SELF_CHECK_TIMEOUT, self.servers.ask(&query, false)).await;
+        response.unwrap_or(Err(NetError::Timeout))
+    }
+}
