@@ -78,7 +78,8 @@ pub struct Aside {
 pub struct Fitness {
     pub aside: Option<Aside>,
     pub faults: Vec<NodeFault>,
-    differing: Streak,
+    /// For each check that has just failed: how long a peer has fared better.
+    differing: BTreeMap<(FaultKind, String), Streak>,
     stuck: Streak,
     outdone: Streak,
     needed: Streak,
@@ -130,15 +131,22 @@ impl Fitness {
     }
 
     fn find_faults(&mut self, own: &[SelfCheck], peers: &Checkups, now: Instant) {
-        let differs = peers.values().any(|peer| falls_short(own, &peer.checks).next().is_some());
-        let is_lasting = self.differing.lasts(differs, PATIENCE, now) || self.aside.is_some();
-        let faults = own.iter().filter(|check| !check.passed).filter_map(|check| {
+        let mut before = std::mem::take(&mut self.differing);
+        self.faults.clear();
+        for check in own.iter().filter(|check| !check.passed) {
             let passing = peers.iter().filter(|(_, peer)| passes(&peer.checks, check));
             let passing: BTreeSet<NodeId> = passing.map(|(node, _)| *node).collect();
-            let is_own_fault = is_lasting && !passing.is_empty();
-            (is_own_fault || check.kind() == FaultKind::Disk).then(|| describe(check, &passing))
-        });
-        self.faults = faults.collect();
+            let is_confirmed = !passing.is_empty() && is_conclusive(check) || passing.len() >= 2;
+            let key = (check.kind(), check.subject.clone());
+            let mut streak = before.remove(&key).unwrap_or_default();
+            let is_lasting = streak.lasts(is_confirmed, PATIENCE, now);
+            self.differing.insert(key, streak);
+            let explains_absence =
+                is_confirmed && self.aside.as_ref().is_some_and(|it| it.cause == problem(check));
+            if is_lasting || explains_absence || check.kind() == FaultKind::Disk {
+                self.faults.push(describe(check, &passing));
+            }
+        }
         self.faults.dedup_by_key(|fault| fault.kind);
     }
 }
@@ -149,16 +157,25 @@ pub fn stops_all_mail(check: &SelfCheck) -> bool {
     !check.passed && matches!(check.kind(), FaultKind::Disk | FaultKind::Links)
 }
 
-/// Returns the checks that one node fails and another passes.
+/// Whether a failure of this check shows a fault without a majority. Our own domain may rightly be missing from the DNS.
+fn is_conclusive(check: &SelfCheck) -> bool {
+    check.kind() != FaultKind::Resolver || matches!(check.subject.as_str(), "." | MISSING_NAME)
+}
+
+/// Returns the checks that one node fails by its own fault, as another one shows.
 pub fn falls_short<'a>(
     one: &'a [SelfCheck],
     other: &'a [SelfCheck],
 ) -> impl Iterator<Item = &'a SelfCheck> {
-    one.iter().filter(|check| !check.passed && passes(other, check))
+    one.iter().filter(|check| !check.passed && is_conclusive(check) && passes(other, check))
 }
 
 fn passes(checks: &[SelfCheck], wanted: &SelfCheck) -> bool {
-    checks.iter().any(|it| it.passed && it.kind == wanted.kind && it.subject == wanted.subject)
+    // A resolver that invents addresses finds every name.
+    let invents = checks.iter().any(|it| !it.passed && it.subject == MISSING_NAME);
+    let is_wanted = |it: &SelfCheck| it.kind == wanted.kind && it.subject == wanted.subject;
+    !(invents && wanted.kind() == FaultKind::Resolver)
+        && checks.iter().any(|it| it.passed && is_wanted(it))
 }
 
 fn problem(check: &SelfCheck) -> String {
@@ -284,6 +301,30 @@ mod tests {
         let mut trio = Trio::new();
         assert_eq!(trio.run([0, 4, 4], 60), [false; 3]);
         assert_eq!(trio.nodes[2].faults[0].text, "cannot use the scanner x; node 1 can");
+    }
+
+    #[test]
+    fn lasting_fault_does_not_confirm_a_brief_one() {
+        let mut trio = Trio { is_mail_stuck: false, ..Trio::new() };
+        trio.run([0, 0, 4], 20);
+        trio.run([0, 0, 5], 4);
+        assert_eq!(trio.nodes[2].faults.len(), 1);
+    }
+
+    #[test]
+    fn one_peer_that_finds_more_names_shows_no_fault() {
+        let checks = |root, ours, missing| {
+            let check = |(subject, passed): (&str, bool)| SelfCheck {
+                kind: FaultKind::Resolver.into(),
+                subject: subject.to_owned(),
+                passed,
+            };
+            [(".", root), ("ours.example", ours), (MISSING_NAME, missing)].map(check)
+        };
+        let count = |own: &[SelfCheck], peer: &[SelfCheck]| falls_short(own, peer).count();
+        assert_eq!(count(&checks(true, false, true), &checks(true, true, true)), 0);
+        assert_eq!(count(&checks(false, false, true), &checks(true, true, false)), 0);
+        assert_eq!(count(&checks(false, false, true), &checks(true, true, true)), 1);
     }
 
     #[test]

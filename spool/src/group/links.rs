@@ -23,3 +23,24 @@ impl Links {
         self.0.locked().get(&peer).is_some_and(|at| *at >= since)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use ppsw_base::{Clock as _, SystemClock};
+
+    use super::*;
+
+    #[test]
+    fn only_large_and_recent_entries_prove_a_link() {
+        let links = Links::default();
+        let now = SystemClock.instant();
+        links.note(2, 1_400, || now);
+        assert!(!links.has_carried_since(2, now));
+        links.note(2, 64 << 10, || now);
+        assert!(links.has_carried_since(2, now));
+        assert!(!links.has_carried_since(2, now + Duration::from_secs(1)));
+        assert!(!links.has_carried_since(3, now));
+    }
+}

@@ -23,7 +23,7 @@ pub(super) type Response = Result<DnsResponse, NetError>;
 /// The results of the last checks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Findings {
-    /// A name that must exist was denied.
+    /// The root zone was denied. A denial of our own domain is left to the majority, because it may be right.
     pub(super) denies: bool,
     /// A name that must exist got no answer.
     pub(super) fails: bool,
@@ -71,7 +71,7 @@ impl Resolver {
             result(domain, ours != Answer::NoName && !is_silent),
             result(MISSING_NAME, invented.is_empty()),
         ];
-        let denies = root == Answer::NoName || ours == Answer::NoName;
+        let denies = root == Answer::NoName;
         let fails = ours == Answer::Failure || root == Answer::Failure && !is_root_refused;
         *self.findings.locked() = Findings { denies, fails, invented };
         results
