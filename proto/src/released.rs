@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-const PROTOS: [&str; 7] = [
+const PROTOS: [&str; 9] = [
+    include_str!("../proto/certificates.proto"),
     include_str!("../proto/control.proto"),
     include_str!("../proto/credentials.proto"),
     include_str!("../proto/https.proto"),
@@ -11,6 +12,7 @@ const PROTOS: [&str; 7] = [
     include_str!("../proto/mail_log.proto"),
     include_str!("../proto/queue.proto"),
     include_str!("../proto/raft.proto"),
+    include_str!("../proto/secrets.proto"),
 ];
 
 /// One line for each field, enum value and call. Names of fields are not part of the format.
@@ -50,8 +52,12 @@ fn lines(proto: &str) -> BTreeSet<String> {
 fn formats_of_released_versions_stay() {
     let now: BTreeSet<String> = PROTOS.iter().flat_map(|proto| lines(proto)).collect();
     // Each file has what its version has added.
-    let released =
-        concat!(include_str!("released/14aef74.txt"), include_str!("released/1d28998.txt"));
+    let released = concat!(
+        include_str!("released/14aef74.txt"),
+        include_str!("released/c164cd4.txt"),
+        include_str!("released/1d28998.txt"),
+        include_str!("released/1e653c0c.txt")
+    );
     assert!(released.lines().count() > 500);
     let gone: Vec<&str> = released.lines().filter(|line| !now.contains(*line)).collect();
     assert!(

@@ -239,9 +239,19 @@ fn lack(page: &str, word: &str, place: &'static str) -> Option<&'static str> {
 #[test]
 fn words_of_released_versions_stay() {
     let now: Vec<&str> = policy_words().chain(routing_words()).collect();
-    let released: Vec<&str> = include_str!("released/14aef74.txt").split_whitespace().collect();
+    // Each file has what its version has added.
+    let released = concat!(
+        include_str!("released/14aef74.txt"),
+        include_str!("released/c164cd4.txt"),
+        include_str!("released/1d28998.txt"),
+        include_str!("released/1e653c0c.txt")
+    );
+    let released: Vec<&str> = released.split_whitespace().collect();
     let gone: Vec<_> = released.iter().filter(|word| !now.contains(word)).collect();
-    assert!(released.len() > 100 && gone.is_empty(), "policies of 14aef74 may use {gone:?}");
+    assert!(
+        released.len() > 100 && gone.is_empty(),
+        "policies of released versions may use {gone:?}"
+    );
 }
 
 /// Whether a word appears in code quotes, alone or with others.

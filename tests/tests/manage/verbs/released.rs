@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::stage::Stage;
 
-/// One file for each released version. Each test run writes the lines of the current version to
+/// One file for each released version, with the lines that it has added. Each test run writes the lines of the current version to
 /// `target/tmp/released.txt`.
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
 

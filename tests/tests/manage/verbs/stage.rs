@@ -62,14 +62,17 @@ impl Stage {
 
     /// Creates a stage with a cluster in which nodes of two versions work together.
     pub(crate) fn mixed(cluster: Cluster, released: &Path) -> Self {
-        let lacks = |verb: &[&str]| {
-            let help = Command::new(released.join("ppswctl")).args(verb).arg("--help").output();
-            !help.unwrap().status.success()
-        };
+        let lacks = |verb: &[&str]| Self::lacks(released, verb);
         // One command stands for all that a version added.
         let (lacks_features, predates_0_3) = (lacks(&["user", "lock"]), lacks(&["soft-bounce"]));
         let predates_0_4 = lacks(&["destination"]);
         Self { mixed: true, lacks_features, predates_0_3, predates_0_4, ..Self::new(cluster) }
+    }
+
+    /// Whether a released version does not know a command.
+    pub(crate) fn lacks(released: &Path, verb: &[&str]) -> bool {
+        let help = Command::new(released.join("ppswctl")).args(verb).arg("--help").output();
+        !help.unwrap().status.success()
     }
 
     /// Whether nodes of a version before 0.4.0 belong to the cluster.

@@ -106,9 +106,7 @@ fn released_version_shares_rare_entries() {
 
     cluster.ctl_json(&["placement", "set", "--replace-after", "10s"]);
     cluster.kill(third);
-    wait_for("a node that is away", PATIENCE, || {
-        cluster.ctl_json(&["status"])["nodes"][2]["away_since"].is_number().then_some(())
-    });
+    wait_until_away(&cluster, third);
     cluster.restart(third);
     wait_for_voters(&cluster, 3);
     cluster.wait_ready(third);
@@ -121,7 +119,11 @@ fn cluster_that_has_shrunk_gets_its_third_voter_back() {
     let mut cluster = Cluster::start_released(&released());
     cluster.ctl_json(&["placement", "set", "--replace-after", "10s"]);
     cluster.kill(3);
-    wait_for_voters(&cluster, 2);
+    if Stage::lacks(&released(), &["destination"]) {
+        wait_for_voters(&cluster, 2);
+    } else {
+        wait_until_away(&cluster, 3);
+    }
     for id in [1, 2] {
         cluster.kill(id);
         cluster.restart(id);
@@ -137,6 +139,13 @@ fn cluster_that_has_shrunk_gets_its_third_voter_back() {
         });
     }
     wait_for_empty_queue(&cluster);
+}
+
+fn wait_until_away(cluster: &Cluster, node: u64) {
+    wait_for("a node that is away", PATIENCE, || {
+        let status = cluster.ctl_json(&["status"]);
+        status["nodes"][node as usize - 1]["away_since"].is_number().then_some(())
+    });
 }
 
 fn wait_for_voters(cluster: &Cluster, count: usize) {
