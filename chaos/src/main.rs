@@ -7,6 +7,7 @@
 )]
 
 mod checker;
+mod comparison;
 mod real;
 mod report;
 mod sim;
@@ -31,6 +32,8 @@ struct Args {
 enum Verb {
     /// Nodes, disks and network simulated in one process.
     Sim(sim::SimArgs),
+    /// Self-healing compared with doing nothing, on a simulated clock.
+    Compare(comparison::CompareArgs),
     /// Real processes in network namespaces of this machine. Needs root and iproute2.
     Real(real::RealArgs),
 }
@@ -38,6 +41,7 @@ enum Verb {
 fn main() -> ExitCode {
     let done = match Args::parse().verb {
         Verb::Sim(args) => sim::run(&args),
+        Verb::Compare(args) => Ok(comparison::simulate(&args)),
         Verb::Real(args) => real::run(&args),
     };
     match done {

@@ -83,7 +83,7 @@ impl Cluster {
         shims: &Shims,
         dir: &Path,
         size: u16,
-        policy: &str,
+        (policy, settings): (&str, &str),
     ) -> Result<Self, HarnessError> {
         let made = |path: PathBuf| {
             fs::create_dir_all(&path).map_err(|error| HarnessError::File { path, error })
@@ -105,7 +105,7 @@ impl Cluster {
             let own = dir.join(format!("node-{number}"));
             made(own.join("log"))?;
             let disk = Disk::create(&own)?;
-            let settings = location(network.site(number)) + &configuration(number, dir);
+            let settings = location(network.site(number)) + settings + &configuration(number, dir);
             write(&own.join("ppswd.toml"), settings.as_bytes())?;
             for (address, acl) in [(smtp(number), "relay"), (checking(number), "checking")] {
                 addresses += &format!("{} name=node-{number} acl={acl}\n", address.ip());
@@ -399,9 +399,13 @@ impl Node {
 
     /// The value of a metric with exactly these labels.
     pub(super) fn metric(number: u16, name: &str) -> Option<f64> {
-        let (_, text) = get(number, "/metrics").ok()?;
+        let text = Self::metrics(number)?;
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         line?.trim().parse().ok()
+    }
+
+    pub(super) fn metrics(number: u16) -> Option<String> {
+        Some(get(number, "/metrics").ok()?.1)
     }
 
     fn get(&self, path: &str) -> std::io::Result<(u16, String)> {

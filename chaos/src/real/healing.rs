@@ -8,6 +8,7 @@ use std::{
 
 use clap::{Args, ValueEnum};
 use ppsw_kit::patient;
+use serde_json::Value;
 
 use super::{
     HarnessError, READY_MAX, Run,
@@ -37,6 +38,8 @@ const DEAD_SHARE: f64 = 0.05;
 /// How often the mail for dead domains is returned. It is retried every few seconds, and would
 /// soon be most of the work.
 const EXPIRY: Duration = Duration::from_secs(60);
+/// Less than the time for which a node would go on standing aside by itself.
+const UNDRAIN_MAX: &str = "20s";
 const POLL: Duration = Duration::from_secs(1);
 
 /// Options of the runs that test self-healing.
@@ -104,7 +107,7 @@ fn round(
 ) -> Result<(), HarnessError> {
     let round = report.rows.len() as u64 + 1;
     println!("round {round}: {faults}");
-    let mut cluster = run.create_with(SIZE, &policy())?;
+    let mut cluster = run.create_with(SIZE, &policy(), "")?;
     sites::wait_placed(&cluster, |survives| survives["nodes"] == 1)?;
     let dead_share = if sick == Sick::None { DEAD_SHARE } else { 0.0 };
     let mut trial = Trial {
@@ -172,7 +175,8 @@ impl Trial<'_> {
         within: Duration,
     ) -> Result<(), HarnessError> {
         self.aside = ailment.disables().then_some(node);
-        let serving: Vec<u16> = NODES.into_iter().filter(|it| Some(*it) != self.aside).collect();
+        let is_serving = |it: &u16| *it != node || ailment.lets_mail_in();
+        let serving: Vec<u16> = NODES.into_iter().filter(is_serving).collect();
         self.during(ailment, &[node], |trial| {
             let begin = Instant::now();
             let until = begin + within;
@@ -193,7 +197,15 @@ impl Trial<'_> {
             trial.note("old and new mail delivered", flows, begin);
         })?;
         let cured = Instant::now();
-        let until = cured + 2 * within;
+        let mut until = cured + 2 * within;
+        // After the other fault that makes a node stand aside, it must return by itself.
+        if ailment == Ailment::HangingDisk {
+            let is_announced = wait(until, || self.announces_return(node));
+            self.note("time of the return named by status", is_announced, cured);
+            let node = node.to_string();
+            self.cluster.ctl(&["undrain", &node, "--timeout", UNDRAIN_MAX])?;
+            until = Instant::now() + within;
+        }
         let is_back = wait(until, || {
             Node::is_ready(node)
                 && measure::leads(node, node)
@@ -282,11 +294,20 @@ impl Trial<'_> {
         wait(until, || !missing().iter().any(|item| awaited.contains(item)))
     }
 
-    /// Returns the note in another node's `status` about this ailment of a node. `None` if it cannot tell.
-    fn reported(&self, ailment: Ailment, node: u16) -> Option<Vec<String>> {
+    /// Returns a node's entry in the `status` of another node.
+    fn status_of(&self, node: u16) -> Option<Value> {
         let status = self.cluster.status_at(node % SIZE + 1)?;
         let mut nodes = status["nodes"].as_array()?.iter();
-        let own = nodes.find(|it| self.cluster.machine_of(it) == Some(node))?;
+        nodes.find(|it| self.cluster.machine_of(it) == Some(node)).cloned()
+    }
+
+    fn announces_return(&self, node: u16) -> bool {
+        self.status_of(node).is_some_and(|own| own["returns_at"].is_string())
+    }
+
+    /// Returns the notes about this ailment of a node. `None` if `status` cannot tell.
+    fn reported(&self, ailment: Ailment, node: u16) -> Option<Vec<String>> {
+        let own = self.status_of(node)?;
         let faults = own["faults"].as_array()?.iter().filter(|it| it["cause"] == ailment.cause());
         faults.map(|fault| fault["text"].as_str().map(str::to_owned)).collect()
     }

@@ -7,6 +7,7 @@
 mod ailments;
 mod carriers;
 mod cluster;
+mod comparison;
 mod disk;
 mod healing;
 mod incidents;
@@ -82,6 +83,9 @@ pub(crate) struct RealArgs {
     /// Round-trip times between sites, for --sites [default: 20] and --speed [default: 2,20,80].
     #[arg(long, value_name = "MS", value_delimiter = ',')]
     pub(crate) round_trip: Vec<u64>,
+    /// Instead of random faults, compare self-healing with doing nothing for so many schedules, from --seed on. Needs nftables.
+    #[arg(long, value_name = "SCHEDULES", conflicts_with_all = ["only", "round", "sites", "speed", "sick"])]
+    pub(crate) compare: Option<u64>,
     #[command(flatten)]
     pub(crate) healing: healing::HealingArgs,
     /// Stop processes for up to a minute.
@@ -134,9 +138,6 @@ fn harness(args: &RealArgs, network: Network, dir: &Path) -> Result<Report, Harn
     let programs = programs(args)?;
     let shims = Shims::build(dir)?;
     let shared = Shared::new(args.seed);
-    names::start(&shared)?;
-    let servers = sink::start(&shared)?;
-    scanner::start(&servers, &shared)?;
     let mut run = Run {
         network,
         programs,
@@ -149,6 +150,12 @@ fn harness(args: &RealArgs, network: Network, dir: &Path) -> Result<Report, Harn
         cluster: None,
         made: 0,
     };
+    if let Some(count) = args.compare {
+        return comparison::run(&mut run, count);
+    }
+    names::start(&run.shared)?;
+    let servers = sink::start(&run.shared)?;
+    scanner::start(&servers, &run.shared)?;
     let mut report = match args.sites {
         Some(layout) => sites::run(&mut run, layout, args)?,
         None if args.speed => speed::run(&mut run, args)?,
@@ -301,13 +308,19 @@ impl Run<'_> {
     }
 
     fn create(&mut self, nodes: u16) -> Result<Cluster, HarnessError> {
-        self.create_with(nodes, &cluster::policy())
+        self.create_with(nodes, &cluster::policy(), "")
     }
 
-    fn create_with(&mut self, nodes: u16, policy: &str) -> Result<Cluster, HarnessError> {
+    /// `settings` are lines for each `ppswd.toml`.
+    fn create_with(
+        &mut self,
+        nodes: u16,
+        policy: &str,
+        settings: &str,
+    ) -> Result<Cluster, HarnessError> {
         self.made += 1;
         let dir = self.dir.join(format!("cluster-{}", self.made));
-        Cluster::create(self.network, &self.programs, &self.shims, &dir, nodes, policy)
+        Cluster::create(self.network, &self.programs, &self.shims, &dir, nodes, (policy, settings))
     }
 
     /// Waits until everything has arrived and the queue is empty. Notes the rest if this takes too

@@ -22,10 +22,10 @@ const CLOSED_HOST: u16 = 4;
 pub(super) const DARK_HOST: u16 = 5;
 
 const HEADER: usize = 12;
-const TYPE_A: [u8; 2] = [0, 1];
-const NOERROR: u8 = 0;
+pub(super) const TYPE_A: u8 = 1;
+pub(super) const NOERROR: u8 = 0;
 const SERVFAIL: u8 = 2;
-const NXDOMAIN: u8 = 3;
+pub(super) const NXDOMAIN: u8 = 3;
 
 /// Serves until the process ends.
 pub(super) fn start(shared: &Arc<Shared>) -> Result<(), HarnessError> {
@@ -60,26 +60,44 @@ fn look_up(name: &str) -> Option<(u8, Option<IpAddr>)> {
     })
 }
 
-/// Answers a question (RFC 1035 §4.1). `None` if it is not valid, or gets no answer.
+/// Answers a question. `None` if it is not valid, or gets no answer.
 fn answer(question: &[u8], lies: bool) -> Option<Vec<u8>> {
+    respond(question, |name, kind| {
+        let (code, address) = if lies { (NXDOMAIN, None) } else { look_up(name)? };
+        Some((code, address.filter(|_| kind == TYPE_A).map(address_data)))
+    })
+}
+
+pub(super) fn address_data(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => address.octets().into(),
+        IpAddr::V6(address) => address.octets().into(),
+    }
+}
+
+/// Builds the response to a question (RFC 1035 §4.1). `look_up` gets its name and type, and returns the response code and the
+/// data of a record.
+pub(super) fn respond(
+    question: &[u8],
+    look_up: impl FnOnce(&str, u8) -> Option<(u8, Option<Vec<u8>>)>,
+) -> Option<Vec<u8>> {
     let mut end = HEADER;
     let mut labels = Vec::new();
     while let length @ 1.. = usize::from(*question.get(end)?) {
         labels.push(String::from_utf8_lossy(question.get(end + 1..=end + length)?));
         end += 1 + length;
     }
-    let name = labels.join(".").to_ascii_lowercase();
-    let (code, address) = if lies { (NXDOMAIN, None) } else { look_up(&name)? };
     // Include the root label, type and class.
     let mut answer = question.get(..end + 5)?.to_vec();
-    let address = address.filter(|_| answer[end + 1..end + 3] == TYPE_A);
-    let records = u8::from(address.is_some());
+    let kind = answer[end + 2];
+    let (code, data) = look_up(&labels.join(".").to_ascii_lowercase(), kind)?;
+    let records = u8::from(data.is_some());
     // Flags: response, recursion desired and available. The counts of the four sections follow.
     answer[2..HEADER].copy_from_slice(&[0x81, 0x80 | code, 0, 1, 0, records, 0, 0, 0, 0]);
-    if let Some(IpAddr::V4(address)) = address {
+    if let Some(data) = data {
         // The record lives for one second, so that no cache hides a broken resolver.
-        answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4]);
-        answer.extend(address.octets());
+        answer.extend([0xc0, 12, 0, kind, 0, 1, 0, 0, 0, 1, 0, u8::try_from(data.len()).ok()?]);
+        answer.extend(data);
     }
     Some(answer)
 }

@@ -164,6 +164,18 @@ impl Network {
         super::process::run(self.in_node(node).arg("nft").arg(script)).map(drop)
     }
 
+    /// Limits what a node sends to 10 Mbit/s, or lifts the limit.
+    pub(super) fn throttle(self, node: u16, is_limited: bool) -> Result<(), HarnessError> {
+        let queue = if is_limited { "tbf rate 10mbit burst 64k latency 50ms" } else { "pfifo" };
+        let words = ["tc", "qdisc", "replace", "dev", "eth0", "root"];
+        super::process::run(self.in_node(node).args(words).args(queue.split(' '))).map(drop)
+    }
+
+    /// Gives the harness a further address.
+    pub(super) fn add_to_harness(self, address: std::net::IpAddr) -> Result<(), HarnessError> {
+        ip(&["-n", &self.hub(), "address", "add", &format!("{address}/24"), "dev", "br0"])
+    }
+
     fn neighbour(self, from: u16, to: u16, lladdr: &str) -> Result<(), HarnessError> {
         let (own, address) = (self.node(from), format!("10.99.0.{to}"));
         ip(&[

@@ -1,0 +1,306 @@
+//! Three nodes on a simulated clock. Their decisions are the real ones of `ppsw-healing`; queues, resolvers and mail servers
+//! are models, in which nothing takes time.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    time::{Duration, Instant},
+};
+
+use ppsw_base::NodeId;
+use ppsw_healing::{
+    detours::{Carried, Detours, Ends},
+    fitness::{self, Checkups, Fitness, MISSING_NAME, Round},
+    names::{Answer, Health, Question, Verdict},
+    paths::{Choice, Obstacle, Outcome, Path, Search},
+};
+use ppsw_proto::control::{CheckupReply, FaultKind, SelfCheck};
+use rand::{Rng, SeedableRng, rngs::StdRng};
+
+use super::{
+    Fate, Ledger, STANDS_ASIDE,
+    schedule::{Domain, Message, NODES, Reputation, Schedule, Server, Trouble, View},
+};
+
+const TICK: Duration = Duration::from_millis(500);
+/// The ticks between two rounds of checks, and between two attempts for a message.
+const ROUND_TICKS: u32 = 4;
+/// Long enough for a node to return, and for every message to get past the flaky server.
+const TICKS: u32 = 600;
+
+const UNREACHABLE: Outcome =
+    Outcome::Declined { is_permanent: false, obstacle: Some(Obstacle::Unreachable) };
+
+#[derive(Default)]
+struct Node {
+    detours: Detours<Server>,
+    fitness: Fitness,
+    checks: Vec<SelfCheck>,
+    health: Health,
+}
+
+struct Cluster<'a> {
+    schedule: &'a Schedule,
+    heals: bool,
+    rng: StdRng,
+    begin: Instant,
+    time: Duration,
+    nodes: [Node; 3],
+    ledger: Ledger,
+}
+
+pub(super) fn run(schedule: &Schedule, heals: bool) -> Ledger {
+    let fates = vec![Fate::Waiting; schedule.messages.len()];
+    let mut cluster = Cluster {
+        schedule,
+        heals,
+        rng: StdRng::seed_from_u64(schedule.seed),
+        begin: Instant::now(),
+        time: Duration::ZERO,
+        nodes: Default::default(),
+        ledger: Ledger { fates, ..Ledger::default() },
+    };
+    for tick in 0..TICKS {
+        cluster.time = TICK * tick;
+        if tick.is_multiple_of(ROUND_TICKS) {
+            cluster.check_nodes();
+        }
+        for (number, message) in schedule.messages.iter().enumerate() {
+            let is_due = message.at <= cluster.time
+                && (tick as usize + number).is_multiple_of(ROUND_TICKS as usize);
+            if is_due && cluster.ledger.fates[number] == Fate::Waiting {
+                cluster.ledger.fates[number] = cluster.attempt(message);
+            }
+        }
+        NODES.into_iter().for_each(|node| cluster.check_detours(node));
+    }
+    cluster.ledger
+}
+
+fn peers(node: u16) -> impl Iterator<Item = u16> {
+    NODES.into_iter().filter(move |peer| *peer != node)
+}
+
+fn number(node: NodeId) -> u16 {
+    u16::try_from(node).unwrap_or_default()
+}
+
+fn ends(server: Server) -> Ends {
+    (None, SocketAddr::from((Ipv4Addr::new(192, 0, 2, server as u8), 25)))
+}
+
+impl Cluster<'_> {
+    fn node(&mut self, node: u16) -> &mut Node {
+        &mut self.nodes[usize::from(node - 1)]
+    }
+
+    fn now(&self) -> Instant {
+        self.begin + self.time
+    }
+
+    fn has(&self, node: u16, trouble: Trouble) -> bool {
+        self.schedule.has(node, trouble, self.time)
+    }
+
+    fn blame(&mut self, node: u16, cause: &str) {
+        self.ledger.blamed.insert((node, cause.to_owned()));
+    }
+
+    fn check_nodes(&mut self) {
+        for node in NODES {
+            let is_dead = self.has(node, Trouble::DeadResolver);
+            let invents = self.schedule.view(node) == View::Invents && !is_dead;
+            // On a full link, a round may pass without an answer to the probe or to any entry.
+            let is_late =
+                self.has(node, Trouble::FullLink) && !self.time.as_secs().is_multiple_of(6);
+            let checks = [
+                (FaultKind::Resolver, ".", !is_dead),
+                (FaultKind::Resolver, MISSING_NAME, !invents),
+                (FaultKind::Disk, "", !self.has(node, Trouble::HangingDisk)),
+                (FaultKind::Links, "", !is_late),
+            ];
+            let check = |(kind, subject, passed): (FaultKind, &str, bool)| SelfCheck {
+                kind: kind.into(),
+                subject: subject.to_owned(),
+                passed,
+            };
+            self.node(node).checks = checks.map(check).into();
+            self.node(node).health =
+                if is_dead || invents { Health::Failing } else { Health::Sound };
+        }
+        let reply = |node: &Node| CheckupReply {
+            checks: node.checks.clone(),
+            ready: node.fitness.aside.is_none(),
+            ..CheckupReply::default()
+        };
+        let all: Checkups = (1..).zip(self.nodes.iter().map(reply)).collect();
+        for node in NODES {
+            let mut peers = all.clone();
+            let own = peers.remove(&node.into()).unwrap_or_default().checks;
+            let is_mail_stuck = self.has(node, Trouble::HangingDisk);
+            let round = Round { own: &own, peers: &peers, is_mail_stuck, may_act: self.heals };
+            let now = self.now();
+            self.node(node).fitness.update(round, now);
+            let faults =
+                [self.node(node).fitness.faults.clone(), self.node(node).detours.faults(now)];
+            faults
+                .concat()
+                .iter()
+                .for_each(|fault| self.blame(node, &fitness::label(fault.kind())));
+            if self.node(node).fitness.aside.is_some() {
+                self.blame(node, STANDS_ASIDE);
+            }
+        }
+    }
+
+    fn check_detours(&mut self, node: u16) {
+        let now = self.now();
+        for check in self.node(node).detours.begin_checks(now) {
+            if self.connects(node, check.way) {
+                self.node(node).detours.reached(check.ends);
+            } else {
+                let has_peer_passed = self.connects(number(check.peer), check.way);
+                self.node(node).detours.missed(check.ends, has_peer_passed);
+            }
+        }
+    }
+
+    fn attempt(&mut self, message: &Message) -> Fate {
+        let home = message.node;
+        let is_aside = |node: &u16| self.nodes[usize::from(node - 1)].fitness.aside.is_some();
+        let leader = std::iter::once(home).chain(peers(home)).find(|node| !is_aside(node));
+        let Some(leader) = leader.filter(|node| !self.has(*node, Trouble::HangingDisk)) else {
+            return Fate::Waiting;
+        };
+        let fate = match self.route(leader, message.domain) {
+            Ok(server) => self.deliver(leader, server),
+            Err(fate) => fate,
+        };
+        if fate == Fate::Failed && leader != home { Fate::Waiting } else { fate }
+    }
+
+    /// Returns the answer of a node's own resolver.
+    fn look_up(&self, node: u16, domain: Domain) -> (Answer, Option<Server>) {
+        match self.schedule.mail_host(node, domain) {
+            _ if self.has(node, Trouble::DeadResolver) => (Answer::Failure, None),
+            Some(server) => (Answer::Records, Some(server)),
+            None => (Answer::NoName, None),
+        }
+    }
+
+    fn route(&mut self, node: u16, domain: Domain) -> Result<Server, Fate> {
+        let (own, server) = match self.look_up(node, domain) {
+            (_, Some(Server::Wrong)) if self.heals && self.schedule.view(node) == View::Invents => {
+                (Answer::Failure, None)
+            }
+            view => view,
+        };
+        let fate = if own == Answer::NoName { Fate::Failed } else { Fate::Waiting };
+        if !self.heals || own == Answer::Records {
+            return server.ok_or(fate);
+        }
+        let health = self.node(node).health;
+        let question = Question { own, health, needs_name: true, needs_records: false };
+        let mut answers = Vec::new();
+        let mut found = None;
+        for peer in peers(node) {
+            let is_late = self.has(peer, Trouble::SlowResolver) && question.is_believed();
+            if is_late || question.is_settled(&answers) {
+                continue;
+            }
+            let (answer, server) = match self.look_up(peer, domain) {
+                _ if self.schedule.view(peer) == View::Invents => (Answer::Failure, None),
+                (_, Some(server)) if found.is_some_and(|it| it != server) => {
+                    (Answer::OtherRecords, None)
+                }
+                view => view,
+            };
+            found = found.or(server);
+            answers.push((peer.into(), answer));
+        }
+        match question.judge(&answers) {
+            Verdict::Own => Err(fate),
+            Verdict::Unknown => Err(Fate::Waiting),
+            Verdict::Borrowed(peer) => {
+                self.blame(node, "names");
+                self.look_up(number(peer), domain).1.ok_or(Fate::Failed)
+            }
+        }
+    }
+
+    fn connects(&mut self, node: u16, server: Server) -> bool {
+        let is_dropped = server == Server::Flaky && self.rng.random_bool(self.schedule.dropped);
+        !(self.has(node, Trouble::ClosedPort) || self.has(node, Trouble::SilentPort) || is_dropped)
+    }
+
+    fn transact(&mut self, node: u16, server: Server) -> Outcome {
+        if !self.connects(node, server) {
+            return UNREACHABLE;
+        }
+        match self.schedule.reputation(node) {
+            _ if server != Server::Strict => Outcome::Accepted,
+            Reputation::Good => Outcome::Accepted,
+            Reputation::Listed => {
+                Outcome::Declined { is_permanent: true, obstacle: Some(Obstacle::Blocked) }
+            }
+            Reputation::OutsideSpf => Outcome::Declined { is_permanent: true, obstacle: None },
+            Reputation::TurnedAway => Outcome::Declined { is_permanent: false, obstacle: None },
+        }
+    }
+
+    fn deliver(&mut self, node: u16, server: Server) -> Fate {
+        let now = self.now();
+        let ends = ends(server);
+        let mut lenders: Vec<NodeId> =
+            peers(node).filter(|_| self.heals).map(NodeId::from).collect();
+        let proven = self.node(node).detours.lender(ends, now);
+        lenders.sort_by_key(|peer| Some(*peer) != proven);
+        let mut search =
+            Search::new(1, &lenders, self.node(node).detours.is_unreachable(ends, now));
+        let mut outcomes = Vec::new();
+        while let Some((path, _)) = search.next_path() {
+            let outcome = self.try_path(node, path, server);
+            search.hear(0, path, outcome);
+            outcomes.push((path, outcome));
+        }
+        let Choice::Of(path) = search.choice(0) else { return Fate::Waiting };
+        match outcomes.into_iter().find(|(tried, _)| *tried == path) {
+            Some((_, Outcome::Accepted)) => {}
+            Some((_, Outcome::Declined { is_permanent: true, .. })) => return Fate::Failed,
+            _ => return Fate::Waiting,
+        }
+        if let Path::Through(through) = path {
+            let carried = Carried {
+                host: format!("{server:?}"),
+                domain: String::new(),
+                obstacle: search.obstacle(0).unwrap_or(Obstacle::Unreachable),
+                through,
+                untried: Vec::new(),
+                way: server,
+            };
+            self.node(node).detours.carried(ends, carried, now);
+        }
+        Fate::Arrived(server)
+    }
+
+    fn try_path(&mut self, node: u16, path: Path, server: Server) -> Outcome {
+        let now = self.now();
+        let ends = ends(server);
+        let Path::Through(peer) = path else {
+            let outcome = self.transact(node, server);
+            if outcome == Outcome::Accepted {
+                self.node(node).detours.accepted(ends, "");
+            } else if outcome != UNREACHABLE {
+                self.node(node).detours.reached(ends);
+            }
+            return outcome;
+        };
+        if let Some(met) = self.node(node).detours.resting(peer, ends.1, "", now) {
+            return met;
+        }
+        let outcome = self.transact(number(peer), server);
+        if matches!(outcome, Outcome::Declined { obstacle: Some(_), .. }) {
+            self.node(node).detours.rest(peer, ends.1, "", outcome, now);
+        }
+        outcome
+    }
+}
