@@ -94,6 +94,9 @@ impl Fate {
 
 fn violations(schedule: &Schedule, without: &Ledger, with: &Ledger) -> Vec<String> {
     let mut found = Vec::new();
+    if without.arrived() == 0 {
+        found.push("nothing has arrived without healing, so nothing was compared".to_owned());
+    }
     let fates = without.fates.iter().zip(&with.fates);
     for (number, (message, (without, with))) in schedule.messages.iter().zip(fates).enumerate() {
         let is_misled =

@@ -67,6 +67,10 @@ impl Condition {
         self.peers = peers;
     }
 
+    fn lends(&self, peer: NodeId) -> bool {
+        self.last_answers.get(&peer).is_none_or(|answer| !answer.withholds_address)
+    }
+
     fn answers(&self, peer: NodeId) -> bool {
         self.misses.get(&peer).is_none_or(|misses| *misses < MISSES_MAX)
     }
@@ -164,8 +168,7 @@ impl Context {
         let state = self.last_state();
         let mut present = self.available_peers();
         let condition = self.condition.locked();
-        let lends =
-            |node: &NodeId| condition.last_answers.get(node).is_none_or(|it| !it.withholds_address);
+        let lends = |node: &NodeId| condition.lends(*node);
         present.retain(lends);
         present.truncate(SUBSTITUTES_MAX);
         let is_away = |node: &NodeId| {
@@ -213,6 +216,17 @@ impl Context {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn peer_withholds_its_address_even_while_it_is_silent() {
+        let mut condition = Condition::default();
+        let answer = |withholds_address| pb::CheckupReply { withholds_address, ..<_>::default() };
+        condition.record(Vec::new(), [(2, answer(true)), (3, answer(false))].into());
+        assert!(!condition.lends(2) && condition.lends(3));
+        condition.misses.insert(2, 1);
+        condition.record(Vec::new(), [(3, answer(false))].into());
+        assert!(!condition.lends(2));
+    }
 
     #[test]
     fn resolver_stays_in_doubt_while_the_healthy_peer_is_silent() {

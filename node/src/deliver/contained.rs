@@ -9,7 +9,7 @@ use std::{
 };
 
 use metrics::counter;
-use ppsw_base::{MessageId, MutexExt as _, Quarantine, Reason};
+use ppsw_base::{MessageId, MutexExt as _, Quarantine, Reason, Status};
 use ppsw_control::Verb;
 use ppsw_spool::queue::{Delivered, MessageState, Outcome, QueuedMessage, Replica, Verdict};
 use tokio::time::sleep;
@@ -234,7 +234,7 @@ async fn defer(
         address: attempt.recipient.address.clone(),
         verdict: Verdict::Deferred { next_due },
         text: PANIC_TEXT.to_owned(),
-        reason: Reason::Other,
+        reason: Reason::Local { status: Status::SYSTEM.in_class(4) },
         host: String::new(),
     });
     let results: Vec<Delivered> = results.collect();

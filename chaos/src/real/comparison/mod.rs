@@ -152,7 +152,7 @@ fn fill_link(world: &World, node: u16, is_over: &AtomicBool) {
 
 /// Returns the code of the last reply.
 fn send(node: u16, domain: Domain, content: &str) -> Option<u16> {
-    let mut client = Client::connect(cluster::smtp(node)).ok()?;
+    let mut client = Client::connect_from(network::harness(0).ip(), cluster::smtp(node)).ok()?;
     client.ehlo().ok()?.want(250).ok()?;
     let to = [format!("kim@{}", domain_name(domain))];
     Some(client.send(&format!("ben@{OUR_DOMAIN}"), &to, content.as_bytes()).ok()?.code)

@@ -108,8 +108,10 @@ pub fn divide(recipients: &[Reported]) -> Vec<&[Reported]> {
         // Each recipient appears in the text, in the status part, and (the first ones) in
         // `X-Failed-Recipients`. In the status part, a text that is not ASCII may be three times as
         // long.
-        let copies = if recipient.text.is_ascii() { 2 } else { 4 };
-        let more = copies * recipient.text.len()
+        let diagnostic = recipient.reply.as_ref().unwrap_or(&recipient.text);
+        let copies = if diagnostic.is_ascii() { 1 } else { 3 };
+        let more = recipient.text.len()
+            + copies * diagnostic.len()
             + 2 * recipient.address.len()
             + 3 * recipient.recipient.len()
             + recipient.original.len()

@@ -193,7 +193,7 @@ impl Program {
         }
         let mut text = String::new();
         for refusal in refused {
-            _ = writeln!(text, "{}: {}", plain(&refusal.address), plain(&refusal.why));
+            _ = writeln!(text, "{}: {}", plain(&refusal.address), plain(&refusal.why.text));
         }
         _ = match remedy {
             Remedy::Bounced => write!(text, "the message is returned to {}", message.sender),

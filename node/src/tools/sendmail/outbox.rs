@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use ppsw_base::{Clock as _, SystemClock, UnixMs};
+use ppsw_base::{Clock as _, Status, SystemClock, UnixMs};
 
 use super::{
     compose::Message,
@@ -20,6 +20,7 @@ use super::{
     settings::Settings,
     submit::{Answers, Nodes, Patience},
 };
+use crate::client::diagnostic::Diagnostic;
 use crate::sys::files;
 
 /// Retry interval of the queue runner.
@@ -84,7 +85,8 @@ impl<'a> Outbox<'a> {
     fn attempt(&mut self, kept: Kept, patience: Patience) -> io::Result<Sent> {
         let Answers { mut waiting, why, mut refused } = self.nodes.ask(&kept.message, patience);
         if kept.since.saturating_add(LIFETIME_MS) < SystemClock.now().0 {
-            let why = format!("4.4.7 No node has accepted the message in time: {why}");
+            let why = format!("No node has accepted the message in time: {why}");
+            let why = Diagnostic::local(Status::EXPIRED, &why);
             refused.extend(waiting.drain(..).map(|address| Refusal { address, why: why.clone() }));
         }
         self.waiting.push(kept.path.clone());
@@ -129,7 +131,7 @@ impl<'a> Outbox<'a> {
 
     fn hold(&self, kept: &Kept, refused: &[Refusal]) -> io::Result<PathBuf> {
         let recipients = refused.iter().map(|refusal| refusal.address.clone()).collect();
-        let why = refused.first().map(|refusal| refusal.why.clone()).unwrap_or_default();
+        let why = refused.first().map(|refusal| refusal.why.text.clone()).unwrap_or_default();
         let message = Message { recipients, ..kept.message.clone() };
         Ok(Kept::create(&self.settings.spool, message, kept.since, State::Held(why))?.path)
     }

@@ -8,6 +8,7 @@ use ppsw_mail::message::{
 };
 
 use super::compose::{Message, new_id};
+use crate::client::diagnostic::Diagnostic;
 
 /// Longest part of a message that a bounce returns. It is generous, because the output of a cron job
 /// exists nowhere else.
@@ -17,7 +18,7 @@ const RETURNED_BYTES_MAX: usize = 1 << 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) address: String,
-    pub(super) why: String,
+    pub(super) why: Diagnostic,
 }
 
 /// Returns the content of a bounce, unless the sender cannot get one or wants none. `since`: when the
@@ -38,8 +39,8 @@ pub(super) fn bounce(
         recipient: address.clone(),
         original: String::new(),
         address: address.clone(),
-        text: why.clone(),
-        status: Status::find(why).unwrap_or(Status::UNDEFINED),
+        text: why.text.clone(),
+        status: why.status.unwrap_or(Status::UNDEFINED),
         remote: None,
         reply: None,
         output: String::new(),
@@ -83,7 +84,8 @@ mod tests {
 
     #[test]
     fn bounce_returns_the_message_to_senders_who_want_it() {
-        let refused = [Refusal { address: "b@x".into(), why: "550 5.1.1 unknown".into() }];
+        let refused =
+            [Refusal { address: "b@x".into(), why: Diagnostic::coded("550 5.1.1 unknown") }];
         let text = |message: &Message| {
             let content = bounce(message, &refused, "d", UnixMs(0), UnixMs(0));
             content.map(|content| String::from_utf8(content).unwrap())

@@ -114,7 +114,7 @@ fn screened(message: &Message) -> Answers {
                 continue;
             }
         };
-        answers.refused.push(Refusal { address, why });
+        answers.refused.push(Refusal { address, why: Diagnostic::coded(why) });
     }
     answers
 }
@@ -193,9 +193,7 @@ impl Attempt<'_> {
         for (Rcpt { address, .. }, answer) in recipients.into_iter().zip(outcome.answers) {
             match answer {
                 RecipientResult::Delivered(_) => {}
-                RecipientResult::Failed(why) => {
-                    answers.refused.push(Refusal { address, why: why.text })
-                }
+                RecipientResult::Failed(why) => answers.refused.push(Refusal { address, why }),
                 RecipientResult::Deferred { why: Diagnostic { text, .. }, .. }
                 | RecipientResult::Unread(text)
                 | RecipientResult::Suspended { text, .. } => {
