@@ -42,6 +42,6 @@ fn comparison_fails_without_either_of_the_first_two_rules() {
 #[test]
 #[ignore = "needs root, iproute2 and nftables"]
 fn healing_never_harms_a_real_cluster() {
-    let (holds, text) = compare(&["real", "--compare", "1", "--seed", "1"], "");
+    let (holds, text) = compare(&["real", "--compare", "1", "--seed", "8"], "");
     assert!(holds, "{text}");
 }

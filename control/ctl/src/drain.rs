@@ -202,7 +202,10 @@ fn describe(progress: &DrainProgress) -> String {
             "no SMTP transaction is open".to_owned()
         }
         Phase::Sessions => {
-            format!("waiting for {} SMTP transactions to end", progress.open_transactions)
+            format!(
+                "waiting for {} to end",
+                counted(progress.open_transactions, "SMTP transaction")
+            )
         }
         Phase::Partitions => {
             let left: Vec<String> = progress

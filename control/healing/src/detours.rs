@@ -36,11 +36,8 @@ const CHECKS_AT_ONCE: usize = 4;
 /// How long a peer is not asked about a server again after it has met an obstacle or a rate limit there.
 const REST: Duration = Duration::from_secs(30);
 
-/// How long a detour is used and reported after the last message that needed it.
+/// How long a detour is kept after the last message that needed it.
 const CURRENT_FOR: Duration = Duration::from_secs(600);
-
-/// How long mail waits for the peer of a detour. Each attempt renews it, so it need only outlast the usual retry intervals.
-const REMEMBERED_FOR: Duration = Duration::from_secs(24 * 3_600);
 
 const SERVERS_MAX: usize = 10_000;
 
@@ -120,7 +117,7 @@ impl<T: Clone> Detours<T> {
     #[must_use]
     pub fn lender(&self, ends: Ends, now: Instant) -> Option<NodeId> {
         let detour = self.detours.get(&ends)?;
-        (now < detour.used + REMEMBERED_FOR).then_some(detour.last.through)
+        detour.is_current(now).then_some(detour.last.through)
     }
 
     /// Whether this node has not reached a server since a peer has.
@@ -149,13 +146,6 @@ impl<T: Clone> Detours<T> {
         let detour = Detour { last, used: now, evidence, has_peer_failed: false, next_check };
         self.detours.insert(ends, detour);
         known.is_none()
-    }
-
-    /// Keeps a detour, because mail waits for its peer.
-    pub fn keep(&mut self, ends: Ends, now: Instant) {
-        if let Some(detour) = self.detours.get_mut(&ends) {
-            detour.used = now;
-        }
     }
 
     /// Notes that a server has spoken to this node. Returns whether that ends a detour.
@@ -221,7 +211,7 @@ impl<T: Clone> Detours<T> {
 
     /// Returns the checks that must begin now. The caller reports each result to [`Self::reached`] or [`Self::missed`].
     pub fn begin_checks(&mut self, now: Instant) -> Vec<Check<T>> {
-        self.detours.retain(|_, detour| now < detour.used + REMEMBERED_FOR);
+        self.detours.retain(|_, detour| detour.is_current(now));
         let is_at_fault = self.has_fault(Obstacle::Unreachable, now);
         let is_due =
             |detour: &Detour<T>| detour.is(Obstacle::Unreachable, now) && detour.next_check <= now;
@@ -351,7 +341,7 @@ mod tests {
             assert_eq!(detours.faults(now), []);
             assert!(!detours.accepted(ENDS, "other.example"));
         }
-        assert_eq!(detours.lender(ENDS, now + CURRENT_FOR), Some(1));
+        assert_eq!(detours.lender(ENDS, now), Some(1));
         assert!(detours.accepted(ENDS, "example"));
         assert_eq!(detours.lender(ENDS, now), None);
     }

@@ -103,9 +103,9 @@ impl Search {
         }
     }
 
-    /// Notes that the destination has accepted a peer that is away now.
-    pub fn await_peer(&mut self, index: usize) {
-        self.recipients[index].has_hope = true;
+    /// Notes that a peer is away. Its address may be the only one that the destination accepts.
+    pub fn await_peer(&mut self) {
+        self.recipients.iter_mut().for_each(|recipient| recipient.has_hope = true);
     }
 
     /// Returns the obstacle that the direct path has met.

@@ -1,8 +1,7 @@
 //! The knowledge that a node has about its own faults and those of its peers.
 
 use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -27,8 +26,8 @@ const SUBSTITUTES_MAX: usize = 2;
 pub struct Lenders {
     /// Those that can be asked now, the fittest first.
     pub present: Vec<NodeId>,
-    /// The members that are drained or silent.
-    pub away: Vec<NodeId>,
+    /// Another one is drained or silent, so nobody knows whether a server would accept its address.
+    pub is_one_away: bool,
 }
 
 #[derive(Debug, Default)]
@@ -38,8 +37,8 @@ pub(crate) struct Condition {
     pub(crate) fitness: Fitness,
     /// For each silent peer: the checkups that it has missed in a row.
     pub(crate) misses: BTreeMap<NodeId, u32>,
-    /// The last answer of each peer, even if it is silent now.
-    last_answers: Checkups,
+    /// The peers that have said that they do not lend their addresses, even if they are silent now.
+    withholding: BTreeSet<NodeId>,
     /// The checks that this node's resolver is known to fail by its own fault.
     pub(crate) doubts: Vec<pb::SelfCheck>,
     /// The scanners that are tested, and until when.
@@ -61,14 +60,15 @@ impl Condition {
                 self.doubts.push(check.clone());
             }
         }
-        self.last_answers.retain(|node, _| self.misses.contains_key(node));
-        self.last_answers.extend(peers.clone());
+        self.withholding.retain(|node| !peers.contains_key(node));
+        let withholding = peers.iter().filter(|(_, answer)| answer.withholds_address);
+        self.withholding.extend(withholding.map(|(node, _)| *node));
         self.own = own;
         self.peers = peers;
     }
 
     fn lends(&self, peer: NodeId) -> bool {
-        self.last_answers.get(&peer).is_none_or(|answer| !answer.withholds_address)
+        !self.withholding.contains(&peer)
     }
 
     fn answers(&self, peer: NodeId) -> bool {
@@ -166,24 +166,14 @@ impl Context {
 
     pub(crate) fn lenders(&self) -> Lenders {
         let state = self.last_state();
+        let mut all = self.peers();
         let mut present = self.available_peers();
         let condition = self.condition.locked();
-        let lends = |node: &NodeId| condition.lends(*node);
-        present.retain(lends);
+        all.retain(|node| !state.is_witness(*node) && condition.lends(*node));
+        present.retain(|node| all.contains(node));
+        let is_one_away = present.len() < all.len();
         present.truncate(SUBSTITUTES_MAX);
-        let is_away = |node: &NodeId| {
-            state.drained(*node) || state.away.contains_key(node) || !condition.answers(*node)
-        };
-        let away = state.members.keys().copied().filter(is_away).filter(lends).collect();
-        Lenders { present, away }
-    }
-
-    /// Returns the nodes through which the peers of this one deliver to a server.
-    pub(crate) fn lenders_of_peers(&self, to: SocketAddr) -> Vec<NodeId> {
-        let to = to.to_string();
-        let condition = self.condition.locked();
-        let detours = condition.last_answers.values().flat_map(|peer| &peer.detours);
-        detours.filter(|detour| detour.address == to).map(|detour| detour.through).collect()
+        Lenders { present, is_one_away }
     }
 
     fn available_peers(&self) -> Vec<NodeId> {
@@ -200,7 +190,6 @@ impl Context {
 
     pub(crate) fn checkup(&self, request: pb::CheckupRequest) -> pb::CheckupReply {
         let ready = !self.is_witness() && self.not_ready().is_empty();
-        let detours = self.hooks.detours();
         let mut condition = self.condition.locked();
         condition.watch_scanners(request.scanners, self.clock.instant());
         pb::CheckupReply {
@@ -208,7 +197,6 @@ impl Context {
             ready,
             stands_aside: condition.fitness.aside.is_some(),
             withholds_address: !self.options.lend_address,
-            detours,
         }
     }
 }

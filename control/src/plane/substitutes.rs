@@ -17,12 +17,6 @@ impl Plane {
         if self.is_self_healing() { self.context.lenders() } else { Lenders::default() }
     }
 
-    /// Returns the nodes through which the peers of this one deliver to a server.
-    #[must_use]
-    pub fn lenders_of_peers(&self, to: SocketAddr) -> Vec<NodeId> {
-        self.context.lenders_of_peers(to)
-    }
-
     /// Whether this node leads a partition only because the partition's own node stands aside.
     #[must_use]
     pub fn stands_in_for(&self, partition: PartitionId) -> bool {

@@ -81,11 +81,6 @@ pub trait Connector: Send + Sync + 'static {
         Lenders::default()
     }
 
-    /// Returns the nodes through which other nodes deliver to a server.
-    fn lenders_of_peers(&self, _to: SocketAddr) -> Vec<NodeId> {
-        Vec::new()
-    }
-
     /// Connects from the address of another node. Also returns the name to greet with.
     ///
     /// # Errors

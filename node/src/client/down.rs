@@ -165,6 +165,11 @@ impl DownHosts {
         }
     }
 
+    /// Whether a host was down, and has answered again since a moment.
+    pub(crate) fn is_back_since(&self, address: SocketAddr, since: Instant) -> bool {
+        self.hosts.locked().get(&address).is_some_and(|down| down.is_back && down.until >= since)
+    }
+
     /// Has the mail of a host that is down tried again, because another node can reach it.
     pub(crate) fn release(&self, address: SocketAddr) {
         if let Some(down) = self.hosts.locked().get_mut(&address) {

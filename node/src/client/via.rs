@@ -8,7 +8,6 @@ use std::{
 };
 
 use async_trait::async_trait;
-use ppsw_base::NodeId;
 use ppsw_control::{Lenders, Plane};
 use rustls::sign::SingleCertAndKey;
 use tokio::sync::watch;
@@ -55,10 +54,6 @@ impl Connector for ClusterConnector {
 
     fn lenders(&self) -> Lenders {
         self.plane.lenders()
-    }
-
-    fn lenders_of_peers(&self, to: SocketAddr) -> Vec<NodeId> {
-        self.plane.lenders_of_peers(to)
     }
 
     async fn connect_from(

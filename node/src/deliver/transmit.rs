@@ -1,5 +1,6 @@
 //! Sends one message to one destination: tries the hosts until each recipient has an answer.
 
+mod borrowed;
 mod checks;
 mod paths;
 

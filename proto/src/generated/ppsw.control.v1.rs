@@ -2781,8 +2781,6 @@ pub struct CheckupReply {
     /// It does not connect to mail servers for other nodes.
     #[prost(bool, tag = "4")]
     pub withholds_address: bool,
-    #[prost(message, repeated, tag = "5")]
-    pub detours: ::prost::alloc::vec::Vec<Detour>,
 }
 /// A mail server that has accepted a node's mail only from the address of another node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

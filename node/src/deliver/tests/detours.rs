@@ -11,6 +11,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use ppsw_base::Status;
 use ppsw_control::Lenders;
 use ppsw_policy::route::{Destination, Host, Protocol};
 
@@ -22,7 +23,7 @@ use super::{
 use crate::{
     client::{
         connect::{Connector, Exit, Stream, TcpConnector},
-        envelope::{Mail, RecipientResult},
+        envelope::{Mail, RecipientResult, Sent},
     },
     deliver::transmit::Transmitter,
 };
@@ -113,8 +114,7 @@ impl Node {
         Self { network, clock, transmitter, host: [192, 0, 2, 25].into() }
     }
 
-    /// Returns the class of the result for each recipient.
-    async fn send(&self, to: &[&str]) -> Vec<u8> {
+    async fn transmit(&self, to: &[&str]) -> Vec<Sent> {
         let host = Host {
             name: "mx.y".into(),
             addresses: vec![self.host],
@@ -129,6 +129,12 @@ impl Node {
                 .await;
         // Each transaction then shows as a connection.
         drop(self.transmitter.idle());
+        sent
+    }
+
+    /// Returns the class of the result for each recipient.
+    async fn send(&self, to: &[&str]) -> Vec<u8> {
+        let sent = self.transmit(to).await;
         let classes = sent.iter().map(|sent| match sent.answer {
             RecipientResult::Delivered(_) => 2,
             RecipientResult::Failed(_) => 5,
@@ -221,19 +227,36 @@ async fn next_peer_is_tried_after_anything_but_an_acceptance() {
 }
 
 #[tokio::test]
-async fn mail_waits_while_the_peer_that_was_accepted_is_away() {
-    let away = Lenders { present: Vec::new(), away: vec![2] };
-    let node = Node::new(BLOCKS, ACCEPTS).await;
-    assert_eq!(node.send(&["a@y"]).await, [2]);
-    *node.network.lenders.lock().unwrap() = away.clone();
-    for _ in 0..5 {
-        node.clock.0.fetch_add(8 * 3_600_000, Ordering::SeqCst);
-        assert_eq!(node.send(&["a@y"]).await, [4]);
-    }
+async fn blocked_mail_waits_while_a_peer_is_away() {
+    let node = Node::new(BLOCKS, BLOCKS).await;
+    node.network.lenders.lock().unwrap().is_one_away = true;
+    assert_eq!(node.send(&["a@y"]).await, [4]);
+    node.network.lenders.lock().unwrap().is_one_away = false;
+    assert_eq!(node.send(&["a@y"]).await, [5]);
+}
 
-    let without_detour = Node::new(BLOCKS, ACCEPTS).await;
-    *without_detour.network.lenders.lock().unwrap() = away;
-    assert_eq!(without_detour.send(&["a@y"]).await, [5]);
+#[tokio::test]
+async fn blocked_mail_for_an_unknown_user_fails_for_that_reason() {
+    let node = Node::new(BLOCKS, Some("550 5.1.1 No such user")).await;
+    let answer = node.transmit(&["a@y"]).await.remove(0).answer;
+    assert!(
+        matches!(answer, RecipientResult::Failed(why) if why.status == Some(Status::UNKNOWN_USER))
+    );
+}
+
+#[tokio::test]
+async fn peer_that_hangs_is_abandoned_when_the_direct_path_is_back() {
+    let node = Node::new(UNREACHABLE, ACCEPTS).await;
+    assert_eq!(node.send(&["a@y"]).await, [2]);
+    let silent = Server::start(Script { greets: Some(Arc::default()), ..Script::default() }).await;
+    *node.network.other.server.lock().unwrap() = Some(Arc::new(silent));
+    let repair = async {
+        node.network.own.set(ACCEPTS).await;
+        node.wait(1).await;
+    };
+    let both = async { tokio::join!(biased; node.send(&["a@y"]), repair).0 };
+    assert_eq!(tokio::time::timeout(Duration::from_secs(60), both).await.unwrap(), [2]);
+    assert_eq!(node.connections()[1], 2);
 }
 
 #[tokio::test]

@@ -41,8 +41,7 @@ impl Transmitter {
             let names = [&last.host, &last.domain, &to.ip().to_string()];
             name.is_empty() || names.iter().any(|it| it.eq_ignore_ascii_case(name))
         };
-        // Mail may be waiting for the peer of a detour, so only one that is named is forgotten.
-        let keeps = recall == Recall::Show || name.is_empty();
+        let keeps = recall == Recall::Show;
         let found = self.detours.locked().recall(is_named, keeps, self.clock.instant());
         let describe = |((_, to), last, left): (Ends, Carried<Arc<Ways>>, Duration)| {
             let problem = match last.obstacle {

@@ -11,11 +11,12 @@ use ppsw_healing::{
     detours::Carried,
     paths::{Choice, Obstacle, Outcome, Path, Search},
 };
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{AddrSpec, smtp::ServerReply};
 use ppsw_policy::retry::Cause;
 
 use super::{Transmission, Transmitter, checks::Ways, is_without_route};
 use crate::client::{
+    diagnostic::Diagnostic,
     envelope::{RecipientResult, Sent},
     hosts::{Candidate, candidates},
     reply::printable,
@@ -68,11 +69,12 @@ impl Transmitter {
         mut direct: Option<Vec<Sent>>,
         begin: Instant,
     ) -> Vec<Sent> {
-        let Lenders { mut present, away } = self.connector.lenders();
+        let Lenders { mut present, is_one_away } = self.connector.lenders();
         let proven = self.proven_lenders(what, hosts);
         present.sort_by_key(|node| !proven.contains(node));
         let is_unreachable = direct.is_none();
         let mut search = Search::new(what.recipients.len(), &present, is_unreachable);
+        let since = self.clock.instant();
         let mut tried: Vec<Tried> = Vec::new();
         while let Some((path, wanted)) = search.next_path() {
             if let Some(last) = tried.last() {
@@ -81,7 +83,10 @@ impl Transmitter {
             let wanted = self.without_resting(what, hosts, path, wanted, &mut search);
             let sent = match direct.take() {
                 Some(sent) => sent,
-                None => self.try_hosts(what, hosts, path, &wanted, begin).await,
+                None if path == Path::Direct => {
+                    self.try_hosts(what, hosts, path, &wanted, begin).await
+                }
+                None => self.try_through_peer(what, hosts, path, &wanted, (begin, since)).await,
             };
             for index in wanted {
                 let outcome = outcome(&sent[index], path);
@@ -93,23 +98,19 @@ impl Transmitter {
             }
             tried.push(Tried { path, sent });
         }
-        if proven.iter().any(|node| away.contains(node)) {
-            (0..what.recipients.len()).for_each(|index| search.await_peer(index));
+        if is_one_away {
+            search.await_peer();
         }
         self.note_carried(what, hosts, &search, &tried, &present);
         let chosen = (0..what.recipients.len()).map(|index| choose(index, &search, &tried));
         chosen.collect()
     }
 
-    /// Returns the peers whose addresses the destination has accepted of late, for this node or another.
+    /// Returns the peers whose addresses the destination has accepted of late.
     fn proven_lenders(&self, what: &Transmission<'_>, hosts: &[Candidate]) -> Vec<NodeId> {
-        let now = self.clock.instant();
-        let mut lenders = Vec::new();
-        for ends in hosts.iter().filter_map(|host| self.ends(what, host)) {
-            lenders.extend(self.detours.locked().lender(ends, now));
-            lenders.extend(self.connector.lenders_of_peers(ends.1));
-        }
-        lenders
+        let detours = self.detours.locked();
+        let ends = hosts.iter().filter_map(|host| self.ends(what, host));
+        ends.filter_map(|ends| detours.lender(ends, self.clock.instant())).collect()
     }
 
     /// Takes out the recipients for which the peer has just failed, and gives them that result again.
@@ -156,7 +157,7 @@ impl Transmitter {
         }
     }
 
-    /// Remembers the peer that has delivered the message, or keeps the detours for which it waits.
+    /// Remembers the peer that has delivered the message.
     fn note_carried(
         &self,
         what: &Transmission<'_>,
@@ -166,12 +167,7 @@ impl Transmitter {
         lenders: &[NodeId],
     ) {
         let now = self.clock.instant();
-        let mut indexes = 0..what.recipients.len();
-        if indexes.clone().any(|index| search.choice(index) == Choice::Wait) {
-            let all = hosts.iter().filter_map(|host| self.ends(what, host));
-            all.for_each(|ends| self.detours.locked().keep(ends, now));
-        }
-        let delivered = indexes.find_map(|index| {
+        let delivered = (0..what.recipients.len()).find_map(|index| {
             let Choice::Of(path @ Path::Through(through)) = search.choice(index) else {
                 return None;
             };
@@ -249,14 +245,23 @@ fn choose(index: usize, search: &Search, tried: &[Tried]) -> Sent {
             Path::Direct => theirs.text.clone(),
             Path::Through(node) => format!("through node {node}: {theirs}"),
         };
-        // If this node cannot connect, only that reply tells people why the mail still waits.
-        if let RecipientResult::Deferred { why, .. } = &mut sent.answer
-            && sent.is_unreached
-            && theirs.reply.is_some()
-        {
-            why.text = format!("{why}; {text}");
+        match (&mut sent.answer, &theirs.reply) {
+            // If this node cannot connect, only that reply tells people why the mail still waits.
+            (RecipientResult::Deferred { why, .. }, Some(_)) if sent.is_unreached => {
+                why.text = format!("{why}; {text}");
+            }
+            // The mail fails anyway, and the sender needs to know if the recipient does not exist.
+            (RecipientResult::Failed(why), Some(reply)) if is_about_recipient(reply) => {
+                *why = Diagnostic { text: text.clone(), ..theirs.clone() };
+                continue;
+            }
+            _ => {}
         }
         sent.others.push((host.clone(), text));
     }
     sent
+}
+
+fn is_about_recipient(reply: &ServerReply) -> bool {
+    reply.code >= 500 && reply.meaning().scope.is_about_address() && !reply.blocks_our_address()
 }

@@ -27,6 +27,8 @@ pub(super) struct Findings {
     pub(super) denies: bool,
     /// A name that must exist got no answer.
     pub(super) fails: bool,
+    /// None of these names got an answer.
+    pub(super) is_dead: bool,
     /// The addresses that were given for a name that cannot exist.
     pub(super) invented: Vec<IpAddr>,
 }
@@ -60,20 +62,20 @@ impl Resolver {
         let is_root_refused =
             matches!(root, Err(NetError::Dns(DnsError::ResponseCode(ResponseCode::Refused))));
         let (root, ours) = (answer_of(&root), answer_of(&ours));
-        let is_silent = root == Answer::Failure && ours == Answer::Failure;
+        let is_dead = root == Answer::Failure && ours == Answer::Failure;
         let result = |subject: &str, passed| SelfCheck {
             kind: FaultKind::Resolver.into(),
             subject: subject.to_owned(),
             passed,
         };
         let results = vec![
-            result(".", root != Answer::NoName && !is_silent),
-            result(domain, ours != Answer::NoName && !is_silent),
+            result(".", root != Answer::NoName && !is_dead),
+            result(domain, ours != Answer::NoName && !is_dead),
             result(MISSING_NAME, invented.is_empty()),
         ];
         let denies = root == Answer::NoName;
         let fails = ours == Answer::Failure || root == Answer::Failure && !is_root_refused;
-        *self.findings.locked() = Findings { denies, fails, invented };
+        *self.findings.locked() = Findings { denies, fails, is_dead, invented };
         results
     }
 

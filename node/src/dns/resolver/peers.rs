@@ -209,7 +209,11 @@ impl Resolver {
         }
         let question = question(query, care, Answer::Failure, self.health(peers));
         let mut views = self.ask_peers(peers, query, care, question).await;
-        let Verdict::Borrowed(node) = question.judge(&views.answers) else { return None };
+        let Verdict::Borrowed(node) = question.judge(&views.answers) else {
+            // Waiting for servers that answer nothing would end with the same error.
+            let has_answer = views.answers.iter().any(|(_, answer)| *answer != Answer::Failure);
+            return (has_answer && self.findings.locked().is_dead).then(unreliable);
+        };
         self.note_missed("gives no answer for", query, &views);
         Some(views.take(node))
     }

@@ -190,3 +190,18 @@ async fn resolver_that_refuses_only_the_root_zone_passes_its_checks() {
     let (_server, dns) = with(Behaviour::RefusesRoot).await;
     assert!(dns.check("example.org").await.iter().all(|check| check.passed));
 }
+
+#[tokio::test]
+async fn dead_resolver_is_not_waited_for() {
+    let (_servers, dns) = compared(Behaviour::Silent, &[Behaviour::Good; 2]).await;
+    dns.check("example.org").await;
+    assert_eq!(dns.mx("example.org").await.unwrap().len(), 2);
+    let begun = Instant::now();
+    for number in 0..5 {
+        let name = format!("d{number}.example.org");
+        assert_eq!(dns.texts(&name).await, Err(DnsError::NoName));
+        assert!(matches!(dns.mx(&name).await, Err(DnsError::Temporary(_))));
+    }
+    // Its timeout alone is longer.
+    assert!(begun.elapsed() < Duration::from_secs(6));
+}

@@ -1,0 +1,90 @@
+//! Abandons a slow try through a peer as soon as this node can reach the destination again. Otherwise, a peer that hangs
+//! would hold the message for the long timeouts of SMTP, although the node could deliver it.
+
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use ppsw_healing::paths::Path;
+use ppsw_policy::retry::Cause;
+use tokio::time::sleep;
+
+use super::{Transmission, Transmitter};
+use crate::{
+    client::{
+        down::DownHosts,
+        envelope::{RecipientResult, Sent},
+        hosts::Candidate,
+        traits::Fence,
+    },
+    sys::limits::FENCE_POLL,
+};
+
+/// A step that ends within this time is never abandoned.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// A fence that also breaks when a host is back. Like any other, it cannot stop a transaction after the final dot.
+struct UntilReached<'a> {
+    fence: &'a dyn Fence,
+    down: &'a DownHosts,
+    hosts: &'a [Candidate],
+    since: Instant,
+}
+
+impl UntilReached<'_> {
+    async fn reached(&self) {
+        sleep(PATIENCE).await;
+        while !self.hosts.iter().any(|host| self.down.is_back_since(host.address, self.since)) {
+            sleep(FENCE_POLL).await;
+        }
+    }
+}
+
+#[async_trait]
+impl Fence for UntilReached<'_> {
+    fn holds(&self) -> bool {
+        self.fence.holds()
+    }
+
+    async fn begun(&self) -> bool {
+        self.fence.begun().await
+    }
+
+    fn is_open(&self) -> bool {
+        self.fence.is_open()
+    }
+
+    async fn broken(&self) {
+        tokio::select! {
+            () = self.fence.broken() => {}
+            () = self.reached() => {}
+        }
+    }
+
+    async fn settled(&self, sent: &[Sent]) {
+        self.fence.settled(sent).await;
+    }
+}
+
+impl Transmitter {
+    /// Like [`Self::try_hosts`], for the path through a peer. `since` is when the first peer was tried.
+    pub(super) async fn try_through_peer(
+        &self,
+        what: &Transmission<'_>,
+        hosts: &[Candidate],
+        path: Path,
+        wanted: &[usize],
+        (begin, since): (Instant, Instant),
+    ) -> Vec<Sent> {
+        let fence = UntilReached { fence: what.fence, down: &self.down, hosts, since };
+        let borrowed = Transmission { fence: &fence, ..*what };
+        let mut sent = self.try_hosts(&borrowed, hosts, path, wanted, begin).await;
+        if what.fence.holds() && what.fence.is_open() {
+            for sent in sent.iter_mut().filter(|sent| sent.answer == RecipientResult::Fenced) {
+                let why = "abandoned, because this node can connect again".into();
+                sent.answer =
+                    RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Other };
+            }
+        }
+        sent
+    }
+}
