@@ -117,7 +117,7 @@ fn wrong_rollback_is_guarded_after_the_logs_were_rotated() {
     }
     let log = cluster.dir().join("node-1/log/events.jsonl");
     wait_for("the deliveries in the log", PATIENCE, || {
-        (fs::read_to_string(&log).ok()?.matches("\"completed\"").count() == BACKLOG).then_some(())
+        (fs::read_to_string(&log).ok()?.matches("\"completion\"").count() == BACKLOG).then_some(())
     });
     fs::rename(&log, log.with_extension("jsonl.1")).unwrap();
 
