@@ -21,7 +21,7 @@ pub(crate) struct CompareArgs {
     seed: u64,
 }
 
-/// What has become of a message.
+/// The state of a message at the end of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Fate {
     /// It is still queued, or its client is still trying.

@@ -50,7 +50,7 @@ pub(crate) const DOMAINS: [Domain; 6] = [
     Domain::Split,
 ];
 
-/// What the strict server thinks of a node's address.
+/// The strict server's opinion of a node's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reputation {
     Good,

@@ -4,8 +4,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use ppsw_base::Reason;
-use ppsw_base::{Clock as _, Envelope, NodeId, PartitionId, Recipient, UnixMs};
+use ppsw_base::{Clock as _, Envelope, NodeId, PartitionId, Reason, Recipient, UnixMs};
 use ppsw_spool::{
     group::ProposeError,
     log::LogError,

@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ppsw_base::Reason;
-use ppsw_base::{Clock as _, Envelope, Quarantine, Recipient};
+use ppsw_base::{Clock as _, Envelope, Quarantine, Reason, Recipient};
 use ppsw_spool::{
     group::ProposeError,
     queue::{Attempt, Created, Delivered, Outcome, Partition, QueuedMessage, RecordError, Verdict},

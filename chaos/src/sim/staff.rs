@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use ppsw_base::Reason;
-use ppsw_base::{Clock as _, Quarantine};
+use ppsw_base::{Clock as _, Quarantine, Reason};
 use ppsw_spool::queue::{Created, Delivered, Outcome, Partition, QueuedMessage, Verdict};
 use rand::Rng as _;
 use tokio::time::sleep;

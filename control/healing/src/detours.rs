@@ -53,12 +53,12 @@ pub struct Carried<T> {
     pub host: String,
     /// The recipient's domain. Each customer of a provider may block other addresses.
     pub domain: String,
-    /// What had stopped the direct path.
+    /// The obstacle on the direct path.
     pub obstacle: Obstacle,
     pub through: NodeId,
     /// The other lenders that were not turned away.
     pub untried: Vec<NodeId>,
-    /// What the caller needs in order to check the server.
+    /// The caller's description of the connections with which it checks the server.
     pub way: T,
 }
 

@@ -51,7 +51,7 @@ impl Streak {
     }
 }
 
-/// What a node has seen in one round.
+/// The observations of a node in one round.
 #[derive(Clone, Copy, Debug)]
 pub struct Round<'a> {
     pub own: &'a [SelfCheck],

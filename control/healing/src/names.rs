@@ -4,7 +4,7 @@ use ppsw_base::NodeId;
 
 use crate::rules::{Rule, is_broken};
 
-/// What an answer says about a name.
+/// The kind of answer that a resolver has given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Answer {
     /// There is no answer, or none that can be trusted.
@@ -16,14 +16,14 @@ pub enum Answer {
     OtherRecords,
 }
 
-/// What a node's checks have shown about its own resolver.
+/// The state of a node's own resolver, according to its checks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Health {
     #[default]
     Sound,
     /// It gives no answer for a name that must exist, or invents addresses. Its denials are still believed.
     Failing,
-    /// It denies a name that must exist, and that a peer finds.
+    /// It denies the root zone, which a peer finds.
     Lying,
 }
 

@@ -12,6 +12,7 @@ use std::{
 };
 
 use ppsw_base::units::format_duration;
+use ppsw_mail::message::Status;
 use ppsw_policy::route::Program;
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::QueuedMessage;
@@ -28,16 +29,15 @@ use super::{
     program::{End, Order, Run},
     signed::Signed,
 };
-use crate::client::diagnostic::Diagnostic;
 use crate::{
     client::{
+        diagnostic::Diagnostic,
         envelope::{RecipientResult, Sent},
         reply::printable,
         traits::{BodySource, Fence},
     },
     sys::files,
 };
-use ppsw_mail::message::Status;
 
 /// Longest output of a program in a bounce: all recipients of a bounce share
 /// `BOUNCE_RECIPIENTS_BYTES_MAX`.

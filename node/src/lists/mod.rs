@@ -39,10 +39,9 @@ use ppsw_policy::{Configuration, dns::Dns, rate::Rates};
 use ppsw_spool::queue::{Created, QueuedMessage, Replica, Spool};
 use tokio::sync::watch;
 
-use crate::client::diagnostic::Diagnostic;
 use crate::{
     auth::{provenance::kind_of, sign},
-    client::{envelope::RecipientResult, traits::Whole},
+    client::{diagnostic::Diagnostic, envelope::RecipientResult, traits::Whole},
     deliver::{
         derived::derive,
         own_mail::OwnMail,

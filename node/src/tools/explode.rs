@@ -16,10 +16,10 @@ use ppsw_policy::route::{ClientOptions, Tls};
 use ppsw_spool::log::LogError;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::client::diagnostic::Diagnostic;
 use crate::{
     client::{
         connect::TcpConnector,
+        diagnostic::Diagnostic,
         envelope::{Mail, Rcpt, RecipientResult},
         session::{ConnectionKey, Remote, Session},
         traits::{BodySource, NoFence},

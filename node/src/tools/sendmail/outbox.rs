@@ -20,8 +20,7 @@ use super::{
     settings::Settings,
     submit::{Answers, Nodes, Patience},
 };
-use crate::client::diagnostic::Diagnostic;
-use crate::sys::files;
+use crate::{client::diagnostic::Diagnostic, sys::files};
 
 /// Retry interval of the queue runner.
 const RETRY: Duration = Duration::from_secs(10);

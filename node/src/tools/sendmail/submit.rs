@@ -12,10 +12,10 @@ use ppsw_policy::{
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::{compose::Message, report::Refusal};
-use crate::client::diagnostic::Diagnostic;
 use crate::{
     client::{
         connect::TcpConnector,
+        diagnostic::Diagnostic,
         envelope::{Mail, Rcpt, RecipientResult},
         session::{ConnectionKey, Remote, Session},
         traits::{Fence, Whole},
