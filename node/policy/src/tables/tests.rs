@@ -160,6 +160,24 @@ mod earlier {
     }
 }
 
+/// Whether the key has two lines that both contain a no-break space. Release 14aef74 took them for
+/// different keys. All later releases use the first line and warn about the second.
+fn has_two_odd_lines(text: &str, key: &str) -> bool {
+    let lines = text.lines().map(|line| line.trim_start_matches(['\u{feff}', '\u{a0}']));
+    let has_key = |line: &&str| line::split(line).0.eq_ignore_ascii_case(key);
+    let own: Vec<&str> = lines.filter(has_key).collect();
+    own.len() > 1 && own.iter().all(|line| line.contains('\u{a0}'))
+}
+
+#[test]
+fn first_of_two_odd_lines_is_used_with_a_warning() {
+    let text = "@\u{a0}2001::/16\r\n@:\u{a0}10.0.0.0/8";
+    assert!(has_two_odd_lines(text, "@"));
+    let tables = tables(&[("tables/t", text)]).unwrap();
+    assert_eq!(tables.get("t", "@"), Some("2001::/16"));
+    assert_eq!(tables.doubts("t").len(), 1);
+}
+
 proptest::proptest! {
     /// Stored tables must load, and entries that worked must keep their values.
     #[test]
@@ -176,7 +194,7 @@ proptest::proptest! {
                     // The earlier release kept separate values for the two forms of one domain, and for
                     // a first key with and without a byte order mark.
                     !key.contains("xn--") && !before.contains_key(&format!("\u{feff}{key}")) && key.chars().all(good) && value.chars().all(good)
-                        && !value.starts_with(':')
+                        && !value.starts_with(':') && !has_two_odd_lines(&text, key)
                 });
                 for (key, value) in plain {
                     proptest::prop_assert_eq!(tables.get(name, key), Some(value.as_str()), "{}", path);
