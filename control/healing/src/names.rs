@@ -58,18 +58,21 @@ impl Question {
     /// Judges the answers of the peers that were asked, which are at most two.
     #[must_use]
     pub fn judge(&self, peers: &[(NodeId, Answer)]) -> Verdict {
-        let finders = || peers.iter().filter(|(_, answer)| *answer == Answer::Records);
-        let finder = finders().next().map(|(node, _)| *node);
+        let finder = peers.iter().find(|(_, it)| *it == Answer::Records).map(|(node, _)| *node);
         if is_broken(Rule::Difference) {
             return finder.map_or(Verdict::Own, Verdict::Borrowed);
         }
+        let objectors: Vec<_> = peers.iter().filter(|(_, it)| self.contradicts(*it)).collect();
         if self.is_believed() {
-            return match finder {
-                Some(node) if finders().count() >= 2 => Verdict::Borrowed(node),
-                // With one node against another, mail must not fail for good.
-                Some(_) if !self.is_settled(peers) && self.is_fatal(self.own) => Verdict::Unknown,
+            return match objectors[..] {
+                [(node, first), (_, second)] if first == second => Verdict::Borrowed(*node),
+                // Without a majority, mail must not fail for good.
+                [_, ..] if !self.is_settled(peers) && self.is_fatal(self.own) => Verdict::Unknown,
                 _ => Verdict::Own,
             };
+        }
+        if let (None, Some((node, _))) = (finder, objectors.first()) {
+            return Verdict::Borrowed(*node);
         }
         let denier = peers.iter().find(|(_, answer)| is_denial(*answer));
         let is_disputed = peers.iter().any(|(_, answer)| *answer == Answer::OtherRecords);
@@ -93,9 +96,20 @@ impl Question {
         }
     }
 
+    /// Whether a peer has found more than this node. The name alone can be enough: a domain without MX records takes
+    /// mail at its own address (RFC 5321 §5.1).
+    #[must_use]
+    pub const fn contradicts(&self, answer: Answer) -> bool {
+        match answer {
+            Answer::Records => true,
+            Answer::NoRecord => self.is_fatal(self.own) && !self.is_fatal(answer),
+            Answer::Failure | Answer::NoName | Answer::OtherRecords => false,
+        }
+    }
+
     /// Whether a peer has fared like this node. A peer that fails does not confirm a denial.
     fn confirms(&self, answer: Answer) -> bool {
-        is_denial(answer) || answer == self.own
+        is_denial(answer) && !self.contradicts(answer) || answer == self.own
     }
 
     const fn is_fatal(&self, answer: Answer) -> bool {
@@ -145,6 +159,17 @@ mod tests {
         assert_eq!(judge(Failure, Failing, true, &[Records, OtherRecords]), Own);
         assert_eq!(judge(NoName, Lying, true, &[NoName]), Own);
         assert_eq!(judge(NoName, Lying, true, &[]), Unknown);
+    }
+
+    #[test]
+    fn domain_without_mx_records_is_not_missing() {
+        assert_eq!(judge(NoName, Sound, true, &[NoRecord, NoRecord]), Borrowed(2));
+        assert_eq!(judge(NoName, Sound, true, &[NoRecord, NoName]), Own);
+        assert_eq!(judge(NoName, Sound, true, &[NoRecord, Failure]), Unknown);
+        assert_eq!(judge(NoName, Sound, true, &[NoRecord, Records]), Unknown);
+        assert_eq!(judge(NoName, Lying, true, &[Failure, NoRecord]), Borrowed(3));
+        assert_eq!(judge(NoName, Lying, true, &[NoName, NoRecord]), Borrowed(3));
+        assert_eq!(judge(NoName, Sound, false, &[NoRecord, NoRecord]), Own);
     }
 
     #[test]

@@ -328,7 +328,7 @@ impl Resolver {
         let mut under_way = FuturesUnordered::new();
         let ask_all = async {
             while !waiting.is_empty() && !question.is_settled(&views.answers) {
-                let is_disputed = views.answers.iter().any(|(_, it)| *it == Answer::Records);
+                let is_disputed = views.answers.iter().any(|(_, it)| question.contradicts(*it));
                 if !is_disputed && waiting.iter().all(is_late) {
                     return;
                 }

@@ -73,6 +73,16 @@ async fn name_that_two_other_nodes_find_is_not_missing() {
 }
 
 #[tokio::test]
+async fn domain_that_has_no_mx_records_at_the_peers_is_not_missing() {
+    let has_no_records = Behaviour::Code(ResponseCode::NoError);
+    let (_server, alone) = with(has_no_records).await;
+    let (_servers, dns) = compared(DENIES, &[has_no_records; 2]).await;
+    let found = dns.mx("example.org").await;
+    assert_ne!(found, Err(DnsError::NoName));
+    assert_eq!(found, alone.mx("example.org").await);
+}
+
+#[tokio::test]
 async fn missing_name_is_confirmed_once_and_dns_lists_never() {
     let (_server, dns) = with(Behaviour::Code(ResponseCode::NXDomain)).await;
     let (server, other) = with(Behaviour::Good).await;
