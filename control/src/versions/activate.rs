@@ -4,11 +4,11 @@
 use std::{sync::Arc, time::Instant};
 
 use ppsw_base::Review;
-use ppsw_proto::control::{self as pb, activate::Version as Which, command::Change};
+use ppsw_proto::control::{self as pb, command::Change};
 use prost::Message;
 use tokio::time::{sleep, timeout};
 
-use super::{Outcome, VersionError, checks, command_id, grace, impact, members, prepare};
+use super::{Outcome, VersionError, checks, members, prepare};
 use crate::{
     context::{CommandError, Context},
     hooks::Compiled,
@@ -60,60 +60,8 @@ pub(super) async fn everywhere(
     submit(context, state, prepared, begun, change).await
 }
 
-/// A version that the members have prepared and checked against their mail. Every activation of a version begins with this.
-pub(super) struct Assessed {
-    prepared: members::Prepared,
-    impact: pb::PushImpact,
-    begun: Instant,
-}
-
-impl Assessed {
-    pub(super) async fn new(
-        context: &Arc<Context>,
-        state: &State,
-        (file_set, blobs): (&FileSet, &[BlobHash]),
-    ) -> Result<Self, VersionError> {
-        let begun = context.clock.instant();
-        let prepared = members::prepare(context, state, Some(file_set), blobs).await?;
-        let impact = impact::everywhere(context, state, file_set, &prepared).await;
-        Ok(Self { prepared, impact, begun })
-    }
-
-    /// Activates the version with the grace period that it needs, as [`everywhere`] does. `command` wraps the activation.
-    pub(super) async fn activate(
-        self,
-        context: &Arc<Context>,
-        state: &State,
-        (version, credit): (Which, &pb::Credit),
-        command: impl FnOnce(pb::Activate) -> Change,
-    ) -> Result<Option<pb::ActivatedEverywhere>, VersionError> {
-        let Self { prepared, impact, begun } = self;
-        let number = match version {
-            Which::Push(_) => state.versions.next(),
-            Which::Rollback(number) => number,
-        };
-        let command = command(pb::Activate {
-            id: command_id(),
-            expected: state.versions.generation,
-            credit: Some(credit.clone()),
-            version: Some(version),
-            // The newest state, because an operator may have ended a grace period during the preparation.
-            grace: grace::after_activation(
-                &context.state(),
-                number,
-                &impact,
-                credit,
-                context.now(),
-            ),
-        });
-        let done = submit(context, state, prepared, begun, command).await?;
-        let grace = context.state().grace(context.now()).cloned();
-        Ok(done.map(|done| pb::ActivatedEverywhere { impact: Some(impact), grace, ..done }))
-    }
-}
-
 /// The part of [`everywhere`] that follows the preparation, which started at `begun`.
-async fn submit(
+pub(super) async fn submit(
     context: &Arc<Context>,
     state: &State,
     prepared: members::Prepared,

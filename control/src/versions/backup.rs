@@ -14,7 +14,8 @@ use prost::Message;
 
 use super::{
     Outcome, VersionError,
-    activate::{self, Assessed, TRIES, prepare_here, up_to_date_state},
+    activate::{self, TRIES, prepare_here, up_to_date_state},
+    assessed::Assessed,
     files::{self, ActiveFiles},
     listing::Listing,
     manifest::Manifest,

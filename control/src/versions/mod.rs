@@ -4,6 +4,7 @@
 
 mod activate;
 pub(crate) mod active;
+mod assessed;
 pub(crate) mod backup;
 mod blobs;
 pub(crate) mod change;

@@ -7,7 +7,8 @@ use ppsw_proto::control::{self as pb, activate::Version as Which, command::Chang
 
 use super::{
     Expected, NewContent, NewContents, Outcome, VersionError,
-    activate::{self, Assessed, TRIES, prepare_here, unchanged, up_to_date_state},
+    activate::{self, TRIES, prepare_here, unchanged, up_to_date_state},
+    assessed::Assessed,
     change,
     files::{self, ActiveFiles},
     manifest::Manifest,

@@ -1,0 +1,63 @@
+//! Guards the activation of a whole version, whether it comes from a push, a rollback or a restore.
+
+use std::{sync::Arc, time::Instant};
+
+use ppsw_proto::control::{self as pb, activate::Version as Which, command::Change};
+
+use super::{VersionError, activate::submit, command_id, grace, impact, members};
+use crate::{
+    context::Context,
+    state::{BlobHash, FileSet, State},
+};
+
+/// A version that the members have prepared and checked against their mail. Every activation of a version begins with this.
+pub(super) struct Assessed {
+    prepared: members::Prepared,
+    impact: pb::PushImpact,
+    begun: Instant,
+}
+
+impl Assessed {
+    pub(super) async fn new(
+        context: &Arc<Context>,
+        state: &State,
+        (file_set, blobs): (&FileSet, &[BlobHash]),
+    ) -> Result<Self, VersionError> {
+        let begun = context.clock.instant();
+        let prepared = members::prepare(context, state, Some(file_set), blobs).await?;
+        let impact = impact::everywhere(context, state, file_set, &prepared).await;
+        Ok(Self { prepared, impact, begun })
+    }
+
+    /// Activates the version with the grace period that it needs. `command` wraps the activation.
+    pub(super) async fn activate(
+        self,
+        context: &Arc<Context>,
+        state: &State,
+        (version, credit): (Which, &pb::Credit),
+        command: impl FnOnce(pb::Activate) -> Change,
+    ) -> Result<Option<pb::ActivatedEverywhere>, VersionError> {
+        let Self { prepared, impact, begun } = self;
+        let number = match version {
+            Which::Push(_) => state.versions.next(),
+            Which::Rollback(number) => number,
+        };
+        let command = command(pb::Activate {
+            id: command_id(),
+            expected: state.versions.generation,
+            credit: Some(credit.clone()),
+            version: Some(version),
+            // The newest state, because an operator may have ended a grace period during the preparation.
+            grace: grace::after_activation(
+                &context.state(),
+                number,
+                &impact,
+                credit,
+                context.now(),
+            ),
+        });
+        let done = submit(context, state, prepared, begun, command).await?;
+        let grace = context.state().grace(context.now()).cloned();
+        Ok(done.map(|done| pb::ActivatedEverywhere { impact: Some(impact), grace, ..done }))
+    }
+}
