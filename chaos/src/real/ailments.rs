@@ -37,9 +37,10 @@ impl Ailment {
         }
     }
 
-    /// Whether the node must stand aside, because all its mail is stuck.
+    /// Whether the node must stand aside, because all its mail is stuck. A leader whose disk hangs still commits
+    /// entries on the disks of its two followers.
     pub(super) const fn disables(self) -> bool {
-        matches!(self, Self::HangingDisk | Self::MtuBlackHole)
+        matches!(self, Self::MtuBlackHole)
     }
 
     /// Whether the node must go on accepting mail. Each message of the harness needs the scanner.

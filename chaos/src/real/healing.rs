@@ -38,8 +38,10 @@ const DEAD_SHARE: f64 = 0.05;
 /// How often the mail for dead domains is returned. It is retried every few seconds, and would
 /// soon be most of the work.
 const EXPIRY: Duration = Duration::from_secs(60);
+/// How often a node whose mail is stuck stands aside: for its fault, and for one relapse.
+const HANDOVERS: f64 = 2.0;
 /// Less than the time for which a node would go on standing aside by itself.
-const UNDRAIN_MAX: &str = "20s";
+const UNDRAIN_MAX: &str = "45s";
 const POLL: Duration = Duration::from_secs(1);
 
 /// Options of the runs that test self-healing.
@@ -197,21 +199,36 @@ impl Trial<'_> {
             trial.note("old and new mail delivered", flows, begin);
         })?;
         let cured = Instant::now();
-        let mut until = cured + 2 * within;
-        // After the other fault that makes a node stand aside, it must return by itself.
-        if ailment == Ailment::HangingDisk {
-            let is_announced = wait(until, || self.announces_return(node));
-            self.note("time of the return named by status", is_announced, cured);
-            let node = node.to_string();
-            self.cluster.ctl(&["undrain", &node, "--timeout", UNDRAIN_MAX])?;
-            until = Instant::now() + within;
-        }
+        let until = cured + 2 * within;
         let is_back = wait(until, || {
             Node::is_ready(node)
                 && measure::leads(node, node)
                 && self.reported(ailment, node).is_some_and(|texts| texts.is_empty())
         });
         self.note("back after the repair", is_back && self.accepts(&NODES, until), cured);
+        if ailment.disables() {
+            self.relapse(ailment, node, within)?;
+        }
+        Ok(())
+    }
+
+    /// Makes the node stand aside a second time, and ends its wait with `undrain`.
+    fn relapse(
+        &mut self,
+        ailment: Ailment,
+        node: u16,
+        within: Duration,
+    ) -> Result<(), HarnessError> {
+        self.during(ailment, &[node], |trial| {
+            let begin = Instant::now();
+            let is_aside = wait(begin + within, || handovers(node) == Some(HANDOVERS));
+            trial.note("stood aside again", is_aside, begin);
+        })?;
+        let cured = Instant::now();
+        let is_announced = wait(cured + within, || self.announces_return(node));
+        self.note("time of the return named by status", is_announced, cured);
+        self.cluster.ctl(&["undrain", &node.to_string(), "--timeout", UNDRAIN_MAX])?;
+        self.note("back after undrain", self.accepts(&NODES, Instant::now() + within), cured);
         Ok(())
     }
 
@@ -336,15 +353,19 @@ fn wait(until: Instant, mut holds: impl FnMut() -> bool) -> bool {
     true
 }
 
+fn handovers(node: u16) -> Option<f64> {
+    Node::metric(node, "ppsw_automatic_handovers_total")
+}
+
 /// Complains unless the node has stood aside exactly as often as it had to.
 fn wrong_handovers(node: u16, aside: Option<u16>) -> Option<String> {
     let mut count = None;
     // A single scrape can time out on a busy machine.
     wait(Instant::now() + patient(Duration::from_secs(15)), || {
-        count = Node::metric(node, "ppsw_automatic_handovers_total");
+        count = handovers(node);
         count.is_some()
     });
-    let expected = f64::from(aside == Some(node));
+    let expected = if aside == Some(node) { HANDOVERS } else { 0.0 };
     match count {
         _ if count == Some(expected) => None,
         Some(count) => Some(format!("node {node} stood aside {count} times instead of {expected}")),
