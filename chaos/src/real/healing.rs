@@ -38,10 +38,8 @@ const DEAD_SHARE: f64 = 0.05;
 /// How often the mail for dead domains is returned. It is retried every few seconds, and would
 /// soon be most of the work.
 const EXPIRY: Duration = Duration::from_secs(60);
-/// How often a node whose mail is stuck stands aside: for its fault, and for one relapse.
-const HANDOVERS: f64 = 2.0;
 /// Less than the time for which a node would go on standing aside by itself.
-const UNDRAIN_MAX: &str = "45s";
+const UNDRAIN_MAX: &str = "20s";
 const POLL: Duration = Duration::from_secs(1);
 
 /// Options of the runs that test self-healing.
@@ -206,23 +204,23 @@ impl Trial<'_> {
                 && self.reported(ailment, node).is_some_and(|texts| texts.is_empty())
         });
         self.note("back after the repair", is_back && self.accepts(&NODES, until), cured);
-        if ailment.disables() {
-            self.relapse(ailment, node, within)?;
+        if ailment == Ailment::HangingDisk {
+            self.fill_write_queue(node, within)?;
         }
         Ok(())
     }
 
-    /// Makes the node stand aside a second time, and ends its wait with `undrain`.
-    fn relapse(
-        &mut self,
-        ailment: Ailment,
-        node: u16,
-        within: Duration,
-    ) -> Result<(), HarnessError> {
-        self.during(ailment, &[node], |trial| {
+    /// Sends large messages to a node with a hanging disk until it stands aside, and ends its wait with `undrain`.
+    fn fill_write_queue(&mut self, node: u16, within: Duration) -> Result<(), HarnessError> {
+        self.aside = Some(node);
+        self.during(Ailment::HangingDisk, &[node], |trial| {
             let begin = Instant::now();
-            let is_aside = wait(begin + within, || handovers(node) == Some(HANDOVERS));
-            trial.note("stood aside again", is_aside, begin);
+            trial.load.enlarge(Some(node));
+            let is_aside = wait(begin + 2 * within, || handovers(node) == Some(1.0));
+            trial.load.enlarge(None);
+            trial.note("stood aside with a full write queue", is_aside, begin);
+            let flows = trial.catches_up(Instant::now() + within);
+            trial.note("its mail delivered", flows, begin);
         })?;
         let cured = Instant::now();
         let is_announced = wait(cured + within, || self.announces_return(node));
@@ -365,7 +363,7 @@ fn wrong_handovers(node: u16, aside: Option<u16>) -> Option<String> {
         count = handovers(node);
         count.is_some()
     });
-    let expected = if aside == Some(node) { HANDOVERS } else { 0.0 };
+    let expected = f64::from(aside == Some(node));
     match count {
         _ if count == Some(expected) => None,
         Some(count) => Some(format!("node {node} stood aside {count} times instead of {expected}")),

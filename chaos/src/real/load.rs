@@ -89,6 +89,8 @@ struct LoadShared {
     begin: Duration,
     mix: Mix,
     rejected: AtomicUsize,
+    /// The node that gets only large messages.
+    enlarged: Mutex<Option<u16>>,
     stop: AtomicBool,
     next: AtomicU64,
     taken: Mutex<Vec<Taken>>,
@@ -125,6 +127,7 @@ impl Load {
             begin: sink.now(),
             mix,
             rejected: AtomicUsize::new(0),
+            enlarged: Mutex::default(),
             stop: AtomicBool::new(false),
             next: AtomicU64::new(1),
             taken: Mutex::default(),
@@ -149,6 +152,11 @@ impl Load {
     pub(super) fn accepted(&self, node: u16) -> usize {
         let taken = self.shared.taken.lock().unwrap_or_else(PoisonError::into_inner);
         taken.iter().filter(|taken| taken.node == node).count()
+    }
+
+    /// Makes all messages for one node large, or those for none.
+    pub(super) fn enlarge(&self, node: Option<u16>) {
+        *self.shared.enlarged.lock().unwrap_or_else(PoisonError::into_inner) = node;
     }
 
     /// The number of messages of a light load that were answered with `5xx`.
@@ -345,7 +353,9 @@ impl<'a> Sender<'a> {
                 format!("r{recipient}.{number}@{domain}")
             })
             .collect();
+        let enlarged = *self.shared.enlarged.lock().unwrap_or_else(PoisonError::into_inner);
         let bytes = match self.rng.random_range(0..60) {
+            _ if enlarged == Some(self.node) => 1_500_000,
             // Large enough for several chunks.
             0 => self.rng.random_range(300_000..1_500_000),
             // Too large to travel inside its `Accept` entry.

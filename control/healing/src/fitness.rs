@@ -56,7 +56,8 @@ impl Streak {
 pub struct Round<'a> {
     pub own: &'a [SelfCheck],
     pub peers: &'a Checkups,
-    /// Entries of a partition that the node leads are waiting, and none has been committed since the last round.
+    /// Entries of a partition that the node leads are waiting, and none has been committed since the last round. Or the log
+    /// has no room for more.
     pub is_mail_stuck: bool,
     /// Without this, faults are only reported.
     pub may_act: bool,

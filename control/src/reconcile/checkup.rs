@@ -80,7 +80,9 @@ async fn round(context: &Context, progress: &mut Progress) {
         condition.misses = silent.map(|peer| (*peer, misses(peer))).collect();
         condition.watch_scanners(request.scanners, context.clock.instant());
     }
-    conclude(context, own, answers, progress.is_stuck(context));
+    // A leader commits on the disks of its followers while its own hangs, but only until its write queue is full.
+    let is_mail_stuck = progress.is_stuck(context) || !context.groups.log().has_room();
+    conclude(context, own, answers, is_mail_stuck);
 }
 
 async fn ask(

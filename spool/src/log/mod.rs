@@ -405,6 +405,12 @@ impl Log {
         self.inner.shared.lock().index.position(group, index)
     }
 
+    /// Whether the writer's queue has room. Soon after it has none, appends block.
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        self.inner.shared.lock().queue.has_room()
+    }
+
     /// Resolves when the writer's queue has room. Await this before each append: it bounds the
     /// memory use if the disk is slower than the callers.
     pub async fn room(&self) {
