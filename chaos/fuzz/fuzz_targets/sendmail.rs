@@ -12,12 +12,20 @@ use ppsw_mail::message::{HeaderScan, field_values};
 mod aliases;
 #[path = "../../../node/src/tools/sendmail/compose.rs"]
 mod compose;
+#[allow(dead_code, reason = "only the type is needed")]
+#[path = "../../../node/src/client/diagnostic.rs"]
+mod diagnostic;
 #[path = "../../../node/src/tools/sendmail/dialogue.rs"]
 mod dialogue;
 #[path = "../../../node/src/tools/sendmail/options.rs"]
 mod options;
 #[path = "../../../node/src/tools/sendmail/report.rs"]
 mod report;
+
+/// Puts `diagnostic` where the files of `ppswd` expect it.
+mod client {
+    pub(crate) use crate::diagnostic;
+}
 
 const AUTHOR: compose::Author<'static> = compose::Author {
     sender: "root@x.example",
