@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ppsw_base::Status;
 use ppsw_lists::{Automatic, Instruction, Notice};
 use ppsw_manage::Decision;
 use ppsw_spool::queue::BodyReader;
@@ -64,9 +65,9 @@ impl Job<'_> {
             Some(Instruction::Reject(reason)) => (Decision::Reject, "rejected", reason),
             Some(Instruction::Discard) => (Decision::Discard, "discarded", String::new()),
             None => {
-                let text = "5.6.0 the first word of your reply must be approve, reject or discard, \
+                let text = "the first word of your reply must be approve, reject or discard, \
                             above any quotation and in a line without a question mark";
-                return Ok(RecipientResult::Failed(Diagnostic::coded(text)));
+                return Ok(RecipientResult::Failed(Diagnostic::local(Status::CONTENT, text)));
             }
         };
         let by = self.received.authors.first().unwrap_or(&self.message.envelope.sender).clone();

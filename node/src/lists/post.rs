@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ppsw_base::{Envelope, MessageId, Provenance, levels::HOLD_LEVEL};
+use ppsw_base::{Envelope, MessageId, Provenance, Status, levels::HOLD_LEVEL};
 use ppsw_lists::{
     Author, Composed, List, Notice, Post, Settings, Verdict, compose, judge, personal_fields,
 };
@@ -52,8 +52,8 @@ impl Job<'_> {
         let provenance = self.provenance().await;
         let mut composed = self.compose(settings.clone(), Author::Kept).await;
         if composed.body_start == self.head.bytes.len() && !self.head.is_whole() {
-            let text = "5.3.4 the header is too long, or no empty line separates it from the body";
-            return Ok(RecipientResult::Failed(Diagnostic::coded(text)));
+            let text = "the header is too long, or no empty line separates it from the body";
+            return Ok(RecipientResult::Failed(Diagnostic::local(Status::TOO_LARGE, text)));
         }
         match Box::pin(self.author(&settings, &provenance, &composed)).await? {
             Author::Kept => self.sign(&mut composed, &provenance).await?,

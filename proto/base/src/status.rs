@@ -22,12 +22,16 @@ impl Status {
     pub const BAD_DOMAIN: Self = Self::new(5, 1, 2);
     /// The address is malformed.
     pub const BAD_SYNTAX: Self = Self::new(5, 1, 3);
+    /// The sender is not a valid address.
+    pub const BAD_SENDER: Self = Self::new(5, 1, 7);
     /// A mailing list cannot be expanded.
     pub const LIST: Self = Self::new(5, 2, 4);
     /// A failure of this system, or of a program on it, without a more specific code.
     pub const SYSTEM: Self = Self::new(5, 3, 0);
     /// The destination accepts no mail at the moment.
     pub const NOT_ACCEPTING: Self = Self::new(4, 3, 2);
+    /// The message, or a part of it, is too large.
+    pub const TOO_LARGE: Self = Self::new(5, 3, 4);
     /// A table or the policy contains an error.
     pub const CONFIGURATION: Self = Self::new(5, 3, 5);
     /// A network failure without a more specific code.
@@ -44,6 +48,8 @@ impl Status {
     pub const LOOP: Self = Self::new(5, 4, 6);
     /// The message has been in the queue for too long.
     pub const EXPIRED: Self = Self::new(4, 4, 7);
+    /// The content of the message cannot be used.
+    pub const CONTENT: Self = Self::new(5, 6, 0);
     /// The host does not accept the content as it is, and we do not convert it.
     pub const NO_CONVERSION: Self = Self::new(5, 6, 3);
     /// The policy refuses the message.

@@ -4,6 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_base::Status;
 use ppsw_mail::smtp::address::mailbox_fault;
 use ppsw_policy::{
     retry::Cause,
@@ -106,15 +107,17 @@ fn screened(message: &Message) -> Answers {
     let of_sender = sender.and_then(|sender| mailbox_fault(sender));
     let mut answers = Answers { why: "no node has an address".to_owned(), ..Answers::default() };
     for address in message.recipients.iter().cloned() {
-        let why = match (&of_sender, mailbox_fault(&address)) {
-            (Some(why), _) => format!("5.1.7 The sender is not a mail address: {why}"),
-            (None, Some(why)) => format!("5.1.3 This is not a mail address: {why}"),
+        let (status, why) = match (&of_sender, mailbox_fault(&address)) {
+            (Some(why), _) => {
+                (Status::BAD_SENDER, format!("The sender is not a mail address: {why}"))
+            }
+            (None, Some(why)) => (Status::BAD_SYNTAX, format!("This is not a mail address: {why}")),
             (None, None) => {
                 answers.waiting.push(address);
                 continue;
             }
         };
-        answers.refused.push(Refusal { address, why: Diagnostic::coded(why) });
+        answers.refused.push(Refusal { address, why: Diagnostic::local(status, &why) });
     }
     answers
 }
