@@ -158,7 +158,7 @@ impl Forward for Forwarded {
     }
 }
 
-/// What the control plane tells the deliverer.
+/// The state of the cluster, as the control plane reports it to the deliverer.
 #[derive(Default)]
 pub(super) struct ClusterFacts {
     pub(super) clock_epoch: AtomicU64,

@@ -279,6 +279,7 @@ impl Resolver {
             }
             return None;
         }
+        // Without a second answer in time, the verdict of the peers stands, but nobody is blamed.
         let again = timeout(PATIENCE, self.servers.ask(query, care == Care::Checked)).await.ok()?;
         match answer_of(&again) {
             Answer::Records if !self.is_invented(&again) => return Some(again),
