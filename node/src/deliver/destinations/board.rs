@@ -14,7 +14,7 @@ use ppsw_base::{MessageId, PartitionId};
 use tokio::sync::Notify;
 
 use super::{
-    line::{Key, Lines},
+    line::{Key, Lines, line_of},
     pace::Limits,
     pattern::Pattern,
     pools::{Class, Pools, Slot},
@@ -51,6 +51,7 @@ pub(super) struct Wish<'a> {
     /// Whose turn it needs.
     pub(super) sender: &'a str,
     pub(super) is_retry: bool,
+    pub(super) is_large: bool,
     /// Transactions of the message that follow it to this destination.
     pub(super) behind: usize,
     /// If false, it gets no ticket, because earlier transactions of the message have one.
@@ -201,14 +202,16 @@ impl Board {
         queue.pace.configured = wish.limits;
         let load = queue.load(self.is_alone, now);
         let may_start = (has_had_turn || !queue.has_mail_before(&wish.mail))
-            && queue.delay(load) == Some(Duration::ZERO)
+            && queue.has_room(wish.is_large)
+            && queue.pace.wait(load).is_zero()
             && queue.obstacle(&wish.mail, wish.is_retry, load).is_none();
         if !may_start {
             return None;
         }
-        let class = Class { is_own: wish.mail.is_own, is_retry: wish.is_retry };
+        let class =
+            Class { is_own: wish.mail.is_own, is_retry: wish.is_retry, is_large: wish.is_large };
         let slot = self.pools.take(class, queue.is_answering)?;
-        queue.start(&wish.mail, load);
+        queue.start(&wish.mail, slot, load);
         Some(slot)
     }
 
@@ -217,7 +220,8 @@ impl Board {
         self.issued += 1;
         // In the other line, mail in trouble would seem to be ahead of mail that may start at once.
         let trouble = queue.troubles.list.iter().position(|it| it.pattern.matches(&wish.mail));
-        queue.lines(trouble)[usize::from(wish.is_retry)].join(wish.sender, (wish.key, self.issued));
+        queue.lines(trouble)[line_of(wish.is_retry, wish.is_large)]
+            .join(wish.sender, (wish.key, self.issued));
         queue.waiting += 1;
         if !std::mem::replace(&mut queue.is_listed, true) {
             self.listed.push(Arc::clone(name));
@@ -246,7 +250,7 @@ impl Board {
     pub(super) fn finish(&mut self, name: &str, slot: Slot, now: Instant) {
         self.pools.give_back(slot);
         let Some(queue) = self.queues.get_mut(name) else { return };
-        queue.running -= 1;
+        queue.finish(slot);
         if self.pools.is_short {
             // The slot belongs to the queue that has waited longest.
             self.round_within(ROUND_INTERVAL_MIN, now);
@@ -299,7 +303,7 @@ impl Board {
             State::Waiting => queue.waiting -= 1,
             State::Called(slot) => {
                 self.pools.give_back(slot);
-                queue.refund(&ticket.mail, now);
+                queue.refund(&ticket.mail, slot, now);
                 self.round_within(ROUND_INTERVAL_MIN, now);
             }
             State::Missed => {}
@@ -319,7 +323,7 @@ impl Board {
                 && let Some(queue) = self.queues.get_mut(&ticket.queue)
             {
                 self.pools.give_back(slot);
-                queue.refund(&ticket.mail, now);
+                queue.refund(&ticket.mail, slot, now);
             }
         }
         self.pools.is_short = false;
@@ -356,7 +360,13 @@ impl Board {
         };
         queue.troubles.tidy(now);
         let load = queue.load(self.is_alone, now);
-        let Some(mut delay) = queue.delay(load) else { return false };
+        // Large messages get one turn in three, which is independent of the turns of retries.
+        let sizes = if queue.turns % 3 == 0 { [true, false] } else { [false, true] };
+        let sizes = sizes.map(|is_large| queue.has_room(is_large).then_some(is_large));
+        if sizes == [None, None] {
+            return false;
+        }
+        let mut delay = queue.pace.wait(load);
         if !delay.is_zero() {
             self.round_within(delay, now);
             return false;
@@ -367,10 +377,13 @@ impl Board {
         let (count, turns) = (queue.troubles.list.len() + 1, queue.turns);
         let troubles = (0..count).map(|number| ((turns + number) % count).checked_sub(1));
         let order = [retries_first, !retries_first].into_iter();
-        for (is_retry, trouble) in
-            order.flat_map(|is_retry| troubles.clone().map(move |it| (is_retry, it)))
+        let order = order.flat_map(|is_retry| {
+            sizes.into_iter().flatten().map(move |is_large| (is_retry, is_large))
+        });
+        for ((is_retry, is_large), trouble) in
+            order.flat_map(|line| troubles.clone().map(move |it| (line, it)))
         {
-            let line = usize::from(is_retry);
+            let line = line_of(is_retry, is_large);
             if let Some(trouble) = trouble.map(|number| &queue.troubles.list[number])
                 && !trouble.lines[line].is_empty()
                 && let wait = trouble.delay(is_retry, load)
@@ -393,11 +406,11 @@ impl Board {
                     queue.lines(Some(obstacle))[line].join(&sender, (key, number));
                     continue;
                 }
-                let class = Class { is_own: ticket.mail.is_own, is_retry };
+                let class = Class { is_own: ticket.mail.is_own, is_retry, is_large };
                 let Some(slot) = self.pools.take(class, queue.is_answering) else { break };
                 queue.lines(trouble)[line].advance();
                 (queue.waiting, queue.turns) = (queue.waiting - 1, turns.wrapping_add(1));
-                queue.start(&ticket.mail, load);
+                queue.start(&ticket.mail, slot, load);
                 ticket.state = State::Called(slot);
                 self.called.push_back((now + CALL_TIME, key, number));
                 match &ticket.bell {

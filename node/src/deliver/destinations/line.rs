@@ -11,8 +11,13 @@ use ppsw_base::MessageId;
 /// Names a transaction in all attempts: its message, and a hash of its first address.
 pub(super) type Key = (MessageId, u64);
 
-/// A line for fresh mail, and one for mail that was tried before. An entry whose ticket is gone, or has another number, is void.
-pub(super) type Lines = [Line<(Key, u64)>; 2];
+/// The lines of a queue, by [`line_of`]. An entry whose ticket is gone, or has another number, is void.
+pub(super) type Lines = [Line<(Key, u64)>; 4];
+
+/// Returns the index of a line. Mail that was tried before does not hold up fresh mail, nor do large messages hold up small ones.
+pub(super) fn line_of(is_retry: bool, is_large: bool) -> usize {
+    usize::from(is_retry) + 2 * usize::from(is_large)
+}
 
 #[derive(Debug)]
 pub(super) struct Line<T> {

@@ -39,6 +39,9 @@ pub(super) use permit::Permit;
 pub(super) use report::Wait;
 pub(crate) use sharing::Pacing;
 
+/// A larger message may keep a connection to a slow host busy for many seconds.
+const LARGE_BYTES: u64 = 256 << 10;
+
 pub(crate) struct DestinationQueues {
     clock: Arc<dyn Clock>,
     board: Mutex<Board>,
@@ -135,6 +138,7 @@ impl DestinationQueues {
             mail: request.pattern(&delivery.addresses),
             sender: user.map_or(sender, String::as_str),
             is_retry: request.history(first).0 > 0,
+            is_large: message.size > LARGE_BYTES,
             behind: position.behind,
             may_join: !position.follows_waiting,
         };

@@ -12,18 +12,19 @@ const ANSWERING_MAX: usize = 200;
 /// Mail that was tried before can take half of them.
 pub(crate) const UNPROVEN_MAX: [usize; 2] = [800, 200];
 
-/// The properties of a transaction that select its pool.
+/// The properties of a transaction that select its pool and its window.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Class {
     pub(super) is_own: bool,
     /// The mail was tried before.
     pub(super) is_retry: bool,
+    pub(super) is_large: bool,
 }
 
 /// The place of one transaction in a pool.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slot {
-    class: Class,
+    pub(super) class: Class,
     is_answering: bool,
 }
 

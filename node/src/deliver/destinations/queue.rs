@@ -2,19 +2,18 @@
 //!
 //! The concurrency window follows the destination's answers. It starts small, grows by one with each
 //! transaction that is answered, and halves after one that nobody answered. So a dead host occupies
-//! only one slot. The limits of the policy ([`Pace`]) and the slowdowns come on top of that.
+//! only one slot. Large messages have a second window of the same size, because they may take minutes.
+//! The limits of the policy ([`Pace`]) and the slowdowns come on top of that.
 
-use std::{
-    collections::HashMap,
-    time::{Duration, Instant},
-};
+use std::{collections::HashMap, time::Instant};
 
 use ppsw_base::MessageId;
 
 use super::{
-    line::Lines,
+    line::{Lines, line_of},
     pace::{CONNECTIONS_MAX, Demand, Load, Pace},
     pattern::Pattern,
+    pools::Slot,
     troubles::Troubles,
 };
 use crate::client::connections::Connections;
@@ -32,6 +31,8 @@ pub(super) struct Queue {
     window_max: usize,
     /// Transactions that run, or that have been called.
     pub(super) running: usize,
+    /// Those of them that have a large message.
+    running_large: usize,
     /// Transactions in all lines.
     pub(super) waiting: usize,
     /// For long messages: their further transactions, which are in no line yet.
@@ -55,6 +56,7 @@ impl Queue {
             window: if is_program { PIPES_MAX } else { WINDOW_FIRST },
             window_max: if is_program { PIPES_MAX } else { CONNECTIONS_MAX as usize },
             running: 0,
+            running_large: 0,
             waiting: 0,
             behind: HashMap::new(),
             is_answering: false,
@@ -76,9 +78,13 @@ impl Queue {
         Load { demand, running: count(self.running), is_alone, now }
     }
 
-    /// Returns how long all mail must wait. `None`: until a transaction ends.
-    pub(super) fn delay(&self, load: Load) -> Option<Duration> {
-        (self.running < self.window).then(|| self.pace.wait(load))
+    /// Whether the window has room for a transaction of this size. Large messages never take the last quarter of the slots.
+    pub(super) fn has_room(&self, is_large: bool) -> bool {
+        let has_room = match is_large {
+            true => self.running_large < self.window.min(self.window_max * 3 / 4),
+            false => self.running - self.running_large < self.window,
+        };
+        has_room && self.running < self.window_max
     }
 
     /// Returns the number of a trouble that holds this mail back.
@@ -95,8 +101,17 @@ impl Queue {
     /// Whether other mail would be passed over if this started now.
     pub(super) fn has_mail_before(&self, mail: &Pattern<&str>) -> bool {
         let troubles = self.troubles.list.iter().filter(|it| it.pattern.matches(mail));
-        let mut lines = troubles.flat_map(|it| &it.lines).chain(&self.lines);
-        self.waiting > 0 && lines.any(|line| !line.is_empty())
+        let mut all = troubles.map(|it| &it.lines).chain([&self.lines]);
+        let has_mail = |lines: &Lines, is_large| {
+            [false, true].into_iter().any(|is_retry| !lines[line_of(is_retry, is_large)].is_empty())
+        };
+        // Mail whose window is full cannot use the slot.
+        let could_start = |lines: &Lines| {
+            [false, true]
+                .into_iter()
+                .any(|is_large| self.has_room(is_large) && has_mail(lines, is_large))
+        };
+        self.waiting > 0 && all.any(could_start)
     }
 
     /// Returns the lines of a trouble, or those of the other mail.
@@ -108,17 +123,23 @@ impl Queue {
     }
 
     /// Counts a transaction against all limits.
-    pub(super) fn start(&mut self, mail: &Pattern<impl AsRef<str>>, load: Load) {
+    pub(super) fn start(&mut self, mail: &Pattern<impl AsRef<str>>, slot: Slot, load: Load) {
         self.running += 1;
+        self.running_large += usize::from(slot.class.is_large);
         self.pace.pay(load);
         let troubles = self.troubles.list.iter_mut().filter(|it| it.pattern.matches(mail));
         troubles.for_each(|trouble| trouble.start(load));
         self.allow_connections(load);
     }
 
-    /// Takes back [`Self::start`] for a transaction that has not taken place.
-    pub(super) fn refund(&mut self, mail: &Pattern, now: Instant) {
+    pub(super) fn finish(&mut self, slot: Slot) {
         self.running -= 1;
+        self.running_large -= usize::from(slot.class.is_large);
+    }
+
+    /// Takes back [`Self::start`] for a transaction that has not taken place.
+    pub(super) fn refund(&mut self, mail: &Pattern, slot: Slot, now: Instant) {
+        self.finish(slot);
         self.pace.refund(now);
         let troubles = self.troubles.list.iter_mut().filter(|it| it.pattern.matches(mail));
         troubles.for_each(|trouble| trouble.pace.refund(now));

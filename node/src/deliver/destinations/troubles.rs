@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::{
     evidence::{Evidence, Signature, Witness},
-    line::Lines,
+    line::{Lines, line_of},
     pace::{Load, Pace},
     pattern::{Pattern, RECIPIENT, bit},
     slowdown::Origin,
@@ -74,7 +74,8 @@ impl Trouble {
         if is_retry || !self.is_tentative(load.now) {
             return delay;
         }
-        let senders = self.lines[0].senders().clamp(1, PROBING_SENDERS_MAX) as u32;
+        let fresh = [false, true].map(|is_large| self.lines[line_of(false, is_large)].senders());
+        let senders = (fresh[0] + fresh[1]).clamp(1, PROBING_SENDERS_MAX) as u32;
         delay.min((self.started + PROBE_INTERVAL / senders).saturating_duration_since(load.now))
     }
 
