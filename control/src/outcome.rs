@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use ppsw_base::{Envelope, MessageId, NodeId, Origin, PartitionId, Recipient, TlsDemand, UnixMs};
+use ppsw_base::{
+    Envelope, MessageId, NodeId, Origin, PartitionId, Recipient, Ret, TlsDemand, UnixMs,
+};
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{read_reason, write_reason};
 use ppsw_spool::{
@@ -216,7 +218,7 @@ fn write_envelope(envelope: &Envelope) -> pb::Envelope {
         eight_bit,
         smtputf8,
         nul_count,
-        return_headers_only,
+        ret,
         envelope_id,
         message_id_field,
         received_count,
@@ -227,10 +229,11 @@ fn write_envelope(envelope: &Envelope) -> pb::Envelope {
     } = envelope.clone();
     let recipients = recipients
         .into_iter()
-        .map(|Recipient { address, notify, original }| pb::EnvelopeRecipient {
+        .map(|Recipient { address, notify, original, given }| pb::EnvelopeRecipient {
             address,
             notify,
             original,
+            given,
         })
         .collect();
     pb::Envelope {
@@ -242,7 +245,8 @@ fn write_envelope(envelope: &Envelope) -> pb::Envelope {
         eight_bit,
         smtputf8,
         nul_count,
-        return_headers_only,
+        return_headers_only: ret == Some(Ret::Headers),
+        return_full: ret == Some(Ret::Full),
         envelope_id,
         message_id_field,
         received_count,
@@ -257,7 +261,12 @@ fn read_envelope(envelope: pb::Envelope) -> Result<Envelope, String> {
     let recipients = envelope
         .recipients
         .into_iter()
-        .map(|r| Recipient { address: r.address, notify: r.notify, original: r.original })
+        .map(|r| Recipient {
+            address: r.address,
+            notify: r.notify,
+            original: r.original,
+            given: r.given,
+        })
         .collect();
     Ok(Envelope {
         sender: envelope.sender,
@@ -268,7 +277,7 @@ fn read_envelope(envelope: pb::Envelope) -> Result<Envelope, String> {
         eight_bit: envelope.eight_bit,
         smtputf8: envelope.smtputf8,
         nul_count: envelope.nul_count,
-        return_headers_only: envelope.return_headers_only,
+        ret: Ret::from_flags(envelope.return_headers_only, envelope.return_full),
         envelope_id: envelope.envelope_id,
         message_id_field: envelope.message_id_field,
         received_count: envelope.received_count,

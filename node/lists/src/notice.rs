@@ -47,6 +47,12 @@ fn paragraph(text: &str) -> String {
     wrap(&plain(text), "", "") + "\r\n"
 }
 
+/// Refers to a post in a notice to its author. Without a subject, the author may be forged, and must
+/// not get words that a stranger has chosen.
+fn your_message(subject: Option<&str>) -> String {
+    subject.map_or_else(|| "message".to_owned(), |subject| format!("message \"{subject}\""))
+}
+
 /// Names the authors of a post, or of the list's copy of it.
 fn authors(list: &List<'_>, message: &Received) -> String {
     let is_replaced = message.authors == [list.address()] && !message.original_authors.is_empty();
@@ -133,14 +139,14 @@ impl Notice {
         list: &List<'_>,
         to: &str,
         members: usize,
-        message: &Received,
+        subject: Option<&str>,
         decide: String,
     ) -> Self {
         let address = list.address();
         let text = format!(
-            "Your message \"{}\" to {address} would go to {members} people. To send it, \
+            "Your {} to {address} would go to {members} people. To send it, \
              reply with the first word \"approve\". If you do not reply, it will not be sent.",
-            message.subject
+            your_message(subject)
         );
         let subject = format!("{address}: send this to {members} people?");
         Self { to: to.to_owned(), reply_to: decide, subject, body: paragraph(&text) }
@@ -148,9 +154,9 @@ impl Notice {
 
     /// Tells the author that a moderator has rejected a message.
     #[must_use]
-    pub fn rejected(list: &List<'_>, to: &str, subject: &str, reason: &str) -> Self {
+    pub fn rejected(list: &List<'_>, to: &str, subject: Option<&str>, reason: &str) -> Self {
         let address = list.address();
-        let text = format!("A moderator of {address} has rejected your message \"{subject}\".");
+        let text = format!("A moderator of {address} has rejected your {}.", your_message(subject));
         let mut body = paragraph(&text);
         if !reason.trim().is_empty() {
             for line in format!("Reason: {}", reason.trim()).lines() {
@@ -163,11 +169,14 @@ impl Notice {
 
     /// Tells the author that a message has waited too long. `why` is the reason for which it was held.
     #[must_use]
-    pub fn expired(list: &List<'_>, to: &str, subject: &str, why: &str) -> Self {
+    pub fn expired(list: &List<'_>, to: &str, subject: Option<&str>, why: &str) -> Self {
         let address = list.address();
+        // The reason may name the author, which is a stranger's text too.
+        let why = if subject.is_some() { why } else { "it needed approval" };
         let body = paragraph(&format!(
-            "Your message \"{subject}\" to {address} was held because {why}. It was not approved in time, so it has expired and \
+            "Your {} to {address} was held because {why}. It was not approved in time, so it has expired and \
              will not be sent to the list. You can send it again, or write to {}.",
+            your_message(subject),
             list.other("owner")
         ));
         let subject = format!("{address}: your message has expired");
@@ -246,7 +255,7 @@ mod tests {
         let body = Notice::summary(&list, 3, &newest, None).body;
         let end = "From: a@x.example\r\nSubject: tea\r\nDecide: d@l.example\r\n\r\nThis summary shows 1 of 3.";
         assert!(body.contains(end), "{body}");
-        let body = Notice::rejected(&list, "a@x.example", "tea", "Too dry.\r\n\nAnna").body;
+        let body = Notice::rejected(&list, "a@x.example", Some("tea"), "Too dry.\r\n\nAnna").body;
         assert!(body.ends_with("Reason: Too dry.\r\n\r\nAnna\r\n"), "{body}");
     }
 

@@ -67,6 +67,8 @@ pub enum Cause {
     Utf8,
     /// The sender demands TLS for the whole way, and the host does not promise it.
     RequireTls,
+    /// The message is larger than the limit that the host announces.
+    Size,
     /// The host replied with 4xx. `full`: the mailbox is full.
     Reply { to: Stage, code: u16, full: bool },
     /// The host asked us to slow down. `to` is `None` before `MAIL`. `is_of_rate`: it objects to the
@@ -81,7 +83,7 @@ impl Cause {
     /// Whether only another host can help: this one does not support the message.
     #[must_use]
     pub const fn is_lasting(self) -> bool {
-        matches!(self, Self::Utf8 | Self::RequireTls)
+        matches!(self, Self::Utf8 | Self::RequireTls | Self::Size)
     }
 }
 
@@ -96,6 +98,7 @@ impl fmt::Display for Cause {
             Self::NoRoute => "no route",
             Self::Utf8 => "no SMTPUTF8",
             Self::RequireTls => "no REQUIRETLS",
+            Self::Size => "message too large",
             Self::Reply { .. } => "temporary refusal",
             Self::Throttled { .. } => "throttled",
             Self::Other => "not reachable",

@@ -1,9 +1,21 @@
 //! The provenance of queued messages, including those that an older version has accepted without
 //! recording it. For those, this is the only place that infers the sender from the origin.
 
-use ppsw_base::{Envelope, Provenance, SenderKind};
-use ppsw_mail::{AddrSpec, canonical_address, message::Authors};
-use ppsw_policy::Configuration;
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use ppsw_base::{AuthResult, Envelope, Provenance, SenderKind};
+use ppsw_mail::{
+    AddrSpec, canonical_address,
+    message::{Authors, bounce::ReturnPath},
+};
+use ppsw_policy::{Configuration, dns::Dns};
+use tokio::time::timeout;
+
+use super::verify::{Sender, SpfCheck};
+
+/// The longest wait for an SPF check after reception. The result of a delivery may be waiting to be
+/// recorded.
+const LATE_SPF_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the kind of sender. For an old message, a relay host counts as a stranger: only
 /// [`inferred`] can tell them apart.
@@ -26,6 +38,53 @@ pub(crate) fn kind_of(envelope: &Envelope) -> SenderKind {
 pub(crate) fn awaits_filter(envelope: &Envelope) -> bool {
     !matches!(kind_of(envelope), SenderKind::ListPost | SenderKind::Notice)
         && envelope.provenance.as_ref().is_none_or(|known| !known.is_reinjected)
+}
+
+/// Judges the return path by what was recorded. `None` for a stranger's, if no rule has asked for SPF.
+pub(crate) fn return_path(envelope: &Envelope) -> Option<ReturnPath> {
+    match kind_of(envelope) {
+        SenderKind::User | SenderKind::RelayHost | SenderKind::Notice => {
+            Some(ReturnPath::Plausible)
+        }
+        // A list's copy keeps the return path of the post.
+        SenderKind::ListPost if is_verified_post(envelope) => Some(ReturnPath::Plausible),
+        SenderKind::ListPost => Some(ReturnPath::Disowned),
+        SenderKind::Stranger => {
+            let found = envelope.provenance.as_ref()?.authentication.as_ref()?;
+            Some(ReturnPath::by_spf(found.spf))
+        }
+    }
+}
+
+/// Like [`return_path`], but checks SPF now if no rule has done so. Few messages need a report, so
+/// this costs less than a check of every message.
+pub(crate) async fn checked_return_path(dns: &Arc<dyn Dns>, envelope: &Envelope) -> ReturnPath {
+    if let Some(recorded) = return_path(envelope) {
+        return recorded;
+    }
+    let Ok(client) = envelope.origin.client.parse::<SocketAddr>() else {
+        return ReturnPath::Plausible;
+    };
+    let helo = envelope.origin.helo.clone();
+    let sender = Sender { client: client.ip(), helo, address: envelope.sender.clone() };
+    let check = SpfCheck::when_needed(Arc::clone(dns), sender);
+    let result = timeout(LATE_SPF_TIMEOUT, check.outcome()).await;
+    ReturnPath::by_spf(result.unwrap_or(AuthResult::TempError))
+}
+
+/// Whether a message to a list, or the list's copy of it, is known to come from both its author and
+/// its return path. Only then may a notice to either of them quote it.
+pub(crate) fn is_verified_post(envelope: &Envelope) -> bool {
+    let Some(known) = &envelope.provenance else { return false };
+    match (known.kind, &known.authentication) {
+        (SenderKind::User | SenderKind::RelayHost | SenderKind::Notice, _) => true,
+        (SenderKind::ListPost, _) => known.is_verified_post,
+        (SenderKind::Stranger, Some(found)) => {
+            let is_author = AddrSpec::new(&envelope.sender).is_same(&known.author);
+            found.spf == AuthResult::Pass && (is_author || found.dmarc == AuthResult::Pass)
+        }
+        (SenderKind::Stranger, None) => false,
+    }
 }
 
 /// Infers the provenance of a message that has none, by the policy that is active now.

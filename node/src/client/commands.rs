@@ -24,8 +24,8 @@ pub(super) fn mail(mail: &Mail, offered: Extensions) -> String {
         line.push_str(" REQUIRETLS");
     }
     if offered.dsn {
-        if mail.return_headers_only {
-            line.push_str(" RET=HDRS");
+        if let Some(ret) = mail.ret {
+            line.push_str(&format!(" RET={}", ret.word()));
         }
         if !mail.envelope_id.is_empty() {
             line.push_str(&format!(" ENVID={}", mail.envelope_id));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ppsw_base::UnixMs;
+use ppsw_base::{Ret, UnixMs};
 use ppsw_policy::retry::Cause;
 
 use super::{diagnostic::Diagnostic, hosts::Candidate, tls::Encryption, xforward::Xforward};
@@ -20,7 +20,7 @@ pub(crate) struct Mail {
     pub(crate) smtputf8: bool,
     pub(crate) require_tls: RequireTls,
     pub(crate) strip_nul: bool,
-    pub(crate) return_headers_only: bool,
+    pub(crate) ret: Option<Ret>,
     pub(crate) envelope_id: String,
     /// Set for a content filter.
     pub(crate) xforward: Option<Box<Xforward>>,

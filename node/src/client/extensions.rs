@@ -11,6 +11,8 @@ pub(crate) struct Extensions {
     pub(crate) starttls: bool,
     pub(crate) pipelining: bool,
     pub(crate) size: bool,
+    /// The largest message that the server takes, if it says so (RFC 1870 §4).
+    pub(crate) size_max: Option<u64>,
     pub(crate) eight_bit: bool,
     pub(crate) smtputf8: bool,
     pub(crate) dsn: bool,
@@ -56,7 +58,12 @@ pub(super) fn extensions(reply: &Reply) -> (Extensions, Vec<String>) {
         match keyword.to_ascii_uppercase().as_str() {
             "STARTTLS" => out.starttls = true,
             "PIPELINING" => out.pipelining = true,
-            "SIZE" => out.size = true,
+            "SIZE" => {
+                out.size = true;
+                let limit = line[keyword.len()..].trim_matches([' ', '=']);
+                // Zero means that there is no limit.
+                out.size_max = limit.parse().ok().filter(|limit| *limit > 0);
+            }
             "8BITMIME" => out.eight_bit = true,
             "SMTPUTF8" => out.smtputf8 = true,
             "DSN" => out.dsn = true,

@@ -102,6 +102,17 @@ async fn send_all(
         let answers = vec![answer; recipients.len()];
         return Outcome { answers, after: After::Reusable, further: None };
     }
+    if let Some(limit) = session.extensions.size_max.filter(|limit| mail.size > *limit) {
+        // Some servers hang up at their limit, which would look like a temporary fault.
+        let text = format!(
+            "the message is too large: it has {} bytes, and the remote mail server accepts at most {limit}",
+            mail.size
+        );
+        let why = Diagnostic::local(Status::TOO_LARGE, &text);
+        let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Size };
+        let answers = vec![answer; recipients.len()];
+        return Outcome { answers, after: After::Reusable, further: None };
+    }
     let mut body = Peeked::new(body);
     let utf8_header = if mail.smtputf8 {
         tokio::select! {

@@ -1,21 +1,22 @@
 //! One attempt to deliver one message: route, transmit, judge, record.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use futures::{FutureExt as _, future::BoxFuture};
 use metrics::counter;
 use ppsw_policy::limits::ROUTE_DEPTH_MAX;
 use ppsw_spool::{
     group::{ProposeError, Reply},
     queue::{QueuedMessage, Replica},
 };
-use tokio::sync::OnceCell;
+use tokio::{sync::OnceCell, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use super::{
     context::{DeliveryContext, Ended},
     lease::Lease,
-    plan::{Plan, plan},
+    plan::{Plan, due, partial_plan, plan},
     progress::{Known, transmit},
     read_reports,
     record::{Unrecorded, record},
@@ -24,6 +25,13 @@ use super::{
     verbs::done,
 };
 use crate::{client::traits::Fence, sys::limits::RECORD_DEADLINE};
+
+/// How long the other addresses of a message wait for a slow lookup, so that they can share its
+/// transactions. Routing them again may take as long.
+const LOOKUP_PATIENCE: Duration = Duration::from_millis(500);
+
+/// A message with more recipients is slow to route anyway, so it is not routed twice.
+const PARTIAL_RECIPIENTS_MAX: usize = 5_000;
 
 /// Makes one attempt. The caller ensures that a message has only one at a time. Once `ended` is
 /// cancelled, no further final dot is sent.
@@ -73,7 +81,7 @@ async fn work(
         planned = planned(context, replica, message, routing) => planned,
         () = fence.broken() => return Ended::Done,
     };
-    let (message, planned) = match planned {
+    let (message, first, rest) = match planned {
         Ok(planned) => planned,
         Err(ended) => return ended,
     };
@@ -81,7 +89,13 @@ async fn work(
     if !fence.holds() {
         return Ended::Done;
     }
-    let mut known = transmit(context, replica, message, routing, &planned, fence).await;
+    let (mut known, planned) = match rest {
+        None => (transmit(context, replica, message, routing, &first, fence).await, first),
+        // Boxed, so that the future of every attempt does not grow.
+        Some(rest) => {
+            Box::pin(transmit_in_two(context, replica, message, routing, first, rest, fence)).await
+        }
+    };
     let review = known.age(context, &context.attempted(message, routing), &planned);
     let ended = conclude(context, replica, message, routing, &planned, known).await;
     context.logged.forget(message.id);
@@ -101,23 +115,97 @@ async fn work(
     Ended::Waiting(later.map_or(review, |later| later.min(review)))
 }
 
-/// Plans the attempt, after recording all expansions that it needs. Also returns the message as it
-/// is then.
-async fn planned(
+/// Transmits a partial plan at once, and the rest as soon as the whole plan is known. Returns the
+/// progress of both, and a plan with the deliveries of both.
+async fn transmit_in_two(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
     routing: &dyn Routing,
-) -> Result<(Arc<QueuedMessage>, Plan), Ended> {
+    partial: Plan,
+    whole: BoxFuture<'_, Plan>,
+    fence: Lease<'_>,
+) -> (Known, Plan) {
+    let first = async {
+        let mut known = transmit(context, replica, message, routing, &partial, fence).await;
+        known
+            .record_deliveries(context, replica, &context.attempted(message, routing), &partial)
+            .await;
+        known
+    };
+    let second = async {
+        let mut rest = tokio::select! {
+            whole = whole => whole,
+            () = fence.broken() => return (Known::default(), Plan::default()),
+        };
+        // Recipients that have to be expanded stay due, so the next attempt follows at once.
+        rest.subtract(&partial);
+        restrict(context, replica, message, &mut rest).await;
+        let mut known = transmit(context, replica, message, routing, &rest, fence).await;
+        known
+            .record_deliveries(context, replica, &context.attempted(message, routing), &rest)
+            .await;
+        (known, rest)
+    };
+    let (first, (mut known, mut plan)) = tokio::join!(first, second);
+    known.merge(first, plan.deliveries.len());
+    plan.deliveries.extend(partial.deliveries);
+    (known, plan)
+}
+
+/// Takes out of a plan the deliveries that would close a loop, and those that are suspended.
+async fn restrict(
+    context: &DeliveryContext,
+    replica: &Arc<Replica>,
+    message: &QueuedMessage,
+    plan: &mut Plan,
+) {
+    context.parts.loops.end(replica, message, plan).await;
+    suspend(context, plan);
+}
+
+/// Returns the whole plan. If a lookup holds it up, returns a partial plan for the other addresses
+/// instead, together with the whole plan that is still to come.
+async fn first_plan<'a>(
+    context: &DeliveryContext,
+    message: &Arc<QueuedMessage>,
+    routing: &'a dyn Routing,
+) -> (Plan, Option<BoxFuture<'a, Plan>>) {
+    let now = context.parts.clock.now();
+    let owned = Arc::clone(message);
+    let mut whole = async move { plan(&owned, routing, now).await }.boxed();
+    let partial = async {
+        sleep(LOOKUP_PATIENCE).await;
+        let due = due(message, now);
+        if due.len() > PARTIAL_RECIPIENTS_MAX {
+            return None;
+        }
+        let plan = Box::pin(partial_plan(message, routing, due, LOOKUP_PATIENCE)).await;
+        (!plan.deliveries.is_empty() || !plan.expansions.is_empty()).then_some(plan)
+    };
+    tokio::select! {
+        biased;
+        whole = &mut whole => (whole, None),
+        Some(partial) = partial => (partial, Some(whole)),
+    }
+}
+
+/// Plans the attempt as [`first_plan`] does, after recording all expansions that it needs. Also returns
+/// the message as it is then.
+async fn planned<'a>(
+    context: &DeliveryContext,
+    replica: &Arc<Replica>,
+    message: &Arc<QueuedMessage>,
+    routing: &'a dyn Routing,
+) -> Result<(Arc<QueuedMessage>, Plan, Option<BoxFuture<'a, Plan>>), Ended> {
     let mut message = Arc::clone(message);
     // A list may contain lists: each round expands one level, and routing bounds the number of
     // levels.
     for _ in 0..=ROUTE_DEPTH_MAX {
-        let mut planned = plan(&message, routing, context.parts.clock.now()).await;
+        let (mut planned, rest) = first_plan(context, &message, routing).await;
         if planned.expansions.is_empty() {
-            context.parts.loops.end(replica, &message, &mut planned).await;
-            suspend(context, &mut planned);
-            return Ok((message, planned));
+            restrict(context, replica, &message, &mut planned).await;
+            return Ok((message, planned, rest));
         }
         for expand in planned.expansions {
             let address = expand.from.address.clone();

@@ -10,14 +10,11 @@ use std::{
 };
 
 use metrics::counter;
-use ppsw_base::{Clock, MessageId, MutexExt as _, TlsDemand, UnixMs};
+use ppsw_base::{Clock, MessageId, MutexExt as _, UnixMs};
 use ppsw_control::{ActiveRules, lock_text};
 use ppsw_mail::{
     AddrSpec,
-    message::{
-        bounce::{BOUNCE_RETURN_BYTES_MAX, Excerpt},
-        header_and_body,
-    },
+    message::{HeaderScan, bounce::RETURNED_HEADER_BYTES_MAX},
 };
 use ppsw_spool::queue::{BodyReader, Created, Outcome, QueuedMessage, Replica, Verdict};
 use tracing::warn;
@@ -27,7 +24,8 @@ use super::{
     grace::Outages,
     loops::LoopGuard,
     plan::Address,
-    result::{Attempted, NoId, Result},
+    reports::{NoId, Original, return_limit},
+    result::{Attempted, Result},
     traits::{self, Routing},
     transmit::Transmitter,
 };
@@ -231,8 +229,8 @@ impl DeliveryContext {
         if wanted.is_empty() {
             return Ok(());
         }
-        let excerpt = self.excerpt(replica, attempted.message, attempted.routing).await;
-        attempted.attach(outcome, wanted, &excerpt, &|| self.parts.queues.new_id())
+        let original = self.original(replica, attempted.message, attempted.routing).await;
+        attempted.attach(outcome, wanted, &original, &|| self.parts.queues.new_id())
     }
 
     /// Logs the arrival of each message that was made from another one.
@@ -273,41 +271,35 @@ impl DeliveryContext {
         }
     }
 
-    /// Reads the beginning of a message, for a report. If it cannot be read to the end, the report
-    /// goes without the rest, which is better than no report.
-    async fn excerpt(
+    /// Reads as much of a message as a report can return. If that fails, the report goes without it,
+    /// which is better than no report.
+    async fn original(
         &self,
         replica: &Arc<Replica>,
         message: &QueuedMessage,
         routing: &dyn Routing,
-    ) -> Excerpt {
-        let limit = usize::try_from(routing.options().bounce_return_size_limit)
-            .unwrap_or(usize::MAX)
-            .min(BOUNCE_RETURN_BYTES_MAX);
-        let envelope = &message.envelope;
-        // RFC 8689 §5.
-        let headers_only = envelope.return_headers_only || envelope.tls == TlsDemand::Required;
-        let mut excerpt = Excerpt { headers_only, ..Excerpt::default() };
+    ) -> Original {
+        let path = routing.return_path(&message.envelope).await;
+        let limit = return_limit(routing.options());
+        let mut original = Original { start: Vec::new(), is_whole: false, path };
         let mut body = BodyReader::new(Arc::clone(replica), message);
-        while excerpt.bytes.len() <= limit {
+        let mut header = HeaderScan::default();
+        loop {
+            let read = original.start.len();
+            let has_header =
+                header.end(&original.start).is_some() || read > RETURNED_HEADER_BYTES_MAX;
+            if has_header && read > limit {
+                return original;
+            }
             match body.next().await {
-                Ok(Some(chunk)) => {
-                    let room = (limit + 1).saturating_sub(excerpt.bytes.len());
-                    excerpt.bytes.extend_from_slice(&chunk[..chunk.len().min(room)]);
-                }
-                Ok(None) => break,
+                Ok(Some(chunk)) => original.start.extend_from_slice(&chunk),
+                Ok(None) => return Original { is_whole: true, ..original },
                 Err(error) => {
                     warn!(id = %message.id, "cannot read the original message, so the DSN omits it: {error}");
-                    break;
+                    return original;
                 }
             }
         }
-        excerpt.cut = excerpt.bytes.len() > limit;
-        excerpt.bytes.truncate(limit);
-        if excerpt.headers_only {
-            excerpt.bytes.truncate(header_and_body(&excerpt.bytes).0.len());
-        }
-        excerpt
     }
 
     /// Returns why mail of this user waits, and until when, if the user is locked.

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use ppsw_base::{SenderKind, TlsDemand};
+use ppsw_base::{Recipient, SenderKind, TlsDemand};
 use ppsw_mail::AddrSpec;
 use ppsw_policy::route::Protocol;
 use ppsw_spool::queue::{QueuedMessage, Replica};
@@ -16,9 +16,10 @@ use super::{
     destinations::{Permit, Position, Request},
     lease::Lease,
     list::list,
+    notifications::{named, sender_for},
     partial::PartialOutcomes,
     pipe::pipe,
-    plan::Delivery,
+    plan::{Address, Delivery},
     signed::{Signatures, Signed},
     traits::Routing,
     transmit::Transmission,
@@ -81,7 +82,7 @@ pub(super) async fn run(
         Err(error) => return unsent(delivery, &RecipientResult::Unread(error.to_string())),
     };
     let _ticket = destination.client.is_content_filter.then(|| {
-        let recipients = delivery.addresses.iter().map(|it| it.rcpt.address.clone()).collect();
+        let recipients = delivery.addresses.iter().map(|it| filtered(message, it)).collect();
         let ticket = context.parts.tickets.issue(Original::new(&message.envelope, recipients));
         head.fields = ticket.field(&context.parts.name).into();
         ticket
@@ -104,6 +105,15 @@ pub(super) async fn run(
     };
     permit.teach(&mut sent);
     DeliveryResult::Sent(sent)
+}
+
+/// Returns an address as it should come back from a content filter.
+fn filtered(message: &QueuedMessage, address: &Address) -> Recipient {
+    let number = address.recipients.first().copied().unwrap_or_default();
+    // The owner of an alias is told of its members by their own addresses.
+    let is_named = !address.is_blind && address.return_path == sender_for(message, number);
+    let given = if is_named { named(message, number).address } else { "" };
+    Recipient { address: address.rcpt.address.clone(), given: given.to_owned(), ..<_>::default() }
 }
 
 fn is_for_own_domains(routing: &dyn Routing, delivery: &Delivery) -> bool {
@@ -141,7 +151,7 @@ async fn transmission(
             _ => RequireTls::No,
         },
         strip_nul: delivery.destination.strip_nul && envelope.nul_count > 0,
-        return_headers_only: keeps && envelope.return_headers_only,
+        ret: delivery.ret.filter(|_| keeps),
         envelope_id: if keeps { envelope.envelope_id.clone() } else { String::new() },
     };
     let mut recipients: Vec<_> = delivery.addresses.iter().map(|a| a.rcpt.clone()).collect();

@@ -4,10 +4,17 @@
 use std::{
     borrow::Cow,
     collections::{BTreeMap, HashMap, HashSet},
+    time::Duration,
 };
 
-use ppsw_base::{Expansion, Recipient, UnixMs};
-use ppsw_mail::{AddrSpec, canonical_address, message::Status};
+use ppsw_base::{Expansion, Recipient, Ret, UnixMs};
+use ppsw_mail::{
+    AddrSpec, canonical_address,
+    message::{
+        Status,
+        bounce::{Event, ReturnPath, asks, passed_notify, passed_ret},
+    },
+};
 use ppsw_policy::{
     limits::ROUTE_CHILDREN_MAX,
     route::{Destination, Protocol, RouteResult, Target},
@@ -18,8 +25,17 @@ use ppsw_spool::{
 };
 use tokio::task::coop::consume_budget;
 
-use super::{grace::Spared, traits::Routing};
-use crate::client::{commands::is_sendable, envelope::Rcpt};
+use super::{
+    grace::Spared,
+    notifications::{
+        Confirmed, Onward, confirming, has_requests, is_unchanged, notify_of, sender_for,
+    },
+    traits::Routing,
+};
+use crate::{
+    auth::provenance,
+    client::{commands::is_sendable, envelope::Rcpt},
+};
 
 /// Maximum message size of a list of which each member gets an own copy, so that bounces name the member and one click ends a
 /// subscription. Larger ones go to many members at once.
@@ -48,6 +64,8 @@ pub(crate) struct Delivery {
     /// Sender of the transaction.
     pub(crate) return_path: String,
     pub(crate) addresses: Vec<Address>,
+    /// `RET` for the next hop.
+    pub(crate) ret: Option<Ret>,
 }
 
 impl Delivery {
@@ -79,6 +97,8 @@ pub(crate) struct Address {
     pub(crate) tagged_sender: Option<String>,
     /// The sender must get no report about this address.
     pub(crate) is_blind: bool,
+    /// The recipients for which its delivery is reported as a success.
+    pub(crate) confirms: Vec<Confirmed>,
 }
 
 impl Address {
@@ -108,12 +128,66 @@ pub(crate) enum Decision {
     },
 }
 
-/// Routes the recipients that are due at `now`.
-pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: UnixMs) -> Plan {
+impl Plan {
+    /// Removes the work of another plan for the same message.
+    pub(super) fn subtract(&mut self, other: &Self) {
+        let delivered = other.deliveries.iter().flat_map(|delivery| &delivery.addresses);
+        let decided = other.decided.iter().map(|decided| &decided.address);
+        let taken: HashSet<&str> = delivered.chain(decided).map(|it| it.key.as_str()).collect();
+        for delivery in &mut self.deliveries {
+            delivery.addresses.retain(|address| !taken.contains(address.key.as_str()));
+        }
+        self.deliveries.retain(|delivery| !delivery.addresses.is_empty());
+        self.decided.retain(|decided| !taken.contains(decided.address.key.as_str()));
+    }
+}
+
+/// Returns the numbers of the recipients that are due.
+pub(super) fn due(message: &QueuedMessage, now: UnixMs) -> Vec<u32> {
     let open = |attempt: &Attempt| attempt.is_open() && attempt.next_due <= now;
     let numbered = (0_u32..).zip(&message.recipients);
-    let due: Vec<u32> = numbered.filter(|(_, a)| open(a)).map(|(number, _)| number).collect();
+    numbered.filter(|(_, attempt)| open(attempt)).map(|(number, _)| number).collect()
+}
+
+/// Routes the recipients that are due at `now`.
+pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: UnixMs) -> Plan {
+    let due = due(message, now);
     let routed = routing.route(message, &due).await;
+    assemble(message, routing, due, routed).await
+}
+
+/// Plans the deliveries whose lookups are answered within `limit`. This plan finishes no recipient,
+/// because each may have further addresses.
+pub(super) async fn partial_plan(
+    message: &QueuedMessage,
+    routing: &dyn Routing,
+    due: Vec<u32>,
+    limit: Duration,
+) -> Plan {
+    let mut routed = routing.route_within(message, &due, limit).await;
+    for (number, targets) in due.iter().zip(&mut routed) {
+        targets.retain(|it| matches!(it.result, RouteResult::Deliver(_) | RouteResult::Expand(_)));
+        if asks(notify_of(message, *number), Event::Success) {
+            // Only the whole plan knows which member of an alias confirms it.
+            targets.retain(is_unchanged);
+        }
+    }
+    let plan = assemble(message, routing, due, routed).await;
+    Plan { targets: BTreeMap::new(), ..plan }
+}
+
+/// Makes a plan from the targets of the recipients with the numbers in `due`.
+async fn assemble(
+    message: &QueuedMessage,
+    routing: &dyn Routing,
+    due: Vec<u32>,
+    routed: Vec<Vec<Target>>,
+) -> Plan {
+    let path = match provenance::return_path(&message.envelope) {
+        Some(recorded) => recorded,
+        None if has_requests(message) => routing.return_path(&message.envelope).await,
+        None => ReturnPath::Plausible,
+    };
     let mut plan = Plan { done: done(message), ..Plan::default() };
     if routing.grace_rule().is_some() {
         plan.spared = routing.spared(message, &due).await;
@@ -124,7 +198,10 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: Un
         // A long list must not keep other tasks waiting.
         consume_budget().await;
         plan.targets.insert(number, targets.iter().map(Target::key).collect());
-        for target in targets {
+        let onward = Onward { message, routing, path, number };
+        let confirming = confirming(message, number, &targets);
+        for (index, target) in targets.into_iter().enumerate() {
+            let confirmed = confirming.filter(|(chosen, _)| *chosen == index).map(|(_, it)| it);
             let key = target.key();
             if plan.done.contains(&key) {
                 continue;
@@ -135,7 +212,7 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: Un
                     result: RouteResult::Expand(into), address, parents, errors_to, ..
                 } => {
                     let from = Expansion { recipient: number, address, parents, errors_to };
-                    match expanded.add(from, into) {
+                    match expanded.add(from, into, confirmed.is_some()) {
                         Ok(expand) => {
                             plan.expansions.extend(expand);
                             continue;
@@ -153,7 +230,7 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: Un
                 }
                 target => target,
             };
-            let (address, result) = address(message, number, target, key, return_path);
+            let (address, result) = address(onward, target, key, return_path, confirmed);
             let (text, decision): (_, fn(_) -> _) = match result {
                 _ if !is_sendable(&address.rcpt.address) || !is_sendable(&address.return_path) => {
                     let why = "the address cannot be written in SMTP";
@@ -181,7 +258,7 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: Un
             });
         }
     }
-    plan.deliveries = deliveries.divided();
+    plan.deliveries = deliveries.divided(passed_ret(&message.envelope, path));
     let order = &routing.options().remote_sort_domains;
     if !order.is_empty() {
         plan.deliveries.sort_by_key(|delivery| rank(order, delivery));
@@ -229,7 +306,16 @@ impl Deliveries {
     /// Adds an address. Two recipients that lead to the same address get one copy.
     fn add(&mut self, destination: Box<Destination>, address: Address) {
         if let Some((delivery, at)) = self.known.get(&address.key) {
-            self.list[*delivery][*at].recipients.extend(address.recipients);
+            let known = &mut self.list[*delivery][*at];
+            known.recipients.extend(address.recipients);
+            if !address.confirms.is_empty() && asks(&known.rcpt.notify, Event::Success) {
+                // The next hop can report only one of them, so we report all.
+                let others =
+                    known.rcpt.notify.split(',').filter(|word| !asks(word, Event::Success));
+                let others = others.collect::<Vec<_>>().join(",");
+                known.rcpt.notify = if others.is_empty() { "NEVER".to_owned() } else { others };
+            }
+            known.confirms.extend(address.confirms);
             return;
         }
         let place = (address.sender().to_owned(), destination);
@@ -242,7 +328,7 @@ impl Deliveries {
     }
 
     /// Returns the deliveries in the order of their first addresses.
-    fn divided(self) -> Vec<Delivery> {
+    fn divided(self, ret: Option<Ret>) -> Vec<Delivery> {
         let mut places = Vec::from_iter(self.by_place);
         places.sort_unstable_by_key(|(_, delivery)| *delivery);
         let mut deliveries = Vec::with_capacity(places.len());
@@ -258,10 +344,10 @@ impl Deliveries {
             while rest.len() > most {
                 let (destination, return_path) = ((*destination).clone(), return_path.clone());
                 let addresses = rest.by_ref().take(most).collect();
-                deliveries.push(Delivery { destination, return_path, addresses });
+                deliveries.push(Delivery { destination, return_path, addresses, ret });
             }
             let addresses = rest.collect();
-            deliveries.push(Delivery { destination: *destination, return_path, addresses });
+            deliveries.push(Delivery { destination: *destination, return_path, addresses, ret });
         }
         deliveries
     }
@@ -289,11 +375,13 @@ impl<'a> Expanded<'a> {
     }
 
     /// Returns the entry to record, or `None` if another recipient leads to the same list. An error
-    /// says why the message cannot take the expansion.
+    /// says why the message cannot take the expansion. With `confirms`, the first member inherits the
+    /// request for a report of success.
     fn add(
         &mut self,
         from: Expansion,
         into: Vec<String>,
+        confirms: bool,
     ) -> Result<Option<Expand>, (Expansion, String)> {
         if self.now.contains(&from.address) {
             return Ok(None);
@@ -324,10 +412,14 @@ impl<'a> Expanded<'a> {
             if seen.insert(key.clone()) && (own.contains(&key) || self.known.insert(key)) {
                 // A mailing list sends its own notifications (RFC 3461 §5.2.7.3).
                 let keeps = parent.filter(|_| from.errors_to.is_none());
+                let notify = keeps.map_or("", |parent| &parent.notify);
+                let success = confirms && new.is_empty();
+                let envelope = &self.message.envelope;
                 new.push(Recipient {
                     address,
-                    notify: keeps.map(|parent| parent.notify.clone()).unwrap_or_default(),
+                    notify: passed_notify(notify, success, envelope, ReturnPath::Plausible),
                     original: keeps.map(|parent| parent.original.clone()).unwrap_or_default(),
+                    given: String::new(),
                 });
             }
         }
@@ -379,24 +471,6 @@ fn return_path(message: &QueuedMessage, number: u32, target: &Target) -> String 
     }
 }
 
-/// Returns the sender for a recipient: `errors-to` of the nearest list that it comes from, or the
-/// sender of the message.
-pub(crate) fn sender_for(message: &QueuedMessage, number: u32) -> String {
-    let sender = &message.envelope.sender;
-    if sender.is_empty() {
-        return String::new();
-    }
-    let mut number = number;
-    // An expansion always comes from an earlier recipient, so this ends.
-    while let Some(from) = message.expansion_of(number).filter(|from| from.recipient < number) {
-        if let Some(errors_to) = &from.errors_to {
-            return errors_to.clone();
-        }
-        number = from.recipient;
-    }
-    sender.clone()
-}
-
 /// Returns the sender for the next hop, if it is not the return path itself. Addresses of lists in
 /// `errors-to` are our own.
 fn tagged_sender(
@@ -421,30 +495,21 @@ fn tagged_sender(
 }
 
 fn address(
-    message: &QueuedMessage,
-    number: u32,
+    onward: Onward<'_>,
     target: Target,
     key: String,
     return_path: String,
+    confirmed: Option<Confirmed>,
 ) -> (Address, RouteResult) {
-    let recipient = message.recipients.get(number as usize).map(|attempt| &attempt.recipient);
-    // With another sender, the notification options of the original one do not apply (RFC 3461
-    // §5.2.7.3).
-    let recipient =
-        recipient.filter(|_| return_path == message.envelope.sender && !target.is_blind);
-    let unasked = || if target.is_blind { "NEVER".to_owned() } else { String::new() };
     let address = Address {
-        rcpt: Rcpt {
-            address: target.address,
-            notify: recipient.map_or_else(unasked, |to| to.notify.clone()),
-            original: recipient.map(|to| to.original.clone()).unwrap_or_default(),
-        },
+        rcpt: onward.rcpt(&target, &return_path, confirmed),
         key,
-        recipients: vec![number],
+        recipients: vec![onward.number],
         parents: target.parents,
         return_path,
         tagged_sender: None,
         is_blind: target.is_blind,
+        confirms: Vec::from_iter(confirmed),
     };
     (address, target.result)
 }
@@ -479,10 +544,11 @@ mod tests {
                     return_path: "s@b.example".to_owned(),
                     tagged_sender: None,
                     is_blind: false,
+                    confirms: Vec::new(),
                 };
                 deliveries.add(Box::new(destination.clone()), address);
             }
-            let divided = deliveries.divided();
+            let divided = deliveries.divided(None);
             let sizes: Vec<usize> = divided.iter().map(|d| d.addresses.len()).collect();
             assert_eq!(sizes, expected);
             let all = divided.iter().flat_map(|delivery| &delivery.addresses);

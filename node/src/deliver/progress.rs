@@ -93,6 +93,52 @@ impl Known {
         (self.results, self.early)
     }
 
+    /// Adds the progress of another plan, whose deliveries are numbered from `first` on.
+    pub(super) fn merge(&mut self, other: Self, first: usize) {
+        self.results.extend(other.results);
+        self.waiting.extend(other.waiting.into_iter().map(|number| first + number));
+        for (recipient, keys) in other.early.done {
+            self.early.done.entry(recipient).or_default().extend(keys);
+        }
+        self.early.finished.extend(other.early.finished);
+    }
+
+    /// Records the deliveries now, because the end of the attempt has to wait for another plan.
+    pub(super) async fn record_deliveries(
+        &mut self,
+        context: &DeliveryContext,
+        replica: &Arc<Replica>,
+        attempted: &Attempted<'_>,
+        plan: &Plan,
+    ) {
+        let results = self.take_early(attempted);
+        if results.is_empty() {
+            return;
+        }
+        let outcome = attempted.outcome(plan, &results, &self.early);
+        // Only the last outcome finishes recipients, so that it can tell whether the message is complete.
+        let outcome = Outcome { finished: Vec::new(), ..outcome };
+        let outcome = record_early(context, replica, outcome).await;
+        self.recorded(context, attempted, results, outcome);
+    }
+
+    /// Notes the end of [`record_early`]. Results that it could not record wait for the end of the attempt.
+    fn recorded(
+        &mut self,
+        context: &DeliveryContext,
+        attempted: &Attempted<'_>,
+        results: Vec<Result>,
+        outcome: Option<Outcome>,
+    ) {
+        match outcome {
+            Some(outcome) => {
+                context.log(attempted, &results);
+                self.early.add(outcome);
+            }
+            None => self.results.extend(results),
+        }
+    }
+
     fn ended(&mut self, attempted: &Attempted<'_>, plan: &Plan, number: usize, is: DeliveryResult) {
         self.running -= 1;
         match (is, plan.deliveries.get(number)) {
@@ -173,19 +219,20 @@ pub(super) async fn transmit(
             }
         };
         let step = tokio::select! {
-            step = steps.next() => step,
-            () = gathered => {
-                gather = None;
-                let attempted = context.attempted(message, routing);
-                if known.has_early(&attempted) {
-                    recording = Some(context.parts.clock.instant());
-                    let results = known.take_early(&attempted);
-                    let outcome = attempted.outcome(plan, &results, &known.early);
-                    steps.push(record_early(context, replica, results, outcome).boxed());
-                }
-                continue;
-            }
-        };
+                    step = steps.next() => step,
+                    () = gathered => {
+                        gather = None;
+                        let attempted = context.attempted(message, routing);
+                        if known.has_early(&attempted) {
+                            recording = Some(context.parts.clock.instant());
+                            let results = known.take_early(&attempted);
+                            let outcome = attempted.outcome(plan, &results, &known.early);
+                            let recorded = record_early(context, replica, outcome);
+        steps.push(recorded.map(|outcome| Step::Recorded(results, outcome)).boxed());
+                        }
+                        continue;
+                    }
+                };
         match step {
             None => return known,
             Some(Step::Ended(number, result)) => {
@@ -204,13 +251,7 @@ pub(super) async fn transmit(
                     let took = context.parts.clock.instant().saturating_duration_since(since);
                     pause = (took * OUTCOME_PAUSE_FACTOR).clamp(OUTCOME_GATHER, OUTCOME_GATHER_MAX);
                 }
-                match outcome {
-                    Some(outcome) => {
-                        context.log(&context.attempted(message, routing), &results);
-                        known.early.add(outcome);
-                    }
-                    None => known.results.extend(results),
-                }
+                known.recorded(context, &context.attempted(message, routing), results, outcome);
             }
         }
         if gather.is_none() && recording.is_none() {
@@ -222,18 +263,18 @@ pub(super) async fn transmit(
     }
 }
 
+/// Records a partial outcome, and returns it unless that has failed.
 async fn record_early(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
-    results: Vec<Result>,
     outcome: Outcome,
-) -> Step {
+) -> Option<Outcome> {
     let outcome = Outcome { partial: true, ..outcome };
     let recorded = record(replica, &*context.parts.forward, outcome.clone()).await;
     if let Err(why) = &recorded {
         warn!(id = %outcome.message, "cannot record an early result: {why}");
     }
-    Step::Recorded(results, recorded.is_ok().then_some(outcome))
+    recorded.is_ok().then_some(outcome)
 }
 
 /// Results of the addresses that routing itself decided.

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use async_trait::async_trait;
 use ppsw_base::{Envelope, MessageId, Recipient, UnixMs};
-use ppsw_mail::message::bounce::Excerpt;
+use ppsw_mail::message::bounce::ReturnPath;
 use ppsw_policy::{
     Options,
     retry::{DeliveryError, RetryRule},
@@ -17,7 +17,7 @@ use ppsw_mail::smtp::{ServerReply, scope::Step};
 use ppsw_policy::retry::Cause;
 
 use super::*;
-use crate::deliver::plan::plan;
+use crate::deliver::{plan::plan, reports::Original};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -122,7 +122,8 @@ async fn reported(
     assert_eq!(results.len(), 1);
     let mut outcome = attempted.outcome(&plan, &results, &Early::default());
     let wanted = attempted.reports(&results);
-    attempted.attach(&mut outcome, wanted, &Excerpt::default(), &|| Some(message.id)).unwrap();
+    let original = Original { start: Vec::new(), is_whole: true, path: ReturnPath::Plausible };
+    attempted.attach(&mut outcome, wanted, &original, &|| Some(message.id)).unwrap();
     let Some(report) = outcome.creates.pop() else { return Default::default() };
     let text = String::from_utf8(report.content().unwrap().to_vec()).unwrap();
     let field = |name: &str| {

@@ -1,4 +1,4 @@
-//! Turns the answers of an attempt into its outcome: verdicts, bounces, warnings.
+//! Turns the answers of an attempt into its outcome.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -6,20 +6,17 @@ use std::{
     time::Duration,
 };
 
-use ppsw_base::{MessageId, PartitionId, Reason, UnixMs};
+use ppsw_base::{PartitionId, Reason, UnixMs};
 use ppsw_control::ActiveRules;
 use ppsw_mail::{
-    message::{
-        Status,
-        bounce::{Excerpt, Kind, Report, Reported, divide, wants_warning},
-    },
+    message::{Status, bounce::Kind},
     smtp::ServerReply,
 };
 use ppsw_policy::{
     retry::{Cause, DeliveryError},
     route::Protocol,
 };
-use ppsw_spool::queue::{Created, Delivered, Outcome, QueuedMessage, Verdict};
+use ppsw_spool::queue::{Delivered, Outcome, QueuedMessage, Verdict};
 
 use super::{
     grace::{extension, extra_wait},
@@ -142,22 +139,6 @@ pub(crate) struct Early {
     pub(crate) finished: BTreeSet<u32>,
 }
 
-/// A report that must be sent.
-#[derive(Debug)]
-pub(crate) struct Wanted {
-    kind: Kind,
-    to: String,
-    recipients: Vec<ReportedAddress>,
-}
-
-/// An address in a report, with the number of its recipient and its key in the outcome.
-type ReportedAddress = (Reported, (u32, String));
-
-/// A report cannot be created, so the result that needs it must not be recorded.
-#[derive(Debug, thiserror::Error)]
-#[error("this node cannot create a report, because its number does not fit into message ids")]
-pub(crate) struct NoId;
-
 impl Attempted<'_> {
     /// How old the message is.
     pub(crate) fn age(&self) -> Duration {
@@ -165,7 +146,7 @@ impl Attempted<'_> {
     }
 
     /// The age by which the message is retried, reported as delayed, or given up.
-    fn known_age(&self) -> Duration {
+    pub(super) fn known_age(&self) -> Duration {
         if self.knows_age { self.age() } else { Duration::ZERO }
     }
 
@@ -180,7 +161,7 @@ impl Attempted<'_> {
     }
 
     /// Whether the message is itself a bounce, so that nobody is told of its failure.
-    fn is_bounce(&self) -> bool {
+    pub(super) fn is_bounce(&self) -> bool {
         self.message.envelope.sender.is_empty()
     }
 
@@ -359,58 +340,6 @@ impl Attempted<'_> {
         })
     }
 
-    /// Returns the reports that the results require (RFC 3461 §4.1 for `NOTIFY`), one for each kind
-    /// and addressee.
-    pub(crate) fn reports(&self, results: &[Result]) -> Vec<Wanted> {
-        if self.is_bounce() {
-            return Vec::new();
-        }
-        let warn = !self.message.warned && self.known_age() >= self.routing.options().delay_warning;
-        let (mut failed, mut late) = (BTreeMap::new(), BTreeMap::new());
-        let mut successes: BTreeMap<Kind, BTreeMap<String, Vec<ReportedAddress>>> = BTreeMap::new();
-        for result in results {
-            if result.address.return_path.is_empty() || result.address.is_blind {
-                // Nobody wants reports after `errors-to=""`, and one would reveal a blind copy.
-                continue;
-            }
-            for recipient in &result.address.recipients {
-                let Some(attempt) = self.message.recipients.get(*recipient as usize) else {
-                    continue;
-                };
-                let asked = |what| asks(&attempt.recipient.notify, what);
-                let list: &mut BTreeMap<String, Vec<ReportedAddress>> =
-                    match (&result.verdict, result.success) {
-                        (Verdict::Failed, _) if asked("FAILURE") => &mut failed,
-                        (Verdict::Deferred { .. }, _) if warn && asked("DELAY") => &mut late,
-                        (Verdict::Delivered, Some(kind)) if asked("SUCCESS") => {
-                            successes.entry(kind).or_default()
-                        }
-                        _ => continue,
-                    };
-                let reported = Reported {
-                    recipient: attempt.recipient.address.clone(),
-                    original: attempt.recipient.original.clone(),
-                    address: result.address.rcpt.address.clone(),
-                    text: result.text.clone(),
-                    status: result.status,
-                    remote: result.host.as_ref().map(|host| host.name.clone()),
-                    reply: result.reply.as_ref().map(|reply| printable(&reply.to_string())),
-                    output: result.output.clone(),
-                };
-                let subject = (reported, (*recipient, result.address.key.clone()));
-                list.entry(result.address.return_path.clone()).or_default().push(subject);
-            }
-        }
-        let until = self.give_up_time(&late);
-        let of = |kind: Kind, lists: BTreeMap<String, Vec<ReportedAddress>>| {
-            lists.into_iter().map(move |(to, recipients)| Wanted { kind, to, recipients })
-        };
-        of(Kind::Failed, failed)
-            .chain(of(Kind::Delayed { until }, late))
-            .chain(successes.into_iter().flat_map(|(kind, lists)| of(kind, lists)))
-            .collect()
-    }
-
     /// Returns when the message will be given up. `None` for a bounce whose last error has no
     /// status code: permanent and temporary errors end it at different times.
     pub(crate) fn expiry(&self) -> Option<UnixMs> {
@@ -427,62 +356,6 @@ impl Attempted<'_> {
         let extended = self.outage_end.plus(extension(age));
         let expiry = self.message.envelope.received.plus(age).max(extended);
         Some(self.soft_bounce_until().map_or(expiry, |until| until.max(expiry)))
-    }
-
-    /// Returns when the last of the delayed recipients will be given up.
-    fn give_up_time(&self, late: &BTreeMap<String, Vec<ReportedAddress>>) -> UnixMs {
-        let longest = late
-            .values()
-            .flatten()
-            .map(|(reported, _)| {
-                self.routing.retry(&reported.address, &DeliveryError::default()).expires_after()
-            })
-            .max()
-            .unwrap_or_default();
-        self.message.envelope.received.plus(longest)
-    }
-
-    /// Adds reports to an outcome. `excerpt` is the beginning of the message.
-    pub(crate) fn attach(
-        &self,
-        outcome: &mut Outcome,
-        wanted: Vec<Wanted>,
-        excerpt: &Excerpt,
-        new_id: &dyn Fn() -> Option<MessageId>,
-    ) -> std::result::Result<(), NoId> {
-        let options = self.routing.options();
-        for Wanted { kind, to, recipients } in wanted {
-            if matches!(kind, Kind::Delayed { .. }) {
-                // Also if the sender wants no warning: this is decided once.
-                outcome.warned = true;
-                if !wants_warning(&excerpt.bytes) {
-                    continue;
-                }
-            }
-            let (recipients, keys): (Vec<Reported>, Vec<_>) = recipients.into_iter().unzip();
-            let mut keys = keys.into_iter();
-            for recipients in divide(&recipients) {
-                let id = new_id().ok_or(NoId)?;
-                let report = Report {
-                    kind,
-                    id,
-                    to: &to,
-                    reporter: self.name,
-                    domain: &options.qualify_domain,
-                    reply_to: options.errors_reply_to.as_deref(),
-                    about: self.message.id,
-                    envelope: &self.message.envelope,
-                    recipients,
-                    excerpt,
-                    now: self.now,
-                };
-                let (envelope, content) = report.to_message();
-                let mut created = Created::new(id, envelope, content);
-                created.about = keys.by_ref().take(recipients.len()).collect();
-                outcome.creates.push(created);
-            }
-        }
-        Ok(())
     }
 }
 
@@ -504,17 +377,9 @@ fn status_of(cause: Cause) -> Status {
         Cause::NoRoute => Status::UNROUTEABLE.in_class(4),
         Cause::Utf8 => Status::NO_UTF8,
         Cause::RequireTls => Status::NO_REQUIRETLS.in_class(4),
+        Cause::Size => Status::TOO_LARGE.in_class(4),
         Cause::Reply { .. } | Cause::Throttled { .. } | Cause::Other => Status::NETWORK,
     }
-}
-
-/// Whether `NOTIFY` asks for reports of a kind. Without `NOTIFY`, senders hear of failures and
-/// delays.
-fn asks(notify: &str, what: &str) -> bool {
-    if notify.is_empty() {
-        return what != "SUCCESS";
-    }
-    notify.split(',').any(|word| word.trim().eq_ignore_ascii_case(what))
 }
 
 /// Value of a metric's label `result`.

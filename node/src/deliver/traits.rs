@@ -9,20 +9,26 @@ use ppsw_base::{
 };
 use ppsw_control::Verb;
 use ppsw_lists::List;
-use ppsw_mail::{AddrSpec, message::Authors};
+use ppsw_mail::{
+    AddrSpec,
+    message::{Authors, bounce::ReturnPath},
+};
 use ppsw_policy::{
     Configuration, Options,
     dns::Dns,
     offline::changed_targets,
     retry::{DeliveryError, RULE_OTHERS, RULE_OURS, RetryRule},
-    route::{MessageContext, QueuedRecipient, Target, route_recipients},
+    route::{MessageContext, QueuedRecipient, Target, route_recipients, route_recipients_until},
 };
 use ppsw_proto::control as pb;
 use ppsw_spool::{
     log::LogError,
     queue::{BodyReader, Created, Outcome, QueuedMessage, Replica, Spool},
 };
-use tokio::sync::{mpsc, watch};
+use tokio::{
+    sync::{mpsc, watch},
+    time::Instant,
+};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::{
@@ -51,6 +57,19 @@ pub trait Queues: Send + Sync + 'static {
 pub trait Routing: Send + Sync + 'static {
     /// See [`route_recipients`]; `numbers` are the indexes of recipients.
     async fn route(&self, message: &QueuedMessage, numbers: &[u32]) -> Vec<Vec<Target>>;
+    /// Like [`Self::route`], but leaves out the final addresses whose lookups take longer than `limit`.
+    async fn route_within(
+        &self,
+        _message: &QueuedMessage,
+        _numbers: &[u32],
+        _limit: Duration,
+    ) -> Vec<Vec<Target>> {
+        Vec::new()
+    }
+    /// Judges whether the return path may be forged, with an SPF check if necessary.
+    async fn return_path(&self, envelope: &Envelope) -> ReturnPath {
+        provenance::return_path(envelope).unwrap_or(ReturnPath::Plausible)
+    }
     /// Returns the standing rule of the grace period that belongs to this version, if there is one.
     fn grace_rule(&self) -> Option<u64> {
         None
@@ -312,26 +331,65 @@ impl Router for ConfiguredRouter {
     }
 }
 
+impl Configured {
+    /// Returns where domains publish their demands for TLS, unless these do not apply to the message.
+    fn publications(&self, envelope: &Envelope) -> Option<Publications<'_>> {
+        let (sts, _) = self.sts.as_ref().filter(|_| envelope.tls != TlsDemand::Optional)?;
+        Some(Publications { dns: &*self.dns, sts })
+    }
+}
+
+/// Whether a message must not be sent without verified TLS. Nobody would hear that a bounce has failed
+/// (RFC 8689 §4.2.1, §5).
+fn requires_tls(envelope: &Envelope) -> bool {
+    envelope.tls == TlsDemand::Required && !envelope.sender.is_empty()
+}
+
+/// Returns the context for routing a message now, which may be to its content filter.
+fn delivery_context(message: &QueuedMessage) -> MessageContext<'_> {
+    let awaits_filter = provenance::awaits_filter(&message.envelope);
+    MessageContext { awaits_filter, ..context_of(message) }
+}
+
 #[async_trait]
 impl Routing for Configured {
     async fn route(&self, message: &QueuedMessage, numbers: &[u32]) -> Vec<Vec<Target>> {
         let envelope = &message.envelope;
-        let awaits_filter = provenance::awaits_filter(envelope);
-        let context = MessageContext { awaits_filter, ..context_of(message) };
+        let context = delivery_context(message);
         let recipients = recipients_of(message, numbers);
         let routes = self.configuration.routes();
         let mut routed = route_recipients(routes, &*self.dns, &context, &recipients).await;
-        if let Some((sts, sessions)) = &self.sts
-            && envelope.tls != TlsDemand::Optional
+        if let Some((publications, (sts, sessions))) =
+            self.publications(envelope).zip(self.sts.as_ref())
         {
-            // Nobody would hear that a bounce has failed (RFC 8689 §4.2.1, §5).
-            let required = envelope.tls == TlsDemand::Required && !envelope.sender.is_empty();
-            let publications = Publications { dns: &*self.dns, sts };
-            for failure in publications.secure(&mut routed, required).await {
+            for failure in publications.secure(&mut routed, requires_tls(envelope)).await {
                 sessions.count_policy_failure(&failure, sts.now());
             }
         }
         routed
+    }
+    async fn route_within(
+        &self,
+        message: &QueuedMessage,
+        numbers: &[u32],
+        limit: Duration,
+    ) -> Vec<Vec<Target>> {
+        let envelope = &message.envelope;
+        let context = delivery_context(message);
+        let recipients = recipients_of(message, numbers);
+        let routes = self.configuration.routes();
+        let deadline = Instant::now() + limit / 2;
+        let routed =
+            route_recipients_until(routes, &*self.dns, &context, &recipients, deadline).await;
+        match self.publications(envelope) {
+            Some(publications) => {
+                publications.secure_within(routed, requires_tls(envelope), limit / 2).await
+            }
+            None => routed,
+        }
+    }
+    async fn return_path(&self, envelope: &Envelope) -> ReturnPath {
+        provenance::checked_return_path(&self.dns, envelope).await
     }
     fn grace_rule(&self) -> Option<u64> {
         self.grace.as_ref().map(|grace| grace.suspension.rule)

@@ -14,7 +14,13 @@ use ppsw_healing::{
     detours::{Detours, Ends},
     paths::Path,
 };
-use ppsw_mail::{AddrSpec, message::Status};
+use ppsw_mail::{
+    AddrSpec,
+    message::{
+        Status,
+        bounce::{Event, asks},
+    },
+};
 use ppsw_policy::{
     retry::{Cause, DeliveryError, RetryRule},
     route::{Destination, Protocol, Tls},
@@ -257,6 +263,8 @@ impl Transmitter {
                     let host = Some(candidate.clone());
                     let mx = Some(candidate.mx);
                     let encryption = encryption.clone();
+                    let notifies =
+                        notifies && asks(&what.recipients[*index].notify, Event::Success);
                     sent[*index].hear(Sent {
                         host,
                         mx,

@@ -121,7 +121,7 @@ mod tests {
             client: ClientOptions::default(),
             program: None,
         };
-        Delivery { destination, return_path: String::new(), addresses: Vec::new() }
+        Delivery { destination, return_path: String::new(), addresses: Vec::new(), ret: None }
     }
 
     #[test]

@@ -11,7 +11,8 @@ use ppsw_spool::{
 
 use super::{
     context::DeliveryContext,
-    plan::{Address, sender_for},
+    notifications::sender_for,
+    plan::Address,
     result::{Early, Result as Judged},
 };
 use crate::{
@@ -181,6 +182,7 @@ fn judged(message: &QueuedMessage, number: u32, text: &str) -> Judged {
         return_path: sender_for(message, number),
         tagged_sender: None,
         is_blind: false,
+        confirms: Vec::new(),
     };
     Judged::without_host(address, Verdict::Failed, text.to_owned())
 }

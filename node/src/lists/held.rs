@@ -10,6 +10,7 @@ use ppsw_manage::Decision;
 use ppsw_spool::queue::{Created, QueuedMessage, Replica};
 
 use super::{Job, ListDeps, content::Head};
+use crate::auth::provenance::is_verified_post;
 use crate::auth::provenance::kind_of;
 
 /// Purpose of the tokens in moderation addresses.
@@ -107,11 +108,12 @@ impl ListDeps {
         let is_list = |author: &str| AddrSpec::new(author).is_spelled_like(&list.address());
         let author = post.authors.first().filter(|author| !is_list(author));
         let to = author.unwrap_or(&message.envelope.sender);
+        let subject = is_verified_post(&message.envelope).then_some(post.subject.as_str());
         let notice = match verb {
-            Verb::Reject { explanation } => Notice::rejected(&list, to, &post.subject, explanation),
+            Verb::Reject { explanation } => Notice::rejected(&list, to, subject, explanation),
             // Most posts that expire are spam with a forged author.
             _ if !self.may_reply_to(&AddrSpec::new(to).key()).await => return Ok(Some(Vec::new())),
-            _ => Notice::expired(&list, to, &post.subject, why),
+            _ => Notice::expired(&list, to, subject, why),
         };
         Ok(Some(vec![self.write(replica, &list, &notice).await?]))
     }

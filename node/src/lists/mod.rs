@@ -40,7 +40,10 @@ use ppsw_spool::queue::{Created, QueuedMessage, Replica, Spool};
 use tokio::sync::watch;
 
 use crate::{
-    auth::{provenance::kind_of, sign},
+    auth::{
+        provenance::{is_verified_post, kind_of},
+        sign,
+    },
     client::{diagnostic::Diagnostic, envelope::RecipientResult, traits::Whole},
     deliver::{
         derived::derive,
@@ -332,7 +335,11 @@ impl Job<'_> {
             nul_count: old.nul_count,
             message_id_field: old.message_id_field.clone(),
             received_count: old.received_count,
-            provenance: Some(Provenance { kind: SenderKind::ListPost, ..Provenance::default() }),
+            provenance: Some(Provenance {
+                kind: SenderKind::ListPost,
+                is_verified_post: is_verified_post(old),
+                ..Provenance::default()
+            }),
             ..Envelope::default()
         }
     }

@@ -14,7 +14,7 @@ use ppsw_mail::{
 use super::{Job, author, content::Copy, discarded, done, held::quarantine, moderators::Held};
 use crate::{
     auth::{
-        provenance::{inferred, signing_domain},
+        provenance::{inferred, is_verified_post, signing_domain},
         sign::{Form, SharedHash, Signer, sign},
     },
     client::{diagnostic::Diagnostic, envelope::RecipientResult},
@@ -87,7 +87,9 @@ impl Job<'_> {
             && self.may_reply_to(author).await
         {
             let decide = self.decision_address(copy)?;
-            let notice = Notice::large(&self.list, author, *members, &self.received, decide);
+            let is_verified = is_verified_post(&self.message.envelope);
+            let subject = is_verified.then_some(self.received.subject.as_str());
+            let notice = Notice::large(&self.list, author, *members, subject, decide);
             return self.send(&notice).await;
         }
         self.tell_moderators(copy, Held::Post { why }).await

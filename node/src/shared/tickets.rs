@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use ppsw_base::{Envelope, MutexExt as _, Origin, Provenance, TlsDemand};
+use ppsw_base::{Envelope, MutexExt as _, Origin, Provenance, Recipient, TlsDemand};
 use ppsw_mail::{AddrSpec, message::TICKET_FIELD};
 
 /// The facts about a message that SMTP cannot carry through a filter.
@@ -19,12 +19,13 @@ pub(crate) struct Original {
     pub(crate) provenance: Provenance,
     pub(crate) tls: TlsDemand,
     sender: String,
-    recipients: Vec<String>,
+    /// Each with the address that the sender has used for it.
+    recipients: Vec<Recipient>,
 }
 
 impl Original {
     /// Describes a message for those recipients that go to the filter together.
-    pub(crate) fn new(envelope: &Envelope, recipients: Vec<String>) -> Self {
+    pub(crate) fn new(envelope: &Envelope, recipients: Vec<Recipient>) -> Self {
         Self {
             origin: envelope.origin.clone(),
             provenance: envelope.provenance.clone().unwrap_or_default(),
@@ -35,7 +36,11 @@ impl Original {
     }
 
     pub(crate) fn is_for(&self, address: &str) -> bool {
-        self.recipients.iter().any(|known| AddrSpec::new(known).is_same(address))
+        self.recipient(address).is_some()
+    }
+
+    pub(crate) fn recipient(&self, address: &str) -> Option<&Recipient> {
+        self.recipients.iter().find(|known| AddrSpec::new(&known.address).is_same(address))
     }
 
     pub(crate) fn is_from(&self, address: &str) -> bool {
@@ -98,7 +103,8 @@ mod tests {
     #[test]
     fn ticket_is_valid_on_one_node_during_one_transaction() {
         let tickets = Tickets::default();
-        let ticket = tickets.issue(Original::new(&Envelope::default(), vec!["a@x".to_owned()]));
+        let recipient = Recipient { address: "a@x".to_owned(), ..Recipient::default() };
+        let ticket = tickets.issue(Original::new(&Envelope::default(), vec![recipient]));
         let field = ticket.field("one");
         let value = &field[TICKET_FIELD.len() + 1..];
         let original = tickets.find(value, "one").unwrap().unwrap();

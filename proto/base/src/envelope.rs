@@ -44,8 +44,8 @@ pub struct Envelope {
     pub smtputf8: bool,
     /// NUL bytes in the content.
     pub nul_count: u64,
-    /// `RET=` of MAIL: true for HDRS.
-    pub return_headers_only: bool,
+    /// `RET=` of MAIL, if it was given.
+    pub ret: Option<Ret>,
     /// `ENVID=` of MAIL, as given (xtext).
     pub envelope_id: String,
     /// `Message-ID` field's value for the log, cut at 256 bytes; empty if none.
@@ -57,6 +57,34 @@ pub struct Envelope {
     pub tls: TlsDemand,
     /// `None` if a node of version 0.2.0 or older has accepted or rewritten the message.
     pub provenance: Option<Provenance>,
+}
+
+/// The part of a message that its sender wants to get back if it fails (RFC 3461 §4.3).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ret {
+    Full,
+    Headers,
+}
+
+impl Ret {
+    /// Reads the two flags by which stored envelopes express this.
+    #[must_use]
+    pub const fn from_flags(headers_only: bool, full: bool) -> Option<Self> {
+        match (headers_only, full) {
+            (true, _) => Some(Self::Headers),
+            (false, true) => Some(Self::Full),
+            (false, false) => None,
+        }
+    }
+
+    /// Returns the value of the parameter.
+    #[must_use]
+    pub const fn word(self) -> &'static str {
+        match self {
+            Self::Full => "FULL",
+            Self::Headers => "HDRS",
+        }
+    }
 }
 
 /// Demand of the sender for TLS on the way to the recipients (RFC 8689).
@@ -96,6 +124,16 @@ pub struct Recipient {
     pub notify: String,
     /// `ORCPT=` as given, empty if absent.
     pub original: String,
+    /// The address in RCPT, if a rule or a filter has replaced it. Otherwise empty.
+    pub given: String,
+}
+
+impl Recipient {
+    /// Returns the address that the sender has used.
+    #[must_use]
+    pub fn as_given(&self) -> &str {
+        if self.given.is_empty() { &self.address } else { &self.given }
+    }
 }
 
 /// One expansion of a recipient into others.

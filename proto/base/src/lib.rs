@@ -16,7 +16,7 @@ mod sync;
 pub mod units;
 
 pub use clock::{Clock, SystemClock, UnixMs};
-pub use envelope::{Envelope, Expansion, Origin, Quarantine, Recipient, TlsDemand};
+pub use envelope::{Envelope, Expansion, Origin, Quarantine, Recipient, Ret, TlsDemand};
 pub use glob::Glob;
 pub use ids::{MessageId, NODE_IN_ID_MAX, NodeId, PartitionId};
 pub use provenance::{AuthResult, Authentication, FilterVerdict, Provenance, SenderKind};

@@ -66,6 +66,8 @@ pub struct Provenance {
     pub filters: FilterVerdict,
     /// The message has come back from a content filter, so it does not go there again.
     pub is_reinjected: bool,
+    /// For a list's copy of a post: neither the author nor the return path of the post is forged.
+    pub is_verified_post: bool,
 }
 
 impl SenderKind {

@@ -2647,6 +2647,8 @@ pub struct Envelope {
     /// An encoded ppsw.queue.v1.Provenance.
     #[prost(bytes = "bytes", optional, tag = "14")]
     pub provenance: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "15")]
+    pub return_full: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EnvelopeRecipient {
@@ -2656,6 +2658,8 @@ pub struct EnvelopeRecipient {
     pub notify: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub original: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub given: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Origin {

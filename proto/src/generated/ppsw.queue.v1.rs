@@ -357,6 +357,9 @@ pub struct Envelope {
     /// ignore it, so it needs no new version of the entry.
     #[prost(message, optional, tag = "15")]
     pub provenance: ::core::option::Option<Provenance>,
+    /// The sender has given RET=FULL. Releases before 0.5.0 ignore it.
+    #[prost(bool, tag = "16")]
+    pub return_full: bool,
 }
 /// The facts about who sent a message.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -376,6 +379,9 @@ pub struct Provenance {
     /// The message has come back from a content filter, so it does not go there again.
     #[prost(bool, tag = "6")]
     pub is_reinjected: bool,
+    /// For a list's copy of a post: neither the author nor the return path of the post is forged.
+    #[prost(bool, tag = "7")]
+    pub is_verified_post: bool,
 }
 /// The results of sender authentication that this cluster has computed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -414,6 +420,9 @@ pub struct Recipient {
     pub notify: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub original: ::prost::alloc::string::String,
+    /// The address in RCPT, if a rule or a filter has replaced it. Releases before 0.5.0 ignore it.
+    #[prost(string, tag = "4")]
+    pub given: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Origin {

@@ -41,7 +41,15 @@ twins!(write_auth, read_auth, AuthResult: None, Pass, Fail, SoftFail, Neutral, T
 twins!(write_verdict, read_verdict, FilterVerdict: Unchecked, Clean, Spam, Malware);
 
 pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
-    let Provenance { kind, author, signs, authentication, filters, is_reinjected } = provenance;
+    let Provenance {
+        kind,
+        author,
+        signs,
+        authentication,
+        filters,
+        is_reinjected,
+        is_verified_post,
+    } = provenance;
     let authentication = authentication.map(|found| pb::Authentication {
         spf: write_auth(found.spf),
         dkim: write_auth(found.dkim),
@@ -50,7 +58,15 @@ pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
         results: found.results,
     });
     let filters = write_verdict(filters);
-    pb::Provenance { kind: write_kind(kind), author, signs, authentication, filters, is_reinjected }
+    pb::Provenance {
+        kind: write_kind(kind),
+        author,
+        signs,
+        authentication,
+        filters,
+        is_reinjected,
+        is_verified_post,
+    }
 }
 
 pub(super) fn read_provenance(stored: pb::Provenance) -> Provenance {
@@ -63,8 +79,8 @@ pub(super) fn read_provenance(stored: pb::Provenance) -> Provenance {
         arc: read_auth(found.arc()),
         results: found.results,
     });
-    let pb::Provenance { author, signs, is_reinjected, .. } = stored;
-    Provenance { kind, author, signs, authentication, filters, is_reinjected }
+    let pb::Provenance { author, signs, is_reinjected, is_verified_post, .. } = stored;
+    Provenance { kind, author, signs, authentication, filters, is_reinjected, is_verified_post }
 }
 
 #[cfg(test)]
@@ -86,6 +102,7 @@ mod tests {
             }),
             filters: FilterVerdict::Spam,
             is_reinjected: false,
+            is_verified_post: false,
         };
         let bytes = b"\x08\x02\x12\x03a@b\x18\x01\x22\x0c\x08\x03\x10\x01\x18\x06\x20\x02\x2a\x02mx\x28\x02";
         assert_eq!(decode_provenance(bytes).unwrap(), provenance);

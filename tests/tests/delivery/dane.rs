@@ -253,7 +253,7 @@ fn records_and_senders_decide_about_tls() {
         postfix
             .mail("a")
             .iter()
-            .find(|text| field(text, "X-Failed-Recipients").is_some())
+            .find(|text| String::from_utf8_lossy(text).contains("Action: failed"))
             .map(|_| ())
     });
 }

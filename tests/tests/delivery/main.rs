@@ -8,6 +8,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod bounces;
 mod crashes;
 mod dane;
 mod dmarc_reports;

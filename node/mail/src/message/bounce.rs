@@ -4,8 +4,16 @@
 //! Libraries that build MIME messages do not support `multipart/report`, and the size of every part
 //! must be bounded here.
 
-use std::fmt::Write;
+mod conceal;
+mod entitlement;
+mod returned;
 
+use std::{
+    fmt::Write,
+    hash::{DefaultHasher, Hash, Hasher},
+};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use ppsw_base::{Envelope, MessageId, UnixMs};
 
@@ -13,18 +21,11 @@ use super::{
     HeaderBuilder, OwnMessage, Status, field_values, header_and_body, plain, rfc5322_date, xtext,
 };
 
-/// Longest bounce or warning. It is part of the log entry of an outcome, which reserves this much
-/// space for it.
-pub const BOUNCE_BYTES_MAX: usize = 64 * 1024;
+pub use entitlement::{Event, Extent, ReturnPath, asks, entitlement, passed_notify, passed_ret};
+pub use returned::{RETURNED_HEADER_BYTES_MAX, RETURNED_MESSAGE_BYTES_MAX, Returned};
 
-/// Part of [`BOUNCE_BYTES_MAX`] for the returned original.
-pub const BOUNCE_RETURN_BYTES_MAX: usize = 24 * 1024;
-
-/// Part of [`BOUNCE_BYTES_MAX`] for the failed recipients. If they need more, several bounces are
-/// sent.
-const BOUNCE_RECIPIENTS_BYTES_MAX: usize = 32 * 1024;
-
-const _: () = assert!(BOUNCE_RETURN_BYTES_MAX + BOUNCE_RECIPIENTS_BYTES_MAX < BOUNCE_BYTES_MAX);
+/// Space for the recipients in one report. If they need more, several reports are sent.
+const RECIPIENTS_BYTES_MAX: usize = 32 * 1024;
 
 /// Lines are wrapped at this length, unless a single word is longer.
 const LINE_BYTES: usize = 76;
@@ -46,17 +47,31 @@ pub enum Kind {
     Relayed,
     /// Delivered to a mailbox or program, and the sender asked for a notification.
     Delivered,
+    /// Accepted for an alias with several members, and the sender asked for a notification (RFC 3461
+    /// §5.2.7.3).
+    Expanded,
+}
+
+impl Kind {
+    #[must_use]
+    pub const fn event(self) -> Event {
+        match self {
+            Self::Failed => Event::Failure,
+            Self::Delayed { .. } => Event::Delay,
+            Self::Relayed | Self::Delivered | Self::Expanded => Event::Success,
+        }
+    }
 }
 
 /// One recipient of the report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reported {
-    /// The address that the sender gave.
+    /// The address that the reader of the report knows.
     pub recipient: String,
     /// Value of `ORCPT=`, empty if there was none.
     pub original: String,
-    /// The address after routing.
-    pub address: String,
+    /// The result belongs to another address, to which this one leads. See [`Self::concealing`].
+    pub is_forwarded: bool,
     /// Reply of the next hop, or our own reason.
     pub text: String,
     pub status: Status,
@@ -66,16 +81,6 @@ pub struct Reported {
     pub reply: Option<String>,
     /// Output of the program, empty if it is not to be returned.
     pub output: String,
-}
-
-/// The part of the original message that the report returns.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Excerpt {
-    pub bytes: Vec<u8>,
-    /// Only the header is returned.
-    pub headers_only: bool,
-    /// The original is longer than `bytes`.
-    pub cut: bool,
 }
 
 /// A report about one message.
@@ -95,7 +100,7 @@ pub struct Report<'a> {
     pub about: MessageId,
     pub envelope: &'a Envelope,
     pub recipients: &'a [Reported],
-    pub excerpt: &'a Excerpt,
+    pub returned: &'a Returned,
     pub now: UnixMs,
 }
 
@@ -105,19 +110,17 @@ pub fn divide(recipients: &[Reported]) -> Vec<&[Reported]> {
     let mut out = Vec::new();
     let (mut start, mut bytes) = (0, 0);
     for (index, recipient) in recipients.iter().enumerate() {
-        // Each recipient appears in the text, in the status part, and (the first ones) in
-        // `X-Failed-Recipients`. In the status part, a text that is not ASCII may be three times as
-        // long.
+        // Each recipient appears in the text and in the status part, where a text that is not ASCII
+        // may be three times as long.
         let diagnostic = recipient.reply.as_ref().unwrap_or(&recipient.text);
         let copies = if diagnostic.is_ascii() { 1 } else { 3 };
         let more = recipient.text.len()
             + copies * diagnostic.len()
-            + 2 * recipient.address.len()
-            + 3 * recipient.recipient.len()
+            + 2 * recipient.recipient.len()
             + recipient.original.len()
             + 2 * recipient.output.len()
-            + 300;
-        if index > start && bytes + more > BOUNCE_RECIPIENTS_BYTES_MAX {
+            + 400;
+        if index > start && bytes + more > RECIPIENTS_BYTES_MAX {
             out.push(&recipients[start..index]);
             (start, bytes) = (index, 0);
         }
@@ -146,7 +149,7 @@ impl Report<'_> {
             Kind::Failed => "Mail delivery failed: returning message to sender",
             Kind::Delayed { .. } => &format!("Warning: message {} is delayed", self.about),
             Kind::Relayed => "Mail delivered to the next server",
-            Kind::Delivered => "Mail delivered",
+            Kind::Delivered | Kind::Expanded => "Mail delivered",
         };
         let Self { id, now, reporter: host_name, to, reply_to, .. } = *self;
         let from = ("Mail Delivery System", &*format!("Mailer-Daemon@{}", self.domain));
@@ -157,11 +160,13 @@ impl Report<'_> {
     }
 
     fn render(&self, mut header: HeaderBuilder) -> Vec<u8> {
-        let original: Vec<u8> =
-            self.excerpt.bytes.iter().copied().filter(|byte| *byte != 0).collect();
         let mut boundary = format!("report-{}", self.id);
-        while contains(&original, boundary.as_bytes()) {
-            boundary.push('x');
+        let original = self.returned.bytes();
+        if memchr::memmem::find(original, boundary.as_bytes()).is_some() {
+            // The sender has guessed the id, but a text cannot contain its own hash.
+            let mut hasher = DefaultHasher::new();
+            original.hash(&mut hasher);
+            let _ = write!(boundary, "-{:x}", hasher.finish());
         }
         self.add_fields(&mut header, &boundary);
         let mut out = header.body("This is a message in MIME format: a delivery report.\r\n");
@@ -176,24 +181,39 @@ impl Report<'_> {
             };
         out +=
             &HeaderBuilder::part(&boundary).content(&[report], encoding).body(&self.status(shown));
-        // Use the `global` types only if the header needs them: some clients request SMTPUTF8 for
-        // every message.
-        let global = self.envelope.smtputf8 && !header_and_body(&original).0.is_ascii();
-        let part = match (global, self.excerpt.headers_only) {
-            (false, false) => "message/rfc822",
-            (false, true) => "text/rfc822-headers",
-            (true, false) => "message/global",
-            (true, true) => "message/global-headers",
-        };
-        let encoding = if original.is_ascii() { "7bit" } else { "8bit" };
-        out += &HeaderBuilder::part(&boundary).content(&[part], encoding).body("");
         let mut bytes = out.into_bytes();
-        bytes.extend_from_slice(&original);
-        if !original.ends_with(b"\n") {
-            bytes.extend_from_slice(b"\r\n");
-        }
+        self.add_original(&boundary, &mut bytes);
         bytes.extend_from_slice(format!("\r\n--{boundary}--\r\n").as_bytes());
         bytes
+    }
+
+    /// Writes the third part, which is optional (RFC 6522 §3).
+    fn add_original(&self, boundary: &str, out: &mut Vec<u8>) {
+        let original = self.returned.bytes();
+        // Use the `global` types only if the header needs them: some clients request SMTPUTF8 for
+        // every message.
+        let global = self.envelope.smtputf8 && !header_and_body(original).0.is_ascii();
+        let kind = match (self.returned, global) {
+            (Returned::Nothing, _) => return,
+            (Returned::Message(_), false) => "message/rfc822",
+            (Returned::Message(_), true) => "message/global",
+            (Returned::Header(_), false) => "text/rfc822-headers",
+            (Returned::Header(_), true) => "message/global-headers",
+        };
+        let part = |encoding| HeaderBuilder::part(boundary).content(&[kind], encoding).body("");
+        if !returned::needs_no_encoding(original) {
+            out.extend_from_slice(part("base64").as_bytes());
+            for line in original.chunks(LINE_BYTES / 4 * 3) {
+                out.extend_from_slice(STANDARD.encode(line).as_bytes());
+                out.extend_from_slice(b"\r\n");
+            }
+            return;
+        }
+        out.extend_from_slice(part(if original.is_ascii() { "7bit" } else { "8bit" }).as_bytes());
+        out.extend_from_slice(original);
+        if !original.ends_with(b"\n") {
+            out.extend_from_slice(b"\r\n");
+        }
     }
 
     fn add_fields(&self, header: &mut HeaderBuilder, boundary: &str) {
@@ -201,14 +221,7 @@ impl Report<'_> {
             header.field("References", self.envelope.message_id_field.trim());
         }
         header.field("Auto-Submitted", "auto-replied");
-        if self.kind == Kind::Failed {
-            // List an address that is not ASCII only if the sender's own address is not ASCII
-            // either: other senders may be unable to read such a header.
-            let fits = |reported: &&Reported| reported.recipient.is_ascii() || !self.to.is_ascii();
-            for reported in self.recipients.iter().filter(fits).take(50) {
-                header.field("X-Failed-Recipients", &reported.recipient);
-            }
-        }
+        // There is no `X-Failed-Recipients`, because bounce parsers would then expect Exim's text.
         let kind = "multipart/report; report-type=delivery-status;";
         let boundary = format!("boundary=\"{boundary}\"");
         header.field("MIME-Version", "1.0").content(&[kind, &boundary], "8bit");
@@ -239,11 +252,18 @@ impl Report<'_> {
             Kind::Delivered => {
                 "A message that you sent has been delivered to the following address(es):\r\n"
             }
+            Kind::Expanded => {
+                "A message that you sent has reached the following address(es), which forward\r\n\
+                 mail to others:\r\n"
+            }
         });
         for reported in self.recipients {
             let _ = write!(out, "\r\n  {}\r\n", plain(&reported.recipient));
-            if reported.address != reported.recipient && !reported.address.is_empty() {
-                let _ = write!(out, "    (that is, {})\r\n", plain(&reported.address));
+            if reported.is_forwarded && self.kind.event() != Event::Success {
+                out.push_str(
+                    "    This address forwards mail, and the problem is with an address behind it.\r\n    \
+                     If it has several, the others may have received your message.\r\n",
+                );
             }
             if let Some(remote) = &reported.remote {
                 let _ = write!(out, "    The server {} said:\r\n", plain(remote));
@@ -264,10 +284,10 @@ impl Report<'_> {
                 rfc5322_date(until)
             );
         }
-        out.push_str(match (self.excerpt.headers_only, self.excerpt.cut) {
-            (true, _) => "\r\nThe header of your message follows.\r\n",
-            (false, true) => "\r\nThe beginning of your message follows.\r\n",
-            (false, false) => "\r\nYour message follows.\r\n",
+        out.push_str(match self.returned {
+            Returned::Nothing => "",
+            Returned::Header(_) => "\r\nThe header of your message follows.\r\n",
+            Returned::Message(_) => "\r\nYour message follows.\r\n",
         });
     }
 
@@ -296,7 +316,7 @@ impl Report<'_> {
         if let Some((kind, address)) = reported.original() {
             let _ = write!(out, "Original-Recipient: {}; {}\r\n", shown(kind), shown(&address));
         }
-        let final_recipient = reported.final_recipient();
+        let final_recipient = &reported.recipient;
         // Addresses that are not ASCII have their own type (RFC 6533 §3).
         let kind = if final_recipient.is_ascii() { "rfc822" } else { "utf-8" };
         let _ = write!(out, "Final-Recipient: {kind}; {}\r\n", shown(final_recipient));
@@ -307,6 +327,7 @@ impl Report<'_> {
             Kind::Delayed { .. } => ("delayed", reported.status.in_class(4)),
             Kind::Relayed => ("relayed", reported.status.in_class(2)),
             Kind::Delivered => ("delivered", reported.status.in_class(2)),
+            Kind::Expanded => ("expanded", reported.status.in_class(2)),
         };
         let _ = write!(out, "Action: {action}\r\nStatus: {status}\r\n");
         if let Some(remote) = &reported.remote {
@@ -336,14 +357,9 @@ impl Reported {
         Some((kind, address))
     }
 
-    fn final_recipient(&self) -> &str {
-        if self.address.is_empty() { &self.recipient } else { &self.address }
-    }
-
     /// Whether all its addresses are ASCII.
     fn is_ascii(&self) -> bool {
-        self.final_recipient().is_ascii()
-            && self.original().is_none_or(|(_, address)| address.is_ascii())
+        self.recipient.is_ascii() && self.original().is_none_or(|(_, address)| address.is_ascii())
     }
 }
 
@@ -395,10 +411,6 @@ fn pieces(word: &str) -> Vec<&str> {
     }
     out.push(rest);
     out
-}
-
-fn contains(text: &[u8], what: &[u8]) -> bool {
-    text.windows(what.len()).any(|window| window == what)
 }
 
 #[cfg(test)]

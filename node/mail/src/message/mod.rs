@@ -39,3 +39,4 @@ pub use reader::{
 pub use received::{Trace, rfc5322_date};
 pub use text::{delivery_status, files, first_text};
 pub use values::{Mailbox, MediaType, field_texts, mailboxes, without_open_words};
+pub use xtext::orcpt;

@@ -1,6 +1,30 @@
-//! Decodes values of SMTP parameters: xtext (RFC 3461 §4), and its counterpart in addresses of type
-//! `utf-8` (RFC 6533 §3). Invalid encodings are kept as they are. The result may contain control
+//! Encodes and decodes values of SMTP parameters: xtext (RFC 3461 §4), and its counterpart in addresses of type
+//! `utf-8` (RFC 6533 §3). Invalid encodings are kept as they are. A decoded text may contain control
 //! characters.
+
+use std::fmt::Write as _;
+
+/// The longest value of `ORCPT` (RFC 3461 §4.2), without its keyword.
+const ORCPT_BYTES_MAX: usize = 494;
+
+/// Returns the value of `ORCPT` for an address, in ASCII. It is empty if the address is too long.
+#[must_use]
+pub fn orcpt(address: &str) -> String {
+    let is_ascii = address.is_ascii();
+    let mut out = String::from(if is_ascii { "rfc822;" } else { "utf-8;" });
+    for character in address.chars() {
+        let is_plain = character.is_ascii_graphic() && !matches!(character, '+' | '=');
+        let code = u32::from(character);
+        let _ = if is_plain && (is_ascii || character != '\\') {
+            out.write_char(character)
+        } else if is_ascii {
+            write!(out, "+{code:02X}")
+        } else {
+            write!(out, "\\x{{{code:02X}}}")
+        };
+    }
+    if out.len() > ORCPT_BYTES_MAX { String::new() } else { out }
+}
 
 /// Decodes xtext, such as `+2B`.
 pub(crate) fn decode(text: &str) -> String {

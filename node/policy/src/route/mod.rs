@@ -77,6 +77,20 @@ pub async fn route_recipients(
     resolver::AddressResolver::new(routes, dns, context).expanding().route_all(recipients).await
 }
 
+/// Like [`route_recipients`], but leaves out every address that is still waiting for the DNS at
+/// `deadline`, and all that it would lead to.
+pub async fn route_recipients_until(
+    routes: Routes<'_>,
+    dns: &dyn Dns,
+    context: &MessageContext<'_>,
+    recipients: &[QueuedRecipient<'_>],
+    deadline: tokio::time::Instant,
+) -> Vec<Vec<Target>> {
+    let mut resolver = resolver::AddressResolver::new(routes, dns, context).expanding();
+    resolver.deadline = Some(deadline);
+    resolver.route_all(recipients).await
+}
+
 /// Like [`route`], but also returns a route trace. `verify`: ask the routers as a verification
 /// does.
 pub async fn explain(

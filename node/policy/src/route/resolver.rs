@@ -9,7 +9,10 @@ use std::{
 use ppsw_base::{MessageId, MutexExt as _};
 use ppsw_mail::message::Status;
 use sha2::{Digest, Sha256};
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::{
+    sync::{OnceCell, Semaphore},
+    time::{Instant, timeout_at},
+};
 
 use super::{
     address::{Address, View},
@@ -52,6 +55,8 @@ pub(super) struct AddressResolver<'a> {
     /// its status code.
     pub(super) expands: bool,
     pub(super) forwards: Forwards,
+    /// Addresses that are not routed by then have no results.
+    pub(super) deadline: Option<Instant>,
     listing: Option<&'a Listing>,
     /// Hosts that were found, by router and by domain or route.
     hosts: Shared<(usize, String), Found>,
@@ -98,6 +103,7 @@ impl<'a> AddressResolver<'a> {
             is_sender: false,
             expands: false,
             forwards: Forwards::UnlessLooping,
+            deadline: None,
             listing: None,
             hosts: Shared::default(),
             errors: Shared::default(),
@@ -234,7 +240,14 @@ impl<'a> AddressResolver<'a> {
                 // An error is impossible, because the semaphore is never closed.
                 let _permit = self.permits.acquire().await;
                 let mut tried = explains.then(Vec::new);
-                let parts = self.step(&address, tried.as_mut()).await;
+                let parts = match self.deadline {
+                    None => self.step(&address, tried.as_mut()).await,
+                    Some(deadline) => {
+                        // Boxed, so that the future of every address does not grow.
+                        let step = Box::pin(timeout_at(deadline, self.step(&address, None)));
+                        step.await.unwrap_or_default()
+                    }
+                };
                 (address, parts, tried)
             })
             .await;

@@ -132,7 +132,11 @@ impl MailTransaction {
         rewrite(&self.rewriting, &mut self.facts.sender, AddressPlace::EnvelopeSender);
         // The recipients were verified with the general rules.
         for recipient in &mut self.recipients {
+            let given = recipient.address.clone();
             rewrite(&RuleSet::default(), &mut recipient.address, AddressPlace::EnvelopeRecipient);
+            if recipient.address != given {
+                recipient.given = given;
+            }
         }
     }
 

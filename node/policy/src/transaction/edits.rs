@@ -48,7 +48,8 @@ impl MailTransaction {
             }
             Edit::Redirect(address) => {
                 if disposition.is_usable(&address) {
-                    self.recipients = vec![Recipient { address, ..Recipient::default() }];
+                    let given = self.first_given();
+                    self.recipients = vec![Recipient { address, given, ..Recipient::default() }];
                 }
             }
             Edit::AddRecipient(EnvelopeAddress { address, parameters }) => {
@@ -61,7 +62,9 @@ impl MailTransaction {
                         None,
                     );
                 } else if is_new && disposition.is_usable(&address) {
-                    self.recipients.push(new_recipient(address, &parameters));
+                    let given = self.first_given();
+                    self.recipients
+                        .push(Recipient { given, ..new_recipient(address, &parameters) });
                 }
             }
             Edit::RemoveRecipient(address) => {
@@ -85,6 +88,14 @@ impl MailTransaction {
             | Edit::RemoveFields { .. }
             | Edit::ChangeFields(_)
             | Edit::AuthenticationResults => {}
+        }
+    }
+
+    /// Returns the address by which reports name a recipient that the sender has not chosen.
+    fn first_given(&self) -> String {
+        match self.recipients.first() {
+            Some(first) => first.as_given().to_owned(),
+            None => self.facts.last_recipient.clone().unwrap_or_default(),
         }
     }
 }

@@ -142,6 +142,7 @@ impl MailTransaction {
                 address,
                 notify: parameters.notify.unwrap_or_default(),
                 original: parameters.original.unwrap_or_default(),
+                given: String::new(),
             };
             // The driver comes last, because milters cannot be told that a recipient does not
             // count.

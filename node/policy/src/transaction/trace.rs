@@ -20,7 +20,7 @@ impl MailTransaction {
         received: UnixMs,
     ) -> String {
         let recipient = match self.recipients.as_slice() {
-            [only] if self.groups.of_each().all(|group| group.is_some()) => Some(&*only.address),
+            [only] if self.groups.of_each().all(|group| group.is_some()) => Some(only.as_given()),
             _ => None,
         };
         let trace = Trace {

@@ -7,6 +7,7 @@ use futures::{
     future::{BoxFuture, Shared},
 };
 use ppsw_auth::spf::{self, Query, Spf, SpfResult};
+use ppsw_base::AuthResult;
 use ppsw_mail::{canonical, canonical_address};
 use ppsw_policy::dns::Dns;
 use tokio_util::task::AbortOnDropHandle;
@@ -51,6 +52,11 @@ impl SpfCheck {
 
     pub(super) async fn result(&self) -> Spf {
         self.0.clone().await
+    }
+
+    /// Returns the result as envelopes record it.
+    pub(crate) async fn outcome(&self) -> AuthResult {
+        super::finding::spf(&self.result().await).result
     }
 }
 

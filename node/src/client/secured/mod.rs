@@ -2,13 +2,17 @@
 //! Each domain decides for its own mail only, also if others have the same hosts. A sender may demand
 //! more (RFC 8689).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use ppsw_mail::{AddrSpec, message::Status};
 use ppsw_policy::{
     dns::{Dane, Dns, DnsError, concurrently},
     route::{Destination, Host, Protocol, RouteResult, Sts, Target, Tls},
 };
+use tokio::time::{Instant, timeout_at};
 
 use crate::client::{
     dane::names_authority,
@@ -77,6 +81,38 @@ impl Publications<'_> {
             }
         }
         judge.failures
+    }
+
+    /// Like [`Self::secure`], but leaves out the addresses whose domains do not answer within `limit`.
+    pub(crate) async fn secure_within(
+        self,
+        routed: Vec<Vec<Target>>,
+        required: bool,
+        limit: Duration,
+    ) -> Vec<Vec<Target>> {
+        let deadline = Instant::now() + limit;
+        let mut secured = vec![Vec::new(); routed.len()];
+        // By domain: its targets, and the indexes of their recipients.
+        let mut domains: BTreeMap<String, (Vec<Target>, Vec<usize>)> = BTreeMap::new();
+        for (index, targets) in routed.into_iter().enumerate() {
+            for target in targets {
+                let domain = AddrSpec::new(&target.address).domain().to_owned();
+                let (targets, indexes) = domains.entry(domain).or_default();
+                targets.push(target);
+                indexes.push(index);
+            }
+        }
+        let answered =
+            concurrently(domains.into_values(), AT_ONCE, |(targets, indexes)| async move {
+                let mut routed = [targets];
+                timeout_at(deadline, self.secure(&mut routed, required)).await.ok()?;
+                let [targets] = routed;
+                Some(indexes.into_iter().zip(targets))
+            });
+        for (index, target) in answered.await.into_iter().flatten().flatten() {
+            secured[index].push(target);
+        }
+        secured
     }
 
     /// Like [`Self::secure`], for one address and a sender without demands.

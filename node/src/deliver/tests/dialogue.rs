@@ -524,7 +524,7 @@ async fn smtp_extensions_are_used_if_offered() {
         size: 42,
         eight_bit: true,
         smtputf8: true,
-        return_headers_only: true,
+        ret: Some(ppsw_base::Ret::Headers),
         envelope_id: "E1".into(),
         ..Mail::default()
     };

@@ -127,7 +127,7 @@ impl Routing for Table {
     }
 }
 
-struct Fixed(Arc<Table>);
+pub(super) struct Fixed(pub(super) Arc<Table>);
 
 impl Router for Fixed {
     fn version(&self) -> usize {
@@ -199,6 +199,15 @@ impl Setting {
         sources: Sources,
         connector: Arc<dyn Connector>,
     ) -> Self {
+        Self::routed(Arc::new(Fixed(Arc::new(table))), load, sources, connector)
+    }
+
+    pub(super) fn routed(
+        router: Arc<dyn Router>,
+        load: LoadAverage,
+        sources: Sources,
+        connector: Arc<dyn Connector>,
+    ) -> Self {
         let clock = Arc::new(TestClock(AtomicU64::new(START)));
         let (group, queue) = MemoryGroup::with_replica(Arc::clone(&clock) as _);
         group.elect();
@@ -214,7 +223,7 @@ impl Setting {
         let parts = DeliveryDeps {
             name: "us.example".into(),
             queues: Arc::new(Node { queue: Arc::clone(&queue), next: AtomicU64::new(1_000) }),
-            router: Arc::new(Fixed(Arc::new(table))),
+            router,
             connector,
             sources,
             load: Arc::new(Load::new(load)),

@@ -1,4 +1,5 @@
-//! Hosts that limit the messages over one connection, or the recipients of one transaction.
+//! Hosts that limit the messages over one connection, the recipients of one transaction, or the size
+//! of a message.
 
 use std::sync::{
     Arc, OnceLock,
@@ -189,4 +190,22 @@ async fn deliveries_are_recorded_before_the_next_transaction() {
         });
         assert_eq!(lines.count(), 1, "{log}");
     }
+}
+
+#[tokio::test]
+async fn message_goes_only_to_a_host_whose_size_limit_allows_it() {
+    let start = |ehlo| Server::start(Script { ehlo, ..Script::default() });
+    let small = start("250-here\r\n250 SIZE 999").await;
+    let (fence, mail) = (Switch::default(), Mail { size: 1_000, ..Mail::default() });
+    let there = destination(&[&small], Protocol::Smtp);
+    let sent = transmit(&transmitter(), &there, &mail, &["a@y"], BODY, &fence).await;
+    let RecipientResult::Failed(why) = &sent[0].answer else { panic!("{:?}", sent[0].answer) };
+    assert_eq!(why.status, Some(ppsw_base::Status::TOO_LARGE));
+    for ehlo in ["250-here\r\n250 SIZE 1000", "250-here\r\n250 SIZE 0", "250-here\r\n250 SIZE 9M"] {
+        let large = start(ehlo).await;
+        let there = destination(&[&small, &large], Protocol::Smtp);
+        let sent = transmit(&transmitter(), &there, &mail, &["a@y"], BODY, &fence).await;
+        assert!(is_delivered(&sent[0].answer), "{ehlo}: {:?}", sent[0].answer);
+    }
+    assert_eq!(count(&small, "MAIL"), 0);
 }

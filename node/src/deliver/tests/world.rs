@@ -23,12 +23,18 @@ use tokio::{
 
 use super::{
     dialogue::destination,
-    fake::{Setting, Table, deliver_to, id},
+    fake::{Fixed, Setting, Table, deliver_to, id},
 };
-use crate::client::connect::{Connector, Stream};
+use crate::{
+    client::connect::{Connector, Stream},
+    deliver::traits::Router,
+};
 
 /// A connection to a server takes this long to get a reply to the content.
 const LATENCY: Duration = Duration::from_millis(20);
+
+/// A large message takes longer.
+const BYTES_PER_SECOND: u64 = 10_000;
 
 /// What a server has seen of a transaction.
 #[derive(Clone, Debug)]
@@ -165,7 +171,10 @@ impl World {
                     if reply.starts_with('2') {
                         self.delivered.lock().unwrap().push(seen.clone());
                     }
-                    sleep(LATENCY).await;
+                    sleep(
+                        LATENCY + Duration::from_secs(seen.content.len() as u64 / BYTES_PER_SECOND),
+                    )
+                    .await;
                     reply
                 }
                 "QUIT" => return stream.write_all(b"221 bye\r\n").await,
@@ -220,6 +229,13 @@ impl Site {
         table: Table,
         judge: impl FnMut(Step, &Seen) -> Option<String> + Send + 'static,
     ) -> Self {
+        Self::routed(Arc::new(Fixed(Arc::new(table))), judge)
+    }
+
+    pub(super) fn routed(
+        router: Arc<dyn Router>,
+        judge: impl FnMut(Step, &Seen) -> Option<String> + Send + 'static,
+    ) -> Self {
         let world = Arc::new(World {
             begun: Instant::now(),
             judge: Mutex::new(Box::new(judge)),
@@ -228,7 +244,7 @@ impl Site {
             connections: Mutex::default(),
         });
         let network = Arc::new(Network(Arc::clone(&world)));
-        let setting = Setting::connected(table, Arc::new(|| None), Default::default(), network);
+        let setting = Setting::routed(router, Arc::new(|| None), Default::default(), network);
         setting.clock.follow_runtime();
         Self { setting, world, sent: AtomicU64::new(100_000) }
     }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ppsw_base::{
-    Envelope, FilterVerdict, MessageId, Origin, Provenance, SenderKind, TlsDemand, UnixMs,
+    Envelope, FilterVerdict, MessageId, Origin, Provenance, Ret, SenderKind, TlsDemand, UnixMs,
     levels::HOLD_LEVEL,
 };
 use ppsw_mail::{canonical, smtp::reply::Reply};
@@ -137,7 +137,16 @@ impl Session {
         let signs = signing.signs();
         let is_reinjected = self.dialogue.personality.is_reinjection;
         let authentication = changes.authentication.take();
-        (Provenance { kind, author, signs, authentication, filters, is_reinjected }, signing)
+        let provenance = Provenance {
+            kind,
+            author,
+            signs,
+            authentication,
+            filters,
+            is_reinjected,
+            is_verified_post: false,
+        };
+        (provenance, signing)
     }
 
     fn since(&self, then: Instant) -> Duration {
@@ -167,7 +176,10 @@ impl Session {
                 || !changes.header.as_bytes().is_ascii(),
             smtputf8: mail.parameters.smtputf8,
             nul_count: content.nul_count,
-            return_headers_only: mail.parameters.return_headers_only == Some(true),
+            ret: mail.parameters.return_headers_only.map(|only| match only {
+                true => Ret::Headers,
+                false => Ret::Full,
+            }),
             envelope_id: mail.parameters.envelope_id.clone().unwrap_or_default(),
             message_id_field: content.edited.facts.message_id.clone(),
             received_count: content.edited.facts.received_count,

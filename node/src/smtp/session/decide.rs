@@ -7,7 +7,7 @@ use ppsw_base::Recipient;
 use ppsw_mail::{
     message::{
         Status,
-        bounce::{Excerpt, Kind, Report, Reported},
+        bounce::{Event, Kind, Report, Reported, ReturnPath, Returned, asks, entitlement},
     },
     smtp::reply::Reply,
 };
@@ -154,9 +154,9 @@ impl Session {
         let to = receiving.mail.facts.sender.clone();
         let text = refusal.summary();
         let reported = |recipient: &Recipient| Reported {
-            recipient: recipient.address.clone(),
+            recipient: recipient.as_given().to_owned(),
             original: recipient.original.clone(),
-            address: recipient.address.clone(),
+            is_forwarded: false,
             text: text.clone(),
             status: Status::of_reply(refusal.code(), &text, false),
             remote: None,
@@ -164,16 +164,17 @@ impl Session {
             output: String::new(),
         };
         let all = receiving.mail.recipients.iter();
-        let wanted = all.filter(|recipient| wants_failures(&recipient.notify));
+        let wanted = all.filter(|recipient| asks(&recipient.notify, Event::Failure));
         let recipients: Vec<Reported> = wanted.map(reported).collect();
-        if to.is_empty() || recipients.is_empty() {
-            return Ok(());
-        }
+        let original = self.envelope(receiving, Changes::default(), None);
+        // The rules have refused the content, so it is not returned, whoever the sender is.
+        let extent = entitlement(Event::Failure, &original, ReturnPath::Disowned);
+        let Some(extent) = extent.filter(|_| !recipients.is_empty()) else { return Ok(()) };
         let front = Arc::clone(&self.front);
         let policy = self.policy();
         let about = receiving.id;
-        let original = self.envelope(receiving, Changes::default(), None);
-        let bytes = inspection.map(Inspection::header).unwrap_or_default();
+        let header = inspection.map(Inspection::header).unwrap_or_default();
+        let returned = Returned::of(&header, true, extent, 0);
         let store = async move {
             let mut writer = front.intake.begin().await?;
             let report = Report {
@@ -186,7 +187,7 @@ impl Session {
                 about,
                 envelope: &original,
                 recipients: &recipients,
-                excerpt: &Excerpt { bytes, headers_only: true, cut: false },
+                returned: &returned,
                 now: front.clock.now(),
             };
             let (envelope, bytes) = report.to_message();
@@ -228,9 +229,4 @@ async fn copies(
         copies.push(copy.map_err(|error| Failure::Spool(error).reply())?);
     }
     Ok(copies)
-}
-
-/// Whether `NOTIFY` lets us report a failure (RFC 3461 §4.1).
-fn wants_failures(notify: &str) -> bool {
-    notify.is_empty() || notify.split(',').any(|word| word.trim().eq_ignore_ascii_case("FAILURE"))
 }

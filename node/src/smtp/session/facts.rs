@@ -75,6 +75,7 @@ mod tests {
             address: "a@x".into(),
             notify: "NEVER".into(),
             original: "rfc822;b@x".into(),
+            ..Recipient::default()
         };
         assert_eq!(shown_recipient(&recipient).parameters, ["NOTIFY=NEVER", "ORCPT=rfc822;b@x"]);
         let known = MailParameters {

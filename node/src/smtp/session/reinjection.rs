@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ppsw_base::{Envelope, Provenance, levels::REINJECTION_LEVEL};
+use ppsw_base::{Envelope, Provenance, Recipient, levels::REINJECTION_LEVEL};
 use ppsw_mail::{
     AddrSpec,
     message::{Authors, FromForm},
@@ -81,6 +81,12 @@ pub(super) fn restore(envelope: &mut Envelope, original: &Original, authors: &Au
     });
     envelope.origin.clone_from(&original.origin);
     envelope.tls = original.tls;
+    for recipient in &mut envelope.recipients {
+        let sent = original.recipient(&recipient.address).map_or("", Recipient::as_given);
+        if !sent.is_empty() && !AddrSpec::new(sent).is_same(&recipient.address) {
+            recipient.given = sent.to_owned();
+        }
+    }
 }
 
 #[cfg(test)]
@@ -89,6 +95,16 @@ mod tests {
 
     use super::*;
     use crate::auth::provenance::first_author;
+
+    #[test]
+    fn recipient_keeps_the_address_that_the_sender_has_used() {
+        let member = Recipient { address: "b@x.example".to_owned(), ..Recipient::default() };
+        let sent = Recipient { given: "team@a.example".to_owned(), ..member.clone() };
+        let original = Original::new(&Envelope::default(), vec![sent.clone()]);
+        let mut returned = Envelope { recipients: vec![member], ..Envelope::default() };
+        restore(&mut returned, &original, &Authors::of(b""));
+        assert_eq!(returned.recipients, [sent]);
+    }
 
     #[test]
     fn only_the_original_author_is_signed_for() {

@@ -5,7 +5,7 @@ use std::{
     sync::atomic::{AtomicU16, Ordering},
 };
 
-use ppsw_base::{MessageId, UnixMs};
+use ppsw_base::{MessageId, Ret, UnixMs};
 use ppsw_mail::message::{
     Header, HeaderBuilder, Submitter, UNSENT_FIELDS, field_values, fix_up, header_and_body,
     listed_addresses, qualified_header, rfc5322_date,
@@ -27,7 +27,7 @@ pub(super) struct Message {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Notifications {
     pub(super) notify: String,
-    pub(super) headers_only: bool,
+    pub(super) ret: Option<Ret>,
     pub(super) envelope_id: String,
 }
 

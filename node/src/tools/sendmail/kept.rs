@@ -12,6 +12,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
+use ppsw_base::Ret;
 use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
@@ -47,6 +48,9 @@ struct Envelope {
     notify: String,
     #[serde(default)]
     headers_only: bool,
+    /// `RET=FULL` was given.
+    #[serde(default)]
+    full: bool,
     #[serde(default)]
     envelope_id: String,
     /// The reason why the message is held.
@@ -122,12 +126,14 @@ impl Kept {
             since,
             notify,
             headers_only,
+            full,
             envelope_id,
             held,
             deferred,
         } = serde_json::from_slice(&text[..end])?;
         let content = text.split_off((end + 1).min(text.len()));
-        let notifications = Notifications { notify, headers_only, envelope_id };
+        let ret = Ret::from_flags(headers_only, full);
+        let notifications = Notifications { notify, ret, envelope_id };
         let message = Message { sender, recipients, notifications, content };
         let state = held.map_or(State::Waiting, State::Held);
         Ok(Some(Self { path: path.to_owned(), message, since, state, deferred, _lock: file }))
@@ -164,7 +170,7 @@ fn write(
     let written = (|| {
         file.try_lock()?;
         let (sender, recipients) = (message.sender.clone(), message.recipients.clone());
-        let Notifications { notify, headers_only, envelope_id } = message.notifications.clone();
+        let Notifications { notify, ret, envelope_id } = message.notifications.clone();
         let held = match state {
             State::Waiting => None,
             State::Held(why) => Some(why.clone()),
@@ -175,7 +181,8 @@ fn write(
             recipients,
             since,
             notify,
-            headers_only,
+            headers_only: ret == Some(Ret::Headers),
+            full: ret == Some(Ret::Full),
             envelope_id,
             held,
             deferred,

@@ -4,6 +4,8 @@ use std::{fmt::Write as _, path::PathBuf, time::Duration};
 
 use ppsw_base::units::{parse_duration, warn_of_months};
 
+use ppsw_base::Ret;
+
 use super::compose::Notifications;
 
 /// Options that take a value, which is the rest of their argument or the next one.
@@ -153,7 +155,7 @@ impl Options {
                 self.notifications.notify = words.join(",");
             }
             'R' if upper == "HDRS" || upper == "FULL" => {
-                self.notifications.headers_only = upper == "HDRS";
+                self.notifications.ret = Ret::from_flags(upper == "HDRS", upper == "FULL");
             }
             'R' => return Err("hdrs or full"),
             _ => {
@@ -211,8 +213,8 @@ mod tests {
     #[test]
     fn requests_for_notifications_take_the_form_of_smtp() {
         let options = parse("-N success,delay -R hdrs -V a=b -N never,delay").unwrap();
-        let Notifications { notify, headers_only, envelope_id } = options.notifications;
-        assert_eq!((&*notify, headers_only, &*envelope_id), ("SUCCESS,DELAY", true, "a+3Db"));
+        let Notifications { notify, ret, envelope_id } = options.notifications;
+        assert_eq!((&*notify, ret, &*envelope_id), ("SUCCESS,DELAY", Some(Ret::Headers), "a+3Db"));
         assert_eq!(options.warnings.len(), 1);
     }
 }

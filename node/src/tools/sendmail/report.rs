@@ -3,14 +3,14 @@
 use ppsw_base::{Envelope, UnixMs};
 use ppsw_mail::message::{
     Status,
-    bounce::{Excerpt, Kind, Report, Reported},
+    bounce::{Event, Kind, Report, Reported, ReturnPath, Returned, asks, entitlement},
     field_values, header_and_body,
 };
 
 use super::compose::{Message, new_id};
 use crate::client::diagnostic::Diagnostic;
 
-/// Longest part of a message that a bounce returns. It is generous, because the output of a cron job
+/// Longest message that a bounce returns with its body. It is generous, because the output of a cron job
 /// exists nowhere else.
 const RETURNED_BYTES_MAX: usize = 1 << 20;
 
@@ -31,14 +31,13 @@ pub(super) fn bounce(
     now: UnixMs,
 ) -> Option<Vec<u8>> {
     let wishes = &message.notifications;
-    if message.sender.is_empty() || !(wishes.notify.is_empty() || wishes.notify.contains("FAILURE"))
-    {
+    if !asks(&wishes.notify, Event::Failure) {
         return None;
     }
     let reported = |Refusal { address, why }: &Refusal| Reported {
         recipient: address.clone(),
         original: String::new(),
-        address: address.clone(),
+        is_forwarded: false,
         text: why.text.clone(),
         status: why.status.unwrap_or(Status::UNDEFINED),
         remote: None,
@@ -46,21 +45,16 @@ pub(super) fn bounce(
         output: String::new(),
     };
     let header = header_and_body(&message.content).0;
-    let whole = if wishes.headers_only { header } else { &message.content };
-    let fitting = &whole[..whole.len().min(RETURNED_BYTES_MAX)];
-    let last_line_end = fitting.iter().rposition(|byte| *byte == b'\n');
-    let excerpt = Excerpt {
-        bytes: fitting[..last_line_end.map_or(0, |end| end + 1)].to_vec(),
-        headers_only: wishes.headers_only,
-        cut: fitting.len() < whole.len(),
-    };
     let message_id = field_values(header, "Message-ID").next().unwrap_or_default();
     let envelope = Envelope {
+        sender: message.sender.clone(),
         received: since,
+        ret: wishes.ret,
         envelope_id: wishes.envelope_id.clone(),
         message_id_field: String::from_utf8_lossy(message_id).into_owned(),
         ..Envelope::default()
     };
+    let extent = entitlement(Event::Failure, &envelope, ReturnPath::Plausible)?;
     let id = new_id(now);
     let report = Report {
         kind: Kind::Failed,
@@ -72,7 +66,7 @@ pub(super) fn bounce(
         about: id,
         envelope: &envelope,
         recipients: &refused.iter().map(reported).collect::<Vec<_>>(),
-        excerpt: &excerpt,
+        returned: &Returned::of(&message.content, true, extent, RETURNED_BYTES_MAX),
         now,
     };
     Some(report.to_message().1.to_vec())
@@ -94,7 +88,7 @@ mod tests {
         let mut message = Message { sender: "a@d".into(), content, ..Message::default() };
         let whole = text(&message).unwrap();
         assert!(whole.contains("Status: 5.1.1") && whole.contains("\r\n\r\noutput\r\n"), "{whole}");
-        message.notifications.headers_only = true;
+        message.notifications.ret = Some(ppsw_base::Ret::Headers);
         assert!(!text(&message).unwrap().contains("output"));
         assert_eq!(text(&Message { sender: String::new(), ..message.clone() }), None);
         message.notifications.notify = "NEVER".into();

@@ -171,7 +171,7 @@ impl Attempt<'_> {
             eight_bit: !self.content.is_ascii(),
             // The client finds out whether it is needed.
             smtputf8: true,
-            return_headers_only: wishes.headers_only,
+            ret: wishes.ret,
             envelope_id: wishes.envelope_id.clone(),
             ..Mail::default()
         };

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use ppsw_base::{
-    Envelope, Expansion, MessageId, Origin, Quarantine, Reason, Recipient, TlsDemand, UnixMs,
+    Envelope, Expansion, MessageId, Origin, Quarantine, Reason, Recipient, Ret, TlsDemand, UnixMs,
 };
 use ppsw_proto::queue as pb;
 
@@ -36,11 +36,13 @@ pub(in crate::queue) fn write_recipient(recipient: Recipient) -> pb::Recipient {
         address: recipient.address,
         notify: recipient.notify,
         original: recipient.original,
+        given: recipient.given,
     }
 }
 
 pub(super) fn read_recipient(recipient: pb::Recipient) -> Recipient {
-    Recipient { address: recipient.address, notify: recipient.notify, original: recipient.original }
+    let pb::Recipient { address, notify, original, given } = recipient;
+    Recipient { address, notify, original, given }
 }
 
 pub(in crate::queue) fn write_envelope(envelope: Envelope) -> pb::Envelope {
@@ -64,7 +66,8 @@ pub(in crate::queue) fn write_envelope(envelope: Envelope) -> pb::Envelope {
         eight_bit: envelope.eight_bit,
         smtputf8: envelope.smtputf8,
         nul_count: envelope.nul_count,
-        return_headers_only: envelope.return_headers_only,
+        return_headers_only: envelope.ret == Some(Ret::Headers),
+        return_full: envelope.ret == Some(Ret::Full),
         envelope_id: envelope.envelope_id,
         message_id_field: envelope.message_id_field,
         received_count: envelope.received_count,
@@ -107,7 +110,7 @@ pub(in crate::queue) fn read_envelope(envelope: Option<pb::Envelope>) -> Result<
         eight_bit: envelope.eight_bit,
         smtputf8: envelope.smtputf8,
         nul_count: envelope.nul_count,
-        return_headers_only: envelope.return_headers_only,
+        ret: Ret::from_flags(envelope.return_headers_only, envelope.return_full),
         envelope_id: envelope.envelope_id,
         message_id_field: envelope.message_id_field,
         received_count: envelope.received_count,

@@ -26,6 +26,7 @@ fn full_envelope() -> Envelope {
         address: format!("{local}@example.org"),
         notify: text("SUCCESS,FAILURE"),
         original: text("rfc822;o@example.org"),
+        given: String::new(),
     };
     Envelope {
         sender: text("s@example.net"),
@@ -46,7 +47,7 @@ fn full_envelope() -> Envelope {
         eight_bit: true,
         smtputf8: true,
         nul_count: 3,
-        return_headers_only: true,
+        ret: Some(ppsw_base::Ret::Headers),
         envelope_id: text("envid"),
         message_id_field: text("<m@example.net>"),
         received_count: 7,

@@ -8,7 +8,7 @@ use super::*;
 fn report<'a>(
     envelope: &'a Envelope,
     recipients: &'a [Reported],
-    excerpt: &'a Excerpt,
+    returned: &'a Returned,
 ) -> Report<'a> {
     let id = |counter| MessageId { second: 1_795_464_000, counter, node: 1 };
     Report {
@@ -21,7 +21,7 @@ fn report<'a>(
         about: id(1),
         envelope,
         recipients,
-        excerpt,
+        returned,
         now: UnixMs(1_795_464_000_000),
     }
 }
@@ -39,7 +39,7 @@ fn reported() -> Reported {
     Reported {
         recipient: "list@ours.example".into(),
         original: "rfc822;list@ours.example".into(),
-        address: "gone@theirs.example".into(),
+        is_forwarded: false,
         text: "SMTP error from remote mail server after RCPT: 550 5.1.1 no such user".into(),
         status: Status::UNKNOWN_USER,
         remote: Some("mx.theirs.example".into()),
@@ -52,8 +52,8 @@ fn reported() -> Reported {
 fn bounce_is_a_valid_delivery_report() {
     let (envelope, recipients) = (envelope(), [reported()]);
     let bytes = b"Subject: hello\r\n\r\nbody\r\n".to_vec();
-    let excerpt = Excerpt { bytes, headers_only: false, cut: false };
-    let (made, bytes) = report(&envelope, &recipients, &excerpt).to_message();
+    let returned = Returned::Message(bytes);
+    let (made, bytes) = report(&envelope, &recipients, &returned).to_message();
     assert_eq!(
         (made.sender.as_str(), made.recipients[0].address.as_str()),
         ("", "sender@example.org")
@@ -70,7 +70,7 @@ fn bounce_is_a_valid_delivery_report() {
         "Original-Envelope-Id: QQ314159",
         "Reporting-MTA: dns; ppsw-1.example",
         "Original-Recipient: rfc822; list@ours.example",
-        "Final-Recipient: rfc822; gone@theirs.example",
+        "Final-Recipient: rfc822; list@ours.example",
         "Action: failed",
         "Status: 5.1.1",
         "Remote-MTA: dns; mx.theirs.example",
@@ -84,9 +84,9 @@ fn bounce_is_a_valid_delivery_report() {
 #[test]
 fn warning_says_how_long_we_retry() {
     let (envelope, recipients) = (envelope(), [reported()]);
-    let excerpt = Excerpt { headers_only: true, ..Excerpt::default() };
+    let returned = Returned::Header(b"Subject: a\r\n".to_vec());
     let kind = Kind::Delayed { until: UnixMs(1_796_000_000_000) };
-    let report = Report { kind, ..report(&envelope, &recipients, &excerpt) };
+    let report = Report { kind, ..report(&envelope, &recipients, &returned) };
     let text = String::from_utf8(report.to_message().1.to_vec()).unwrap();
     assert!(text.contains("Action: delayed\r\nStatus: 4.1.1"));
     assert!(text.contains("Will-Retry-Until: "));
@@ -96,13 +96,14 @@ fn warning_says_how_long_we_retry() {
 #[test]
 fn non_ascii_messages_use_global_types() {
     let far = "gr\u{e5}@exempel.example";
-    let recipients = [Reported { recipient: far.into(), address: far.into(), ..reported() }];
+    let recipients = [Reported { recipient: far.into(), ..reported() }];
     for (sender, smtputf8) in [("sender@example.org", false), ("s\u{e4}nder@example.org", true)] {
         let envelope = Envelope { sender: sender.into(), smtputf8: true, ..envelope() };
         for (headers_only, part) in [(false, "global"), (true, "global-headers")] {
             let bytes = "Subject: \u{e5}\r\n\r\n".as_bytes().to_vec();
-            let excerpt = Excerpt { bytes, headers_only, ..Excerpt::default() };
-            let (made, bytes) = report(&envelope, &recipients, &excerpt).to_message();
+            let returned =
+                if headers_only { Returned::Header(bytes) } else { Returned::Message(bytes) };
+            let (made, bytes) = report(&envelope, &recipients, &returned).to_message();
             assert_eq!(made.smtputf8, smtputf8);
             let text = String::from_utf8(bytes.to_vec()).unwrap();
             let (header, body) = text.split_once("\r\n\r\n").unwrap();
@@ -117,7 +118,7 @@ fn non_ascii_messages_use_global_types() {
 /// Returns the subtype and the text of the part for programs.
 fn status(envelope: &Envelope, recipient: Reported) -> (String, String) {
     let recipients = [recipient];
-    let bytes = report(envelope, &recipients, &Excerpt::default()).to_message().1;
+    let bytes = report(envelope, &recipients, &Returned::Nothing).to_message().1;
     let message = MessageParser::default().parse(&bytes[..]).unwrap();
     let kind = message.parts[2].content_type().unwrap().subtype().unwrap().to_owned();
     (kind, String::from_utf8(message.parts[2].contents().to_vec()).unwrap())
@@ -154,7 +155,7 @@ fn only_non_ascii_addresses_need_a_global_report() {
     let (kind, text) = status(&envelope, Reported { reply: Some(text.into()), ..reported() });
     assert_eq!(kind, "delivery-status");
     assert!(text.is_ascii() && text.contains(r"550 5.1.1 inconnu \x{E0} cette"), "{text}");
-    let (kind, _) = status(&envelope, Reported { address: "gr\u{e5}@b".into(), ..reported() });
+    let (kind, _) = status(&envelope, Reported { recipient: "gr\u{e5}@b".into(), ..reported() });
     assert_eq!(kind, "global-delivery-status");
     let original = r"utf-8;gr\x{E5}@b".to_owned();
     assert_eq!(status(&envelope, Reported { original, ..reported() }).0, "global-delivery-status");
@@ -162,8 +163,8 @@ fn only_non_ascii_addresses_need_a_global_report() {
     for (header, part) in [("Subject: a", "message/rfc822"), ("Subject: \u{e5}", "message/global")]
     {
         let bytes = format!("{header}\r\n\r\n\u{e5}\r\n").into_bytes();
-        let excerpt = Excerpt { bytes, ..Excerpt::default() };
-        let bytes = report(&envelope, &[reported()], &excerpt).to_message().1;
+        let returned = Returned::Message(bytes);
+        let bytes = report(&envelope, &[reported()], &returned).to_message().1;
         let text = String::from_utf8(bytes.to_vec()).unwrap();
         assert!(text.contains(&format!("Content-Type: {part}\r\n")), "{text}");
     }
@@ -175,6 +176,92 @@ fn programs_and_lists_are_not_warned() {
     assert!(!wants_warning(b"Precedence: bulk\r\n\r\n"));
     assert!(!wants_warning(b"Auto-Submitted: auto-generated\r\n\r\n"));
     assert!(wants_warning(b"Auto-Submitted: no\r\n\r\n"));
+}
+
+#[test]
+fn whole_message_or_whole_header_is_returned() {
+    let header = "A: b\r\n c\r\nD: e\r\n";
+    let message = format!("{header}\r\nbody\r\n");
+    let of = |text: &str, is_whole, limit| {
+        Returned::of(text.as_bytes(), is_whole, Extent::Message, limit)
+    };
+    let only_header = Returned::Header(header.into());
+    assert_eq!(of(&message, true, message.len()), Returned::Message(message.clone().into()));
+    assert_eq!(of(&message, true, message.len() - 1), only_header);
+    assert_eq!(of(&message, true, 0), only_header);
+    assert_eq!(of(&message, false, 1_000), only_header);
+    assert_eq!(of(&format!("{message}\0"), true, 1_000), only_header);
+    assert_eq!(of(header, false, 1_000), Returned::Nothing, "more fields may follow");
+    assert_eq!(of(&format!("{}\r\n", header.repeat(20_000)), true, 1_000), Returned::Nothing);
+}
+
+#[test]
+fn any_header_comes_back_unchanged_in_valid_mime() {
+    let envelope = envelope();
+    let boundary = format!("report-{}", report(&envelope, &[], &Returned::Nothing).id);
+    for header in [
+        format!("A: {}\r\n", "x".repeat(2_000)),
+        "A: \0\r\n".to_owned(),
+        format!("--{boundary}--: a\r\n"),
+    ] {
+        let returned = Returned::Header(header.clone().into());
+        let bytes = report(&envelope, &[reported()], &returned).to_message().1;
+        assert!(returned::needs_no_encoding(&bytes));
+        let message = MessageParser::default().parse(&bytes[..]).unwrap();
+        assert_eq!(message.parts[3].contents(), header.as_bytes());
+    }
+}
+
+#[test]
+fn addresses_behind_an_alias_are_concealed() {
+    for (private, said, expected) in [
+        (
+            "Gone@theirs.example",
+            "550 <gone@THEIRS.example>: unknown",
+            "550 <list@ours.example>: unknown",
+        ),
+        (
+            "gone+x@theirs.example",
+            "552 /home/gone/mail is full.",
+            "552 /home/[hidden]/mail is full.",
+        ),
+        (
+            "gone@theirs.example",
+            "see https://a.example/?u=gone%40b",
+            "see https://a.example/?u=[hidden]",
+        ),
+        ("gone@theirs.example", "550 further@b.example is gone.", "550 [hidden] is [hidden]."),
+        (
+            "gone@home.example",
+            "mx.theirs.example: no MX for home.example.",
+            "[hidden]: no MX for [hidden].",
+        ),
+        (
+            "\"j doe\"@ours.example",
+            "550 \"j doe\" at ours.example?",
+            "550 \"[hidden] [hidden]\" at ours.example?",
+        ),
+        ("550@ours.example", "550 5.1.1 no", "550 5.1.1 no"),
+    ] {
+        let text = said.to_owned();
+        let open = Reported { reply: Some(text.clone()), output: text.clone(), text, ..reported() };
+        let Reported { text, reply, output, remote, .. } = open.concealing([private]);
+        assert_eq!([text, reply.unwrap(), output], [expected; 3]);
+        assert_eq!(remote, None);
+    }
+}
+
+#[test]
+fn original_recipient_survives_its_encoding() {
+    for (address, encoded) in [
+        ("\"a+b= \\c\"@d", "rfc822;\"a+2Bb+3D+20\\c\"@d"),
+        ("gr\u{e5}+x@d", r"utf-8;gr\x{E5}\x{2B}x@d"),
+    ] {
+        let original = xtext::orcpt(address);
+        assert_eq!(original, encoded);
+        assert_eq!(Reported { original, ..reported() }.original().unwrap().1, address);
+    }
+    assert_eq!(xtext::orcpt(&"\u{e5}".repeat(100)), "");
 }
 
 proptest! {
@@ -189,18 +276,17 @@ proptest! {
         let envelope = envelope();
         let one = Reported { reply: Some(text.clone()), text, ..reported() };
         let recipients = vec![one; count];
-        let bytes = original.iter().copied().cycle().take(
-            if original.is_empty() { 0 } else { BOUNCE_RETURN_BYTES_MAX }).collect();
-        let excerpt = Excerpt { bytes, headers_only: false, cut: true };
+        let body = original.iter().copied().cycle().take(RETURNED_MESSAGE_BYTES_MAX - 20);
+        let bytes: Vec<u8> = b"Subject: a\r\n\r\n".iter().copied().chain(body).collect();
+        let returned = Returned::of(&bytes, true, Extent::Message, RETURNED_MESSAGE_BYTES_MAX);
         let parts = divide(&recipients);
         prop_assert_eq!(parts.iter().map(|p| p.len()).sum::<usize>(), count);
         for part in parts {
-            let bytes = report(&envelope, part, &excerpt).to_message().1;
-            prop_assert!(bytes.len() <= BOUNCE_BYTES_MAX, "{}", bytes.len());
+            let bytes = report(&envelope, part, &returned).to_message().1;
+            prop_assert!(bytes.len() <= 64 * 1024, "{}", bytes.len());
             let message = MessageParser::default().parse(&bytes[..]).unwrap();
             prop_assert_eq!(message.parts[0].sub_parts().map(|p| p.len()), Some(3));
-            let added = String::from_utf8_lossy(&bytes[..bytes.len() - excerpt.bytes.len().min(bytes.len())]).into_owned();
-            prop_assert!(added.lines().all(|line| line.len() < 998));
+            prop_assert!(returned::needs_no_encoding(&bytes));
         }
     }
 }

@@ -147,7 +147,7 @@ async fn dsn_is_accepted_where_it_is_offered() {
     client.raw(".\r\n").await;
     client.expect("250").await;
     let (envelope, _) = bench.accepted().remove(0);
-    assert!(envelope.return_headers_only);
+    assert_eq!(envelope.ret, Some(ppsw_base::Ret::Headers));
     assert_eq!(envelope.envelope_id, "x+2By");
     assert_eq!(envelope.recipients[0].notify, "NEVER");
     assert_eq!(envelope.recipients[0].original, "rfc822;b@y.org");

@@ -1,0 +1,116 @@
+//! Decides who gets a report, and what it may contain.
+//!
+//! Anybody can name any return path. A report to a forged one carries a stranger's text to a victim
+//! under our signature, so it says no more than is needed if the sender is genuine after all, as
+//! with forwarded mail.
+
+use ppsw_base::{AuthResult, Envelope, FilterVerdict, Ret, TlsDemand};
+
+/// What a report is about: the words of `NOTIFY` (RFC 3461 §4.1).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Event {
+    Success,
+    Failure,
+    Delay,
+}
+
+/// Whether the address that would get a report has sent the message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReturnPath {
+    /// Nothing speaks against it.
+    Plausible,
+    /// A stranger has named it, and its domain denies that.
+    Disowned,
+}
+
+/// The most that a report may return of the original message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent {
+    Header,
+    Message,
+}
+
+impl Event {
+    const fn word(self) -> &'static str {
+        match self {
+            Self::Success => "SUCCESS",
+            Self::Failure => "FAILURE",
+            Self::Delay => "DELAY",
+        }
+    }
+}
+
+impl ReturnPath {
+    /// Judges a stranger's return path. A soft failure counts too, because most domains end their
+    /// records with `~all`.
+    #[must_use]
+    pub const fn by_spf(result: AuthResult) -> Self {
+        match result {
+            AuthResult::Fail | AuthResult::SoftFail => Self::Disowned,
+            _ => Self::Plausible,
+        }
+    }
+}
+
+/// Returns how much of the message a report about this event may contain, or `None` if there must be
+/// no such report.
+#[must_use]
+pub fn entitlement(event: Event, envelope: &Envelope, path: ReturnPath) -> Option<Extent> {
+    if envelope.sender.is_empty() {
+        return None;
+    }
+    if path == ReturnPath::Disowned {
+        return (event == Event::Failure).then_some(Extent::Header);
+    }
+    let is_junk = envelope.provenance.as_ref().is_some_and(|it| it.filters >= FilterVerdict::Spam);
+    // See RFC 3461 §4.3 and RFC 8689 §5.
+    let returns_body = event == Event::Failure
+        && envelope.ret != Some(Ret::Headers)
+        && envelope.tls != TlsDemand::Required
+        && !is_junk;
+    Some(if returns_body { Extent::Message } else { Extent::Header })
+}
+
+/// Whether `NOTIFY` asks for reports about an event. Without it, senders hear of failures and delays.
+#[must_use]
+pub fn asks(notify: &str, event: Event) -> bool {
+    if notify.is_empty() {
+        return event != Event::Success;
+    }
+    notify.split(',').any(|word| word.trim().eq_ignore_ascii_case(event.word()))
+}
+
+/// Returns `NOTIFY` for the next hop, which must not send what we would not. `success` says whether
+/// it may report a success at all.
+#[must_use]
+pub fn passed_notify(notify: &str, success: bool, envelope: &Envelope, path: ReturnPath) -> String {
+    if envelope.sender.is_empty() {
+        return notify.to_owned();
+    }
+    let mut words = Vec::new();
+    let mut is_reduced = false;
+    for event in [Event::Success, Event::Failure, Event::Delay] {
+        if !asks(notify, event) {
+            continue;
+        }
+        if (success || event != Event::Success) && entitlement(event, envelope, path).is_some() {
+            words.push(event.word());
+        } else {
+            is_reduced = true;
+        }
+    }
+    match (is_reduced, words.is_empty()) {
+        (false, _) => notify.to_owned(),
+        (true, true) => "NEVER".to_owned(),
+        (true, false) => words.join(","),
+    }
+}
+
+/// Returns `RET` for the next hop, for the same reason.
+#[must_use]
+pub fn passed_ret(envelope: &Envelope, path: ReturnPath) -> Option<Ret> {
+    match entitlement(Event::Failure, envelope, path) {
+        Some(Extent::Header) => Some(Ret::Headers),
+        Some(Extent::Message) | None => envelope.ret,
+    }
+}

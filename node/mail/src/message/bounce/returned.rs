@@ -1,0 +1,54 @@
+//! The part of the original message that a report returns: all of it, or all of its header. A prefix
+//! would end in the middle of a field or an attachment.
+
+use super::Extent;
+use crate::message::HeaderScan;
+
+/// The highest value of `bounce_return_size_limit` that has an effect. A report is part of a log
+/// entry.
+pub const RETURNED_MESSAGE_BYTES_MAX: usize = 24 * 1024;
+
+/// The longest header that a report returns. Exchange Online has the same limit for all headers.
+pub const RETURNED_HEADER_BYTES_MAX: usize = 256 * 1024;
+
+/// The longest line of 8-bit data, with its CR (RFC 2045 §2.8).
+const LINE_BYTES_MAX: usize = 999;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Returned {
+    /// The header is too long, or cannot be read.
+    #[default]
+    Nothing,
+    Header(Vec<u8>),
+    Message(Vec<u8>),
+}
+
+impl Returned {
+    /// Returns as much as `extent` allows. `start` is the beginning of the message, or all of it if
+    /// `is_whole`. A message of more than `limit` bytes is returned without its body.
+    #[must_use]
+    pub fn of(start: &[u8], is_whole: bool, extent: Extent, limit: usize) -> Self {
+        // A part of the type `message/rfc822` cannot be encoded (RFC 2046 §5.2.1).
+        let fits = is_whole && start.len() <= limit && needs_no_encoding(start);
+        if extent == Extent::Message && fits && !start.is_empty() {
+            return Self::Message(start.to_vec());
+        }
+        let end = HeaderScan::default().end(start).map(|end| end.fields);
+        match end.or_else(|| is_whole.then_some(start.len())) {
+            Some(end @ 1..=RETURNED_HEADER_BYTES_MAX) => Self::Header(start[..end].to_vec()),
+            _ => Self::Nothing,
+        }
+    }
+
+    #[must_use]
+    pub fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Nothing => &[],
+            Self::Header(bytes) | Self::Message(bytes) => bytes,
+        }
+    }
+}
+
+pub(super) fn needs_no_encoding(text: &[u8]) -> bool {
+    !text.contains(&0) && text.split(|byte| *byte == b'\n').all(|line| line.len() <= LINE_BYTES_MAX)
+}
