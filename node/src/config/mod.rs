@@ -108,7 +108,7 @@ pub struct NodeConfig {
     /// Address and port of an HTTPS server for the MTA-STS policies in the table `mta_sts`. It may be
     /// the same as `address` in the section `manage`.
     pub mta_sts_https: Option<SocketAddr>,
-    /// DNS resolvers. If empty, those in `/etc/resolv.conf` are used.
+    /// DNS resolvers. If empty, those in `/etc/resolv.conf` are used, also after it changes.
     #[serde(default)]
     pub dns: Vec<SocketAddr>,
     /// An SMTP listener.

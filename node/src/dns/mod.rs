@@ -3,9 +3,12 @@
 mod answers;
 mod hosts_file;
 pub(crate) mod name;
+mod referrals;
+mod resolv_conf;
 mod resolver;
 mod servers;
 #[cfg(test)]
 mod tests;
+mod upstream;
 
-pub use resolver::{Resolver, system_servers};
+pub use resolver::Resolver;

@@ -1,5 +1,5 @@
-//! Asks the configured servers, each by UDP and by TCP. A server that is silent or answers with an
-//! error does not keep the others from answering.
+//! Asks the configured servers, each by UDP, by TCP, and without EDNS. A server that is silent or
+//! answers with an error does not keep the others from answering.
 //!
 //! hickory's own pool takes the first answer, even if it is an error, and never tries TCP after
 //! lost datagrams. So each server has its own pools here.
@@ -16,14 +16,14 @@ use hickory_resolver::{
     config::{ConnectionConfig, NameServerConfig, ResolverOpts},
     net::{
         DnsError, NetError,
-        runtime::TokioRuntimeProvider,
         xfer::{DnsHandle as _, FirstAnswer as _},
     },
-    proto::op::{DnsRequestOptions, DnsResponse, Query, ResponseCode},
+    proto::op::{DnsRequest, DnsRequestOptions, DnsResponse, Query, ResponseCode},
 };
 use ppsw_base::{Clock as _, MutexExt as _, SystemClock};
 use tokio::time::timeout;
 
+use super::referrals::Connections;
 use crate::sys::limits;
 
 /// Time without an answer after which the next server is asked as well.
@@ -36,18 +36,46 @@ const DNS_ATTEMPTS: usize = 2;
 /// tries it first again, so that a dead server delays only one question a minute.
 const REPLACED_FOR: Duration = Duration::from_secs(60);
 
+/// How long an answer with EDNS proves that questions about DNSSEC need not do without it.
+const EDNS_PROVEN_FOR: Duration = Duration::from_secs(3_600);
+
 /// The servers of a resolver.
 pub(super) struct Servers {
-    /// Each server by UDP, then each by TCP.
+    pub(super) addresses: Vec<SocketAddr>,
+    /// The number of times that the resolver had changed its servers before it got these.
+    pub(super) generation: u64,
+    /// Each server by the first protocol, then each by the second, and so on.
     ways: Vec<Way>,
 }
 
 /// A server and a protocol.
 struct Way {
     server: SocketAddr,
-    protocol: &'static str,
-    pool: NameServerPool<TokioRuntimeProvider>,
+    protocol: Protocol,
+    pool: NameServerPool<Connections>,
     standing: Mutex<Standing>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Protocol {
+    Udp,
+    Tcp,
+    /// UDP, for old servers and firewalls that refuse or drop EDNS (RFC 6891 §6.2.2).
+    WithoutEdns,
+}
+
+impl Protocol {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Udp => "UDP",
+            Self::Tcp => "TCP",
+            Self::WithoutEdns => "UDP without EDNS",
+        }
+    }
+
+    const fn has_edns(self) -> bool {
+        !matches!(self, Self::WithoutEdns)
+    }
 }
 
 /// Recent results of a way.
@@ -59,44 +87,38 @@ struct Standing {
 }
 
 impl Servers {
-    pub(super) fn new(servers: &[SocketAddr]) -> Result<Self, NetError> {
-        let mut options = ResolverOpts::default();
-        // The next way is tried after one DNS_ATTEMPT_TIMEOUT, while this one may still answer.
-        options.timeout = DNS_ATTEMPT_TIMEOUT * DNS_ATTEMPTS as u32;
-        // Sessions, deliveries and other nodes each have their own limit.
-        options.max_active_requests = 3 * limits::DNS_QUESTIONS_MAX;
-        let context = Arc::new(PoolContext::new(options, TlsConfig::new()?));
-        let way = |server: &SocketAddr, protocol, connections: Vec<ConnectionConfig>| {
-            let with_port = |mut connection: ConnectionConfig| {
-                connection.port = server.port();
-                connection
-            };
-            let connections = connections.into_iter().map(with_port).collect();
-            let config = NameServerConfig::new(server.ip(), true, connections);
-            let provider = TokioRuntimeProvider::default();
-            let pool = NameServerPool::from_config([config], Arc::clone(&context), provider);
-            Way { server: *server, protocol, pool, standing: Mutex::default() }
-        };
-        // Include TCP, for answers that do not fit into a datagram.
-        let udp =
-            |server| way(server, "UDP", vec![ConnectionConfig::udp(), ConnectionConfig::tcp()]);
-        let tcp = |server| way(server, "TCP", vec![ConnectionConfig::tcp()]);
-        Ok(Self { ways: servers.iter().map(udp).chain(servers.iter().map(tcp)).collect() })
+    pub(super) fn new(addresses: &[SocketAddr], generation: u64) -> Result<Self, NetError> {
+        let mut ways = Vec::new();
+        for protocol in [Protocol::Udp, Protocol::Tcp, Protocol::WithoutEdns] {
+            for server in addresses {
+                ways.push(Way::new(*server, protocol)?);
+            }
+        }
+        Ok(Self { addresses: addresses.to_vec(), generation, ways })
+    }
+
+    /// Whether all servers are on this machine. Only then nobody can change what they say about
+    /// DNSSEC on the way (RFC 7672 §2.1.1).
+    pub(super) fn is_local(&self) -> bool {
+        self.addresses.iter().all(|server| server.ip().is_loopback())
     }
 
     /// Asks one server after the other, until one returns records or says that there are none. The
     /// caller limits the time. `checked`: the answer tells whether DNSSEC protects it.
     pub(super) async fn ask(&self, query: &Query, checked: bool) -> Result<DnsResponse, NetError> {
         let begun = SystemClock.instant();
-        let mut ways = self.by_standing(begun).into_iter();
+        // A server may leave out the AD bit without EDNS. So a question that is merely slow or
+        // difficult, which a stranger can arrange, must not lead there.
+        let knows_edns = self.has_answered_with_edns(begun);
+        let needs_edns = checked && knows_edns;
+        let mut ways = self.by_standing(begun);
+        ways.retain(|way| way.protocol.has_edns() || !needs_edns);
         let mut asked = Vec::new();
         let mut under_way = FuturesUnordered::new();
-        // Servers that answered with an error. They are not asked by TCP, because the answer would
-        // be the same.
-        let mut failed = Vec::new();
         let mut error = NetError::NoConnections;
         loop {
-            if let Some(way) = ways.find(|way| !failed.contains(&way.server)) {
+            if !ways.is_empty() {
+                let way = ways.remove(0);
                 asked.push(way);
                 under_way.push(async move { (way, way.ask(query.clone(), checked).await) });
             }
@@ -104,7 +126,10 @@ impl Servers {
                 Ok(Some((way, Err(e)))) if is_temporary(&e) => {
                     let is_answer = matches!(e, NetError::Dns(_));
                     if is_answer {
-                        failed.push(way.server);
+                        // The server would give the same answer again, unless EDNS is the cause.
+                        let blames_edns = may_refuse_edns(&e, knows_edns);
+                        let may_help = |it: &Way| blames_edns && !it.protocol.has_edns();
+                        ways.retain(|it| it.server != way.server || may_help(it));
                     }
                     // Prefer a server's answer to a timeout, because it says more.
                     if is_answer || !matches!(error, NetError::Dns(_)) {
@@ -121,6 +146,12 @@ impl Servers {
         }
     }
 
+    fn has_answered_with_edns(&self, now: Instant) -> bool {
+        let ways = self.ways.iter().filter(|way| way.protocol.has_edns());
+        let mut times = ways.filter_map(|way| way.with_standing(|standing| standing.answered));
+        times.any(|answered| now < answered + EDNS_PROVEN_FOR)
+    }
+
     /// Returns the ways in the order of the configuration, but those that were recently replaced
     /// last.
     fn by_standing(&self, now: Instant) -> Vec<&Way> {
@@ -132,10 +163,37 @@ impl Servers {
 }
 
 impl Way {
+    fn new(server: SocketAddr, protocol: Protocol) -> Result<Self, NetError> {
+        let mut options = ResolverOpts::default();
+        // The next way is tried after one DNS_ATTEMPT_TIMEOUT, while this one may still answer. The
+        // last resort gets less time, so that a name without an answer does not fail later.
+        let attempts = if protocol.has_edns() { DNS_ATTEMPTS } else { 1 };
+        options.timeout = DNS_ATTEMPT_TIMEOUT * attempts as u32;
+        // Sessions, deliveries and other nodes each have their own limit.
+        options.max_active_requests = 3 * limits::DNS_QUESTIONS_MAX;
+        let context = Arc::new(PoolContext::new(options, TlsConfig::new()?));
+        let mut connections = match protocol {
+            Protocol::Tcp => vec![ConnectionConfig::tcp()],
+            // Include TCP, for answers that do not fit into a datagram.
+            _ => vec![ConnectionConfig::udp(), ConnectionConfig::tcp()],
+        };
+        for connection in &mut connections {
+            connection.port = server.port();
+        }
+        let config = NameServerConfig::new(server.ip(), true, connections);
+        let pool = NameServerPool::from_config([config], context, Connections::default());
+        Ok(Self { server, protocol, pool, standing: Mutex::default() })
+    }
+
     async fn ask(&self, query: Query, checked: bool) -> Result<DnsResponse, NetError> {
         let mut options = DnsRequestOptions::default();
+        options.use_edns = self.protocol.has_edns();
         options.edns_set_dnssec_ok = checked;
-        let answer = self.pool.lookup(query, options).first_answer().await?;
+        let mut request = DnsRequest::from_query(query, options);
+        // Without EDNS, only this bit asks for the DNSSEC state (RFC 6840 §5.7). It is set even if
+        // `checked` is not, because the pool lets questions that differ only in it share an answer.
+        request.metadata.authentic_data = !self.protocol.has_edns();
+        let answer = self.pool.send(request).first_answer().await?;
         match answer.response_code {
             ResponseCode::NoError | ResponseCode::NXDomain => Ok(answer),
             code => Err(DnsError::ResponseCode(code).into()),
@@ -184,9 +242,22 @@ fn note(answered: &Way, asked: &[&Way], begun: Instant) {
         if std::ptr::eq(*way, answered) {
             way.with_standing(|standing| standing.note_answer(now));
         } else if way.with_standing(|standing| standing.note_replaced(begun, now)) {
-            let (server, protocol, by) = (way.server, way.protocol, answered.server);
+            let (server, protocol, by) = (way.server, way.protocol.name(), answered.server);
             tracing::info!(%server, protocol, %by, "DNS server did not answer, but the next one did");
         }
+    }
+}
+
+/// Whether this is how a server without EDNS answers (RFC 6891 §7, RFC 2671 §5.3). SERVFAIL is far
+/// more often about the name, so it counts only until a server has shown that it `knows_edns`.
+const fn may_refuse_edns(error: &NetError, knows_edns: bool) -> bool {
+    let NetError::Dns(DnsError::ResponseCode(code)) = error else { return false };
+    match code {
+        ResponseCode::FormErr | ResponseCode::NotImp => true,
+        // These two have the same number.
+        ResponseCode::BADVERS | ResponseCode::BADSIG => true,
+        ResponseCode::ServFail => !knows_edns,
+        _ => false,
     }
 }
 

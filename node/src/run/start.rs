@@ -33,7 +33,7 @@ use crate::{
         Deliverer, DeliveryDeps, Programs, loops::LoopGuard, own_mail::OwnMail, recheck::Rechecker,
         tls_reports::Reporter, traits::ConfiguredRouter,
     },
-    dns::{self, Resolver},
+    dns::Resolver,
     lists::{self, expiry::Expiry},
     manage::{
         certificates,
@@ -120,11 +120,11 @@ struct Outgoing {
 }
 
 pub(super) fn resolver(config: &NodeConfig) -> Result<Arc<Resolver>, Failure> {
-    let servers = match config.dns.as_slice() {
-        [] => dns::system_servers()?,
-        servers => servers.to_vec(),
+    let resolver = match config.dns.as_slice() {
+        [] => Resolver::following("/etc/resolv.conf".as_ref()),
+        servers => Resolver::new(servers),
     };
-    Ok(Arc::new(Resolver::new(&servers)?))
+    Ok(Arc::new(resolver?))
 }
 
 /// Starts the message history, and the search in it and in the mail log. Without a history, the node

@@ -86,7 +86,8 @@ impl Resolver {
     }
 
     async fn ask_in_time(&self, query: Query) -> Response {
-        let response = timeout(SELF_CHECK_TIMEOUT, self.servers.ask(&query, false)).await;
+        let servers = self.upstream.servers();
+        let response = timeout(SELF_CHECK_TIMEOUT, servers.ask(&query, false)).await;
         response.unwrap_or(Err(NetError::Timeout))
     }
 }

@@ -22,12 +22,14 @@ struct Inquiry<'a> {
 
 impl Resolver {
     pub(super) async fn dane(&self, host: &str, port: u16) -> Result<Dane, DnsError> {
-        let key = format!("_{port}._tcp.{host}");
+        let Some(generation) = self.trusted_generation() else { return Ok(Dane::default()) };
+        let key = format!("{generation} _{port}._tcp.{host}");
         let answer = match self.certificates.get(&key, SystemClock.instant()) {
             Some(known) => known,
             None => {
                 let mut inquiry = Inquiry { resolver: self, time: Duration::MAX };
                 let answer = inquiry.dane(host, port).await.map(Vec::from_iter);
+                self.confirm(generation)?;
                 self.certificates.put(&key, &answer, SystemClock.instant(), inquiry.time);
                 answer
             }
@@ -51,16 +53,34 @@ impl Resolver {
         &self,
         domain: &str,
     ) -> Result<Option<String>, DnsError> {
-        if let Some(known) = self.signed_mx.get(domain, SystemClock.instant()) {
+        let Some(generation) = self.trusted_generation() else { return Ok(None) };
+        let key = format!("{generation} {domain}");
+        if let Some(known) = self.signed_mx.get(&key, SystemClock.instant()) {
             return Ok(known?.pop());
         }
         let name = name::parse(domain).ok_or(DnsError::NoName)?;
         let mut inquiry = Inquiry { resolver: self, time: Duration::MAX };
         let found = inquiry.ask(name, RecordType::MX).await?;
+        self.confirm(generation)?;
         let owner = found.filter(|found| found.signed).map(|found| name::text(&found.name));
         let answer = Ok(Vec::from_iter(owner.clone()));
-        self.signed_mx.put(domain, &answer, SystemClock.instant(), inquiry.time);
+        self.signed_mx.put(&key, &answer, SystemClock.instant(), inquiry.time);
         Ok(owner)
+    }
+
+    /// Identifies the servers, if their word on DNSSEC counts. Results are cached for these servers
+    /// only, because their predecessors may not have validated anything.
+    fn trusted_generation(&self) -> Option<u64> {
+        let servers = self.upstream.servers();
+        servers.is_local().then_some(servers.generation)
+    }
+
+    /// Fails if some answers may have come from other servers, whose word may not count.
+    fn confirm(&self, generation: u64) -> Result<(), DnsError> {
+        if self.trusted_generation() == Some(generation) {
+            return Ok(());
+        }
+        Err(DnsError::Temporary("the DNS servers have changed during the lookup".to_owned()))
     }
 }
 

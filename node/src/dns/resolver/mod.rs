@@ -6,13 +6,13 @@ pub(super) mod peers;
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    path::Path,
     sync::Mutex,
     time::Duration,
 };
 
 use async_trait::async_trait;
 use hickory_resolver::{
-    config::ResolverConfig,
     net::{DnsError as Answer, NetError},
     proto::{
         op::{DnsResponse, Query, ResponseCode},
@@ -22,7 +22,6 @@ use hickory_resolver::{
             rdata::{A, AAAA, PTR},
         },
     },
-    system_conf::read_system_conf,
 };
 use ppsw_base::{Clock as _, SystemClock};
 use ppsw_policy::{
@@ -35,7 +34,7 @@ use super::{
     answers::{Addresses, Answers, Certificates, Hosts, Texts},
     hosts_file::HostsFile,
     name,
-    servers::Servers,
+    upstream::Upstream,
 };
 use crate::sys::{
     contain::{Scope, Task},
@@ -50,7 +49,7 @@ const ALIASES_MAX: usize = 8;
 
 /// A caching stub resolver: asks recursive servers.
 pub struct Resolver {
-    servers: Servers,
+    upstream: Upstream,
     /// Limits the number of questions at the same time, so that a storm of mail cannot exhaust
     /// ports and memory.
     questions: Semaphore,
@@ -69,9 +68,6 @@ pub struct Resolver {
     certificates: Certificates,
     /// Owners of signed MX records, by domain.
     signed_mx: Texts,
-    /// Whether all servers are on this machine. Only then nobody can change what they say about
-    /// DNSSEC on the way (RFC 7672 §2.1.1).
-    local: bool,
     findings: Mutex<checks::Findings>,
     comparisons: peers::Comparisons,
 }
@@ -113,8 +109,17 @@ impl Resolver {
     /// Creates a resolver for these servers, the preferred one first. Uses UDP, and TCP for long
     /// answers and where datagrams are lost.
     pub fn new(servers: &[SocketAddr]) -> Result<Self, DnsError> {
-        Ok(Self {
-            servers: Servers::new(servers).map_err(|e| unusable(&e))?,
+        Upstream::fixed(servers).map(Self::with).map_err(|e| unusable(&e))
+    }
+
+    /// Creates a resolver for the servers in a `resolv.conf`, and follows the changes of that file.
+    pub fn following(path: &Path) -> Result<Self, DnsError> {
+        Upstream::following(path).map(Self::with).map_err(|e| unusable(&e))
+    }
+
+    fn with(upstream: Upstream) -> Self {
+        Self {
+            upstream,
             questions: Semaphore::new(limits::DNS_QUESTIONS_MAX),
             questions_of_sessions: Semaphore::new(limits::DNS_QUESTIONS_MAX),
             hosts: Answers::new("MX", |mx| mx.host.len()),
@@ -126,10 +131,9 @@ impl Resolver {
             texts: Answers::new("TXT", String::len),
             certificates: Answers::new("TLSA", dane::heap_bytes),
             signed_mx: Answers::new("MX", String::len),
-            local: servers.iter().all(|server| server.ip().is_loopback()),
             findings: Mutex::default(),
             comparisons: peers::Comparisons::default(),
-        })
+        }
     }
 
     /// Whether a name has a CNAME record.
@@ -307,18 +311,6 @@ const fn label(kind: RecordType) -> &'static str {
     }
 }
 
-/// Returns the servers in `/etc/resolv.conf`, in their order.
-pub fn system_servers() -> Result<Vec<SocketAddr>, DnsError> {
-    let (config, _) = read_system_conf().map_err(|e| unusable(&e))?;
-    Ok(servers_of(&config))
-}
-
-/// Returns the servers in the `nameserver` lines of `/etc/resolv.conf`.
-fn servers_of(config: &ResolverConfig) -> Vec<SocketAddr> {
-    const PORT: u16 = 53;
-    config.name_servers().iter().map(|server| SocketAddr::new(server.ip, PORT)).collect()
-}
-
 fn missing(error: &NetError) -> Missing {
     let ttl = match error {
         NetError::Dns(Answer::NoRecordsFound(none)) => none.negative_ttl,
@@ -346,6 +338,8 @@ fn mnemonic(code: ResponseCode) -> String {
     match code {
         ResponseCode::ServFail => "SERVFAIL".to_owned(),
         ResponseCode::Refused => "REFUSED".to_owned(),
+        ResponseCode::FormErr => "FORMERR".to_owned(),
+        ResponseCode::NoError => "the resolver sent a referral; it must offer recursion".to_owned(),
         other => other.to_string(),
     }
 }
@@ -426,11 +420,11 @@ impl Dns for Resolver {
     }
 
     async fn tlsa(&self, host: &str, port: u16) -> Result<Dane, DnsError> {
-        if self.local { self.dane(host, port).await } else { Ok(Dane::default()) }
+        self.dane(host, port).await
     }
 
     async fn signed_mx(&self, domain: &str) -> Result<Option<String>, DnsError> {
-        if self.local { self.owner_of_signed_mx(domain).await } else { Ok(None) }
+        self.owner_of_signed_mx(domain).await
     }
 }
 
@@ -497,7 +491,7 @@ fn both(
 
 #[cfg(test)]
 mod tests {
-    use hickory_resolver::{proto::op::Message, system_conf::parse_resolv_conf};
+    use hickory_resolver::proto::op::Message;
     use tokio::net::UdpSocket;
 
     use super::*;
@@ -520,14 +514,5 @@ mod tests {
         };
         let first = Message::from_vec(&datagram[..length]).unwrap();
         assert_eq!(first.queries[0].name().to_ascii(), "delivery.example.");
-    }
-
-    #[test]
-    fn servers_of_resolv_conf_are_asked_in_its_order() {
-        let text = "# mine\nsearch example.org\nnameserver 192.0.2.53\noptions edns0 timeout:1\n\
-                    nameserver 2001:db8::53\n";
-        let (config, _) = parse_resolv_conf(text).unwrap();
-        let expected = ["192.0.2.53:53", "[2001:db8::53]:53"].map(|text| text.parse().unwrap());
-        assert_eq!(servers_of(&config), expected);
     }
 }

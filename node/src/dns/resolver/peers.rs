@@ -171,7 +171,8 @@ impl Resolver {
 
     /// Asks our servers, and the peers if they have no records.
     pub(super) async fn ask(&self, query: &Query, care: Care) -> Response {
-        let mut own = pin!(self.servers.ask(query, care == Care::Checked));
+        let servers = self.upstream.servers();
+        let mut own = pin!(servers.ask(query, care == Care::Checked));
         let Some(peers) = self.comparisons.peers.get().map(|peers| &**peers) else {
             return own.await;
         };
@@ -279,8 +280,9 @@ impl Resolver {
             }
             return None;
         }
+        let servers = self.upstream.servers();
         // Without a second answer in time, the verdict of the peers stands, but nobody is blamed.
-        let again = timeout(PATIENCE, self.servers.ask(query, care == Care::Checked)).await.ok()?;
+        let again = timeout(PATIENCE, servers.ask(query, care == Care::Checked)).await.ok()?;
         match answer_of(&again) {
             Answer::Records if !self.is_invented(&again) => return Some(again),
             Answer::NoName | Answer::NoRecord => self.note_missed("denies", query, views),
@@ -359,14 +361,14 @@ impl Resolver {
         let peers = self.comparisons.peers.get();
         let is_lying = peers.is_some_and(|peers| self.health(&**peers) == Health::Lying);
         let invents = !self.findings.locked().invented.is_empty();
-        if is_lying || invents || request.checked && !self.local {
+        let servers = self.upstream.servers();
+        if is_lying || invents || request.checked && !servers.is_local() {
             return None;
         }
         let kind = u16::try_from(request.record_type).ok()?;
         let query = Query::query(name::parse(&request.name)?, kind.into());
         let _place = self.comparisons.serving.try_acquire().ok()?;
-        let response =
-            timeout(PEER_TIMEOUT, self.servers.ask(&query, request.checked)).await.ok()?;
+        let response = timeout(PEER_TIMEOUT, servers.ask(&query, request.checked)).await.ok()?;
         // Our servers may have begun to invent addresses since the last check.
         if addresses_in(&response).next().is_some()
             && timeout(PATIENCE, self.invented()).await.is_ok_and(|it| !it.is_empty())

@@ -143,6 +143,44 @@ async fn refusing_server_does_not_hide_a_good_one() {
     }
 }
 
+#[tokio::test]
+async fn referral_is_not_a_denial() {
+    beside(Behaviour::Refers, Behaviour::Slow).await;
+    let (_server, dns) = with(Behaviour::Refers).await;
+    let error = dns.mx("example.org").await.unwrap_err();
+    assert!(matches!(&error, DnsError::Temporary(why) if why.contains("referral")), "{error}");
+    let dane = dns.tlsa("mx.signed.example", 25).await;
+    assert!(matches!(dane, Err(DnsError::Temporary(_))), "{dane:?}");
+}
+
+#[tokio::test]
+async fn server_without_edns_answers_and_dane_still_holds() {
+    let codes = [ResponseCode::FormErr, ResponseCode::NotImp, ResponseCode::ServFail];
+    for behaviour in codes.map(Behaviour::RefusesEdns).into_iter().chain([Behaviour::DropsEdns]) {
+        let (_server, dns) = with(behaviour).await;
+        assert_eq!(dns.mx("example.org").await.map(|found| found.len()), Ok(2), "{behaviour:?}");
+        let dane = dns.tlsa("mx.signed.example", 25).await.unwrap();
+        assert_eq!(dane.records.len(), 1, "{behaviour:?}");
+        assert_eq!(dns.mx("nosuch.example.org").await, Err(DnsError::NoName), "{behaviour:?}");
+    }
+}
+
+#[tokio::test]
+async fn dane_does_not_give_up_edns_at_a_server_that_has_it() {
+    let (server, dns) = with(Behaviour::RefusesEdnsForTlsa).await;
+    let dane = dns.tlsa("mx.signed.example", 25).await;
+    assert_eq!(dane, Err(DnsError::Temporary("FORMERR".to_owned())));
+    assert_eq!(server.asked().iter().filter(|asked| asked.ends_with("TLSA")).count(), 1);
+}
+
+#[tokio::test]
+async fn broken_name_is_not_asked_again_without_edns() {
+    let (server, dns) = with(Behaviour::Good).await;
+    dns.mx("example.org").await.unwrap();
+    dns.mx("broken.example.org").await.unwrap_err();
+    assert_eq!(server.asked(), ["example.org. MX", "broken.example.org. MX"]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn silent_server_delays_only_one_question() {
     for broken in [Behaviour::Silent, Behaviour::Closed] {

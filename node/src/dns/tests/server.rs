@@ -12,7 +12,7 @@ use hickory_resolver::proto::{
     op::{Message, OpCode, ResponseCode},
     rr::{
         Name, RData, Record, RecordType,
-        rdata::{A, AAAA, CNAME, MX, PTR, SOA, TLSA, TXT},
+        rdata::{A, AAAA, CNAME, MX, NS, PTR, SOA, TLSA, TXT},
     },
 };
 use tokio::{
@@ -42,6 +42,14 @@ pub(super) enum Behaviour {
     TcpOnly,
     /// By UDP with the hint that the answer is too long, by TCP with the answer.
     Truncated,
+    /// With a referral to the root servers.
+    Refers,
+    /// Questions with EDNS with this code, and others as it should.
+    RefusesEdns(ResponseCode),
+    /// Only questions without EDNS.
+    DropsEdns,
+    /// As it should, but with FORMERR to questions for TLSA records that have EDNS.
+    RefusesEdnsForTlsa,
 }
 
 /// A name server that runs until it is stopped or the test ends.
@@ -83,6 +91,9 @@ async fn serve_udp(socket: UdpSocket, behaviour: Behaviour, asked: Arc<Mutex<Vec
         if matches!(behaviour, Behaviour::Silent | Behaviour::TcpOnly) {
             continue;
         }
+        if is_dropped(&buffer[..length], behaviour) {
+            continue;
+        }
         if behaviour == Behaviour::Slow {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -102,7 +113,7 @@ async fn serve_tcp(listener: TcpListener, behaviour: Behaviour, asked: Arc<Mutex
             while let Ok(length) = stream.read_u16().await {
                 let mut question = vec![0; length.into()];
                 stream.read_exact(&mut question).await.unwrap();
-                if behaviour == Behaviour::Silent {
+                if behaviour == Behaviour::Silent || is_dropped(&question, behaviour) {
                     continue;
                 }
                 let answer = reply(&question, behaviour, &asked).to_vec().unwrap();
@@ -115,13 +126,29 @@ async fn serve_tcp(listener: TcpListener, behaviour: Behaviour, asked: Arc<Mutex
     }
 }
 
+fn is_dropped(question: &[u8], behaviour: Behaviour) -> bool {
+    behaviour == Behaviour::DropsEdns && Message::from_vec(question).unwrap().edns.is_some()
+}
+
 fn reply(question: &[u8], behaviour: Behaviour, asked: &Mutex<Vec<String>>) -> Message {
     let question = Message::from_vec(question).unwrap();
     let query = question.queries[0].clone();
     let name = query.name().to_ascii().to_ascii_lowercase();
     asked.lock().unwrap().push(format!("{name} {}", query.query_type()));
     let mut answer = Message::response(question.metadata.id, OpCode::Query);
+    if behaviour == Behaviour::Refers {
+        let server = RData::NS(NS(name_of("a.root-servers.example.")));
+        answer.add_authority(Record::from_rdata(Name::root(), 60, server));
+        answer.queries.push(query);
+        return answer;
+    }
+    answer.metadata.recursion_available = true;
+    let has_edns = question.edns.is_some();
     let found = match behaviour {
+        Behaviour::RefusesEdns(code) if has_edns => Err(code),
+        Behaviour::RefusesEdnsForTlsa if has_edns && query.query_type() == RecordType::TLSA => {
+            Err(ResponseCode::FormErr)
+        }
         Behaviour::Code(code) => Err(code),
         Behaviour::RefusesRoot if query.name().is_root() => Err(ResponseCode::Refused),
         Behaviour::Invents => answers("a.example.org.", query.query_type()),
@@ -141,7 +168,9 @@ fn reply(question: &[u8], behaviour: Behaviour, asked: &Mutex<Vec<String>>) -> M
         Err(code) => answer.metadata.response_code = code,
     }
     // The alias `outward` is signed, but its target is not.
-    answer.metadata.authentic_data = name.ends_with(".signed.example.")
+    let wants_dnssec = question.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);
+    answer.metadata.authentic_data = (wants_dnssec || question.authentic_data)
+        && name.ends_with(".signed.example.")
         && (name != "outward.signed.example." || query.query_type() == RecordType::CNAME);
     answer.queries.push(query);
     answer
