@@ -1,10 +1,8 @@
 //! Opens the session that a transport describes, with an access token if it needs one.
 
-use std::time::Duration;
-
 use super::{
     connect::Connector,
-    session::{Remote, Session, SessionError},
+    session::{OpenLimits, Remote, Session, SessionError},
     tokens::Tokens,
 };
 
@@ -14,7 +12,7 @@ pub(crate) async fn open(
     tokens: Option<&Tokens>,
     remote: Remote<'_>,
     name: &str,
-    limit: Duration,
+    limits: impl Into<OpenLimits>,
 ) -> Result<Session, SessionError> {
     let mut grant = None;
     if let Some((tokens, file)) = tokens.zip(remote.line.identity.grant_file()) {
@@ -24,7 +22,7 @@ pub(crate) async fn open(
         grant = Some((tokens, file, token));
     }
     let token = grant.as_ref().map(|(.., token)| token.as_str());
-    let opened = Session::open(connector, Remote { token, ..remote }, name, limit).await;
+    let opened = Session::open(connector, Remote { token, ..remote }, name, limits).await;
     if let (Err(SessionError::Auth { .. }), Some((tokens, file, token))) = (&opened, &grant) {
         tokens.refuse(file, token).await;
     }

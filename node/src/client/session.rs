@@ -160,7 +160,27 @@ pub(crate) struct Remote<'a> {
     pub(crate) tracer: &'a Tracer,
 }
 
+/// Time limits for opening a session. The steps that are not named here have the usual ones.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OpenLimits {
+    pub(crate) connect: Duration,
+    /// Time from `STARTTLS` to the first reply under TLS, after which opportunistic TLS is given up.
+    /// A caller with a deadline needs this to leave time for plaintext.
+    pub(crate) optional_tls: Duration,
+}
+
+impl From<Duration> for OpenLimits {
+    fn from(connect: Duration) -> Self {
+        Self { connect, optional_tls: Duration::MAX }
+    }
+}
+
 impl ConnectionKey {
+    /// Whether TLS is opportunistic, so that plaintext may replace it.
+    fn may_fall_back(&self) -> bool {
+        self.tls == Tls::May && !self.implicit_tls && self.identity.login.is_none()
+    }
+
     /// Describes a session for mail from `sender` to a host of a destination.
     pub(crate) fn new(
         destination: &Destination,
@@ -236,20 +256,21 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Connects within `limit`, and introduces itself as `name`, unless its identity has one. If the
-    /// server offers TLS, but it fails and is not required, connects once more without it.
+    /// Connects, and introduces itself as `name`, unless its identity has one. If TLS is not
+    /// required, and fails before the first reply under it, connects once more without it.
     pub(crate) async fn open(
         connector: &dyn Connector,
         remote: Remote<'_>,
         name: &str,
-        limit: Duration,
+        limits: impl Into<OpenLimits>,
     ) -> Result<Self, SessionError> {
-        let result = match Self::connect(connector, remote, name, limit).await {
-            Err(SessionError::Tls(why)) if remote.line.tls == Tls::May => {
+        let limits = limits.into();
+        let result = match Self::connect(connector, remote, name, limits).await {
+            Err(SessionError::Tls(why)) if remote.line.may_fall_back() => {
                 info!(peer = %remote.line.to, %why, "STARTTLS failed, retrying in plaintext");
                 let line = ConnectionKey { tls: Tls::Never, ..remote.line.clone() };
                 let plain = Remote { line: &line, ..remote };
-                let mut opened = Self::connect(connector, plain, name, limit).await;
+                let mut opened = Self::connect(connector, plain, name, limits).await;
                 if let Ok(session) = &mut opened {
                     session.tls_fault = Some(why);
                     session.line.tls = Tls::May;
@@ -270,9 +291,9 @@ impl Session {
         connector: &dyn Connector,
         remote: Remote<'_>,
         name: &str,
-        limit: Duration,
+        limits: OpenLimits,
     ) -> Result<Self, SessionError> {
-        let line = remote.line;
+        let (line, limit) = (remote.line, limits.connect);
         let own = line.identity.load_certificate(connector).await?;
         let mut tap = Tap::new(remote.tracer.clone(), Direction::Out, line.to.ip());
         if tap.is_on() {
@@ -341,7 +362,10 @@ impl Session {
                 return Err(SessionError::Tls(TlsFault::NotOffered));
             }
             (Tls::May | Tls::Must | Tls::Verify, true) => {
-                session.starttls(remote, name, own).await?
+                let limit = if line.may_fall_back() { limits.optional_tls } else { Duration::MAX };
+                let late = |_| TlsFault::Handshake(format!("no reply under TLS within {limit:?}"));
+                let started = timeout(limit, session.starttls(remote, name, own)).await;
+                started.map_err(late).map_err(SessionError::Tls)??
             }
         };
         if let Some(login) = &line.identity.login {
@@ -392,7 +416,8 @@ impl Session {
         name: &str,
         own: Option<Arc<SingleCertAndKey>>,
     ) -> Result<Self, SessionError> {
-        let reply = self.command("STARTTLS", "STARTTLS\r\n").await?;
+        let reply = self.command("STARTTLS", "STARTTLS\r\n").await;
+        let reply = reply.map_err(|error| self.during_starttls(error))?;
         if reply.code != 220 {
             // The server refuses TLS, but the session can go on in plaintext.
             let fault = TlsFault::Refused(reply.text());
@@ -406,8 +431,27 @@ impl Session {
         }
         let mut session = self.encrypted(remote, own).await?;
         let greeted = session.greet(name).await;
-        greeted.map_err(|error| session.after_handshake(error))?;
+        greeted.map_err(|error| session.during_starttls(error))?;
         Ok(session)
+    }
+
+    /// Blames TLS for a session that ends between `STARTTLS` and the first reply under TLS. With
+    /// TLS 1.3, a server's objections arrive only after our part of the handshake.
+    fn during_starttls(&self, error: SessionError) -> SessionError {
+        let may_fall_back = self.line.may_fall_back();
+        let error = if may_fall_back { error } else { self.after_handshake(error) };
+        match &error {
+            // HELO follows only after a reply to EHLO.
+            SessionError::Broken { stage, .. } | SessionError::Timeout { stage, .. }
+                if *stage != "HELO" =>
+            {
+                SessionError::Tls(TlsFault::Handshake(error.to_string()))
+            }
+            SessionError::Refused { stage: "STARTTLS", reply } if may_fall_back => {
+                SessionError::Tls(TlsFault::Refused(reply.text()))
+            }
+            _ => error,
+        }
     }
 
     async fn encrypted(

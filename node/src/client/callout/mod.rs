@@ -35,7 +35,7 @@ use crate::{
         open::open,
         pool::Pool,
         secured::Publications,
-        session::{ConnectionKey, Remote, Session, SessionError, quit_all},
+        session::{ConnectionKey, OpenLimits, Remote, Session, SessionError, quit_all},
         sts::StsPolicies,
         tokens::Tokens,
     },
@@ -280,8 +280,10 @@ impl Caller {
         }
         let connect = question.options.connect.unwrap_or(question.options.time);
         let remote = Remote { line: &line, name: &host.name, token: None, tracer: &self.tracer };
-        let opening = open(&*self.connector, self.tokens.as_ref(), remote, &self.name, connect);
-        let opened = timeout(connect + question.options.time, opening).await;
+        let whole = connect + question.options.time;
+        let limits = OpenLimits { connect, optional_tls: whole / 2 };
+        let opening = open(&*self.connector, self.tokens.as_ref(), remote, &self.name, limits);
+        let opened = timeout(whole, opening).await;
         match opened {
             Ok(Ok(session)) => {
                 self.down.mark_up(host.address);

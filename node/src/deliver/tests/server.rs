@@ -13,6 +13,7 @@ use std::{
 use ppsw_kit::server::Connection;
 use rustls::ServerConfig;
 use tokio::{
+    io::AsyncReadExt as _,
     net::{TcpListener, TcpStream},
     sync::Notify,
     task::AbortHandle,
@@ -46,6 +47,12 @@ pub(crate) enum StartTls {
     Breaks,
     /// 220, and a further reply in plaintext before the handshake.
     Injects(Arc<ServerConfig>),
+    /// These last words, if any, and the end of the connection.
+    HangsUp(Option<&'static str>),
+    /// 220, and then silence.
+    Stalls,
+    /// A handshake, and then the same as `HangsUp`.
+    HangsUpAfter(Arc<ServerConfig>, Option<&'static str>),
 }
 
 type Hook = Arc<dyn Fn() + Send + Sync>;
@@ -211,6 +218,23 @@ async fn talk(stream: TcpStream, script: &Script, seen: &Seen) -> Option<()> {
                     }
                     StartTls::Breaks => {
                         say(&mut client, "220 go on").await?;
+                        return None;
+                    }
+                    StartTls::HangsUp(words) => {
+                        say(&mut client, (*words)?).await?;
+                        return None;
+                    }
+                    StartTls::Stalls => {
+                        say(&mut client, "220 go on").await?;
+                        return std::future::pending().await;
+                    }
+                    StartTls::HangsUpAfter(config, words) => {
+                        say(&mut client, "220 go on").await?;
+                        let acceptor = TlsAcceptor::from(Arc::clone(config));
+                        let mut stream = acceptor.accept(client.into_stream()).await.ok()?;
+                        // Unread input would make the end of the connection overtake the words.
+                        stream.read_buf(&mut Vec::with_capacity(512)).await.ok()?;
+                        say(&mut Connection::new(stream, IDLE_MAX), (*words)?).await?;
                         return None;
                     }
                     StartTls::Works(config) => {

@@ -84,6 +84,36 @@ async fn failed_tls_means_plaintext_or_waiting() {
 }
 
 #[tokio::test]
+async fn session_that_breaks_before_a_reply_under_tls_falls_back_unless_tls_is_required() {
+    for broken in [
+        StartTls::HangsUp(None),
+        StartTls::HangsUp(Some("421 4.7.0 TLS is broken")),
+        StartTls::HangsUpAfter(certificate(), None),
+        StartTls::HangsUpAfter(certificate(), Some("no reply")),
+    ] {
+        let host = server(Some(broken.clone())).await;
+        let log = delivered(&host, Tls::May).await;
+        assert!(log.contains(" => a@y ") && !log.contains(" X="), "{log}");
+        assert_eq!((host.complete().len(), host.connections()), (1, 2));
+        for tls in [Tls::Must, Tls::Verify] {
+            let host = server(Some(broken.clone())).await;
+            let log = delivered(&host, tls).await;
+            assert!(log.contains(" == a@y "), "{log}");
+            assert_eq!((host.complete().len(), host.connections()), (0, 1));
+        }
+    }
+}
+
+#[tokio::test]
+async fn refusal_under_tls_is_no_reason_for_plaintext() {
+    for reply in ["421 4.3.2 busy", "451 4.3.2 busy", "550 5.7.1 no"] {
+        let host = server(Some(StartTls::HangsUpAfter(certificate(), Some(reply)))).await;
+        let log = delivered(&host, Tls::May).await;
+        assert!(log.contains(" == a@y ") && host.complete().is_empty(), "{log}");
+    }
+}
+
+#[tokio::test]
 async fn demand_for_tls_that_has_failed_defers() {
     const DEMAND: &str = "530 5.7.0 Must issue a STARTTLS command first";
     let at_mail = |mail| Script { mail, ..Script::default() };

@@ -83,6 +83,17 @@ async fn demand_for_tls_that_has_failed_is_no_answer() {
 }
 
 #[tokio::test]
+async fn broken_or_silent_tls_leaves_time_for_plaintext() {
+    for starttls in [StartTls::HangsUp(None), StartTls::Stalls] {
+        let server = Server::start(Script { starttls: Some(starttls), ..Script::default() }).await;
+        let required = Destination { tls: Tls::Must, ..at(&[&server]) };
+        let answer = Bench::new().ask(&required, "a@y.example").await;
+        assert!(is_later(&answer, "") && !was_asked(&server), "{answer:?}");
+        assert_eq!(Bench::new().ask(&at(&[&server]), "a@y.example").await, Answer::Yes);
+    }
+}
+
+#[tokio::test]
 async fn only_hosts_that_pass_mta_sts_are_asked() {
     let ((bench, listed), old, plain) =
         (obeying(Vec::new()).await, refusing().await, refusing().await);
