@@ -1,56 +1,34 @@
 //! A connection to a filter, with a time limit for each step.
-#![allow(clippy::disallowed_methods, reason = "this module owns the sockets of this crate")]
 
-use std::{
-    io,
-    sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
-};
+use std::{io, time::Duration};
 
+use ppsw_dial::{Dialler, Stream, dial};
 use tokio::{
-    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
-    net::{TcpStream, UnixStream},
-    time::{Instant, timeout, timeout_at},
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    time::{Instant, timeout_at},
 };
 
 use crate::failure::Failure;
 
-static IS_OFF: AtomicBool = AtomicBool::new(false);
-
-/// Keeps this process from connecting to any server, for a demo. Mail then passes all filters and
-/// policy services, and logins that need a server fail temporarily.
-pub fn switch_off() {
-    IS_OFF.store(true, Ordering::Relaxed);
-}
-
-pub(crate) fn is_off() -> bool {
-    IS_OFF.load(Ordering::Relaxed)
-}
-
-/// A TCP or Unix socket.
-pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> Socket for S {}
-
-/// Connects to `HOST:PORT` or to the path of a socket.
-pub(crate) async fn connect(address: &str, max_wait: Duration) -> Result<Box<dyn Socket>, Failure> {
-    if is_off() {
+/// Connects to `HOST:PORT` or to the path of a socket. With a confined dialler, mail passes all
+/// filters and policy services, and logins that need a server fail temporarily.
+pub(crate) async fn connect(
+    dialler: &dyn Dialler,
+    address: &str,
+    max_wait: Duration,
+) -> Result<Box<dyn Stream>, Failure> {
+    if dialler.is_confined() {
         return Err(Failure::SwitchedOff);
     }
-    let connecting = async {
-        if address.starts_with('/') {
-            return Ok::<Box<dyn Socket>, io::Error>(Box::new(UnixStream::connect(address).await?));
-        }
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
-        Ok(Box::new(stream))
-    };
-    timeout(max_wait, connecting).await?.map_err(Failure::Connect)
+    dial(dialler, address, max_wait).await.map_err(|error| match error.kind() {
+        io::ErrorKind::TimedOut => Failure::Late,
+        _ => Failure::Connect(error),
+    })
 }
 
 /// A connection with a plain protocol.
 pub(crate) struct Connection {
-    socket: BufReader<Box<dyn Socket>>,
+    socket: BufReader<Box<dyn Stream>>,
     max_wait: Duration,
     /// When the current answer must be complete.
     deadline: Instant,
@@ -63,11 +41,15 @@ impl std::fmt::Debug for Connection {
 }
 
 impl Connection {
-    pub(crate) async fn open(address: &str, max_wait: Duration) -> Result<Self, Failure> {
-        Ok(Self::over(connect(address, max_wait).await?, max_wait))
+    pub(crate) async fn open(
+        dialler: &dyn Dialler,
+        address: &str,
+        max_wait: Duration,
+    ) -> Result<Self, Failure> {
+        Ok(Self::over(connect(dialler, address, max_wait).await?, max_wait))
     }
 
-    pub(crate) fn over(socket: Box<dyn Socket>, max_wait: Duration) -> Self {
+    pub(crate) fn over(socket: Box<dyn Stream>, max_wait: Duration) -> Self {
         Self { socket: BufReader::new(socket), max_wait, deadline: Instant::now() + max_wait }
     }
 

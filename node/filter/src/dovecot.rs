@@ -3,6 +3,7 @@
 use std::{net::IpAddr, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use ppsw_dial::Dialler;
 use zeroize::Zeroizing;
 
 use crate::{
@@ -67,7 +68,7 @@ enum Error {
 }
 
 /// Asks the servers in turn, until one gives a verdict.
-pub async fn check(servers: &[String], request: &Request<'_>) -> Answer {
+pub async fn check(dialler: &dyn Dialler, servers: &[String], request: &Request<'_>) -> Answer {
     let (user, password) = (request.user, request.password);
     // A NUL would move the borders between the fields of PLAIN.
     let has_nul = password.contains(&0) || user.as_bytes().contains(&0);
@@ -75,7 +76,7 @@ pub async fn check(servers: &[String], request: &Request<'_>) -> Answer {
         return Answer::Wrong;
     }
     for server in servers {
-        match ask(server, request).await {
+        match ask(dialler, server, request).await {
             Ok(answer) => return answer,
             Err(error) => {
                 metrics::counter!("ppsw_dovecot_failures_total").increment(1);
@@ -86,8 +87,9 @@ pub async fn check(servers: &[String], request: &Request<'_>) -> Answer {
     Answer::Unavailable
 }
 
-async fn ask(server: &str, request: &Request<'_>) -> Result<Answer, Error> {
-    let mut connection = Connection::over(connect(server, CONNECT_TIMEOUT).await?, ANSWER_TIMEOUT);
+async fn ask(dialler: &dyn Dialler, server: &str, request: &Request<'_>) -> Result<Answer, Error> {
+    let socket = connect(dialler, server, CONNECT_TIMEOUT).await?;
+    let mut connection = Connection::over(socket, ANSWER_TIMEOUT);
     let hello = format!("VERSION\t1\t1\nCPID\t{}\n", std::process::id());
     connection.write(hello.as_bytes()).await?;
     read_greeting(&mut connection).await?;

@@ -30,7 +30,6 @@ use std::{fmt::Debug, net::SocketAddr};
 use async_trait::async_trait;
 use bytes::Bytes;
 
-pub use connection::switch_off;
 pub use milter::{Event, Message, Milters, Opinion};
 pub use policy_service::PolicyServices;
 use ppsw_policy::{EnvelopeAddress, Filter, FilterResult};

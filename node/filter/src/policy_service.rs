@@ -8,6 +8,7 @@ use std::{
 };
 
 use metrics::counter;
+use ppsw_dial::Dialler;
 use ppsw_policy::{PolicyService, ServiceAnswer};
 use tokio::time::timeout;
 
@@ -28,12 +29,18 @@ const LINES_MAX: usize = 100;
 const SERVERS_KNOWN_MAX: usize = 1_000;
 
 /// The policy services that a node talks to.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct PolicyServices {
+    dialler: Arc<dyn Dialler>,
     servers: Mutex<HashMap<String, Arc<Server<Connection>>>>,
 }
 
 impl PolicyServices {
+    #[must_use]
+    pub fn new(dialler: Arc<dyn Dialler>) -> Self {
+        Self { dialler, servers: Mutex::default() }
+    }
+
     /// Sends a complete request. Returns within the timeout of the service.
     pub async fn ask(&self, service: &PolicyService, request: &str) -> ServiceAnswer {
         let server = self.server(&service.server);
@@ -68,7 +75,7 @@ impl PolicyServices {
         if servers.len() >= SERVERS_KNOWN_MAX {
             servers.clear();
         }
-        let new = || Arc::new(Server::new(address, CONNECTIONS_MAX));
+        let new = || Arc::new(Server::new(&self.dialler, address, CONNECTIONS_MAX));
         Arc::clone(servers.entry(address.to_owned()).or_insert_with(new))
     }
 }
@@ -86,7 +93,8 @@ async fn ask(
             result => return result,
         }
     }
-    exchange(server, Connection::open(&server.address, service.timeout).await?, request).await
+    let connection = Connection::open(&*server.dialler, &server.address, service.timeout).await?;
+    exchange(server, connection, request).await
 }
 
 /// Returns the action of the answer, and keeps the connection for the next request.
@@ -159,7 +167,7 @@ mod tests {
 
     #[tokio::test]
     async fn connections_are_reused_until_the_service_closes_them() {
-        let services = PolicyServices::default();
+        let services = PolicyServices::new(crate::testing::dialler());
         let service = service(server(twice).await, Duration::from_secs(60));
         for number in [1, 2, 1] {
             let expected = ServiceAnswer::Action(format!("REJECT a={number}"));
@@ -173,7 +181,8 @@ mod tests {
         for address in [closing, cutting, server(garbage).await, server(hang).await, nobody().await]
         {
             let service = service(address, Duration::from_millis(200));
-            let answer = PolicyServices::default().ask(&service, REQUEST).await;
+            let answer =
+                PolicyServices::new(crate::testing::dialler()).ask(&service, REQUEST).await;
             assert!(matches!(answer, ServiceAnswer::Failed(_)), "{answer:?}");
         }
     }

@@ -47,7 +47,7 @@ pub(crate) async fn check(
             result => return result,
         }
     }
-    let socket = connect(&server.address, filter.timeout).await?;
+    let socket = connect(&*server.dialler, &server.address, filter.timeout).await?;
     let (link, driver) = http1::handshake(TokioIo::new(socket)).await.map_err(broken)?;
     // Ends when the link is dropped. Errors reach us through the link.
     tokio::spawn(driver);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ppsw_dial::Dialler;
 use ppsw_mail::AddrSpec;
 use zeroize::Zeroizing;
 
@@ -15,7 +16,12 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Checks a password. The names `anna` and `anna@REALM` both log in as `anna`.
-pub async fn check(socket: &str, realm: &str, request: &Request<'_>) -> Answer {
+pub async fn check(
+    dialler: &dyn Dialler,
+    socket: &str,
+    realm: &str,
+    request: &Request<'_>,
+) -> Answer {
     let (user, realm) = user_and_realm(request.user, realm);
     // LDAP ignores spaces around a name, which would give a user further names.
     if user.is_empty() || user.trim() != user || request.password.is_empty() {
@@ -23,7 +29,7 @@ pub async fn check(socket: &str, realm: &str, request: &Request<'_>) -> Answer {
     }
     let fields = [user.as_bytes(), request.password, request.service.as_bytes(), realm.as_bytes()];
     let Some(question) = encode(fields) else { return Answer::Wrong };
-    match ask(socket, &question).await {
+    match ask(dialler, socket, &question).await {
         Ok(true) => Answer::Right(user.to_owned()),
         Ok(false) => Answer::Wrong,
         Err(error) => {
@@ -57,8 +63,8 @@ fn encode(fields: [&[u8]; 4]) -> Option<Zeroizing<Vec<u8>>> {
     Some(bytes)
 }
 
-async fn ask(socket: &str, question: &[u8]) -> Result<bool, Failure> {
-    let mut connection = Connection::open(socket, TIMEOUT).await?;
+async fn ask(dialler: &dyn Dialler, socket: &str, question: &[u8]) -> Result<bool, Failure> {
+    let mut connection = Connection::open(dialler, socket, TIMEOUT).await?;
     connection.write(question).await?;
     let length = connection.read_exact(2).await?;
     let length = length.iter().fold(0, |sum, byte| (sum << 8) | usize::from(*byte));

@@ -13,6 +13,7 @@ use futures::{
     stream::FuturesUnordered,
 };
 use metrics::{counter, histogram};
+use ppsw_dial::Dialler;
 use ppsw_policy::{Edit, Filter, FilterResult, Protocol, Verdict};
 use tokio::{sync::OnceCell, task::JoinHandle, time::Instant};
 
@@ -34,8 +35,9 @@ const TEST_MESSAGE: &[u8] =
     b"Subject: ppswitch health check\r\n\r\nThis message is not delivered.\r\n";
 
 /// All filters that a node talks to.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Filters {
+    dialler: Arc<dyn Dialler>,
     servers: Arc<Mutex<HashMap<(Protocol, String), AnyServer>>>,
     wrap: Option<fn(Check) -> Check>,
 }
@@ -62,6 +64,17 @@ pub struct Scan {
 }
 
 impl Filters {
+    #[must_use]
+    pub fn new(dialler: Arc<dyn Dialler>) -> Self {
+        Self { dialler, servers: Arc::default(), wrap: None }
+    }
+
+    /// Returns the dialler, which also serves for the servers that check passwords.
+    #[must_use]
+    pub fn dialler(&self) -> &dyn Dialler {
+        &*self.dialler
+    }
+
     /// Passes each task through `wrap` before it is spawned, so that it can become a part of the
     /// caller's work.
     #[must_use]
@@ -125,16 +138,16 @@ impl Filters {
 
     /// Whether any server of a filter checks a small message of our own, or, for a milter, accepts a connection. The test
     /// bypasses the connection limits and circuit breakers, on which strangers have an influence.
-    pub async fn works(filter: &Filter, facts: &Facts) -> bool {
-        if crate::connection::is_off() {
+    pub async fn works(&self, filter: &Filter, facts: &Facts) -> bool {
+        if self.dialler.is_confined() {
             return true;
         }
         let tests = filter.servers.iter().map(|address| async move {
             if filter.protocol == Protocol::Milter {
-                return Connection::open(address, filter.timeout).await.is_ok();
+                return Connection::open(self.dialler(), address, filter.timeout).await.is_ok();
             }
             let (sender, mut chunks) = Chunks::new(Bytes::from_static(TEST_MESSAGE), u64::MAX);
-            let server = Self::default().server(filter, address);
+            let server = Self::new(Arc::clone(&self.dialler)).server(filter, address);
             sender.send(None).await.is_ok()
                 && chunks.whole().await.is_ok()
                 && server.ask(filter, facts, &mut chunks).await.is_ok()
@@ -162,9 +175,9 @@ impl Filters {
         }
         let server = match filter.protocol {
             Protocol::Clamd | Protocol::Spamd | Protocol::Milter => {
-                AnyServer::Plain(Arc::new(Server::new(address, max)))
+                AnyServer::Plain(Arc::new(Server::new(&self.dialler, address, max)))
             }
-            Protocol::Rspamd => AnyServer::Http(Arc::new(Server::new(address, max))),
+            Protocol::Rspamd => AnyServer::Http(Arc::new(Server::new(&self.dialler, address, max))),
         };
         servers.insert(key, server.clone());
         server
@@ -347,7 +360,8 @@ impl AnyServer {
             }
             Self::Plain(server) => {
                 let _place = server.place(filter.timeout).await?;
-                let connection = Connection::open(&server.address, filter.timeout).await?;
+                let connection =
+                    Connection::open(&*server.dialler, &server.address, filter.timeout).await?;
                 if filter.protocol == Protocol::Clamd {
                     clamd::check(connection, filter, chunks).await
                 } else {

@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use super::*;
-use crate::testing::{check, close, filter, garbage, half, hang, nobody, server};
+use crate::testing::{check, close, dialler, filter, garbage, half, hang, nobody, server};
 
 /// Answers like clamd: a message of more than 1 MB is too large.
 async fn clamd(mut stream: TcpStream) {
@@ -80,7 +80,7 @@ const ALL: [Protocol; 4] = [Protocol::Clamd, Protocol::Rspamd, Protocol::Spamd, 
 
 #[tokio::test]
 async fn clamd_checks_short_and_long_messages() {
-    let (filters, address) = (Filters::default(), server(clamd).await);
+    let (filters, address) = (Filters::new(dialler()), server(clamd).await);
     let filter = filter(Protocol::Clamd, &[&address]);
     for size in [0, 10, 500_000] {
         let filter_result = check(&filters, &filter, size).await;
@@ -104,7 +104,7 @@ async fn clamd_checks_short_and_long_messages() {
 
 #[tokio::test]
 async fn spamd_gives_a_score() {
-    let (filters, address) = (Filters::default(), server(spamd).await);
+    let (filters, address) = (Filters::new(dialler()), server(spamd).await);
     for size in [10, 400_000] {
         let filter_result = check(&filters, &filter(Protocol::Spamd, &[&address]), size).await;
         assert_eq!(filter_result.why, "test: spam, 6.5 points (A B)");
@@ -114,7 +114,7 @@ async fn spamd_gives_a_score() {
 
 #[tokio::test]
 async fn rspamd_is_asked_over_one_connection() {
-    let (filters, address) = (Filters::default(), server(rspamd).await);
+    let (filters, address) = (Filters::new(dialler()), server(rspamd).await);
     for size in [10, 100_000, 2_000_000, 10] {
         let filter_result = check(&filters, &filter(Protocol::Rspamd, &[&address]), size).await;
         assert_eq!(filter_result.why, "test: add header, 7.5 points");
@@ -134,7 +134,7 @@ async fn broken_servers_lead_to_the_fallback_in_time() {
     for protocol in ALL {
         for address in &broken {
             for size in [10, 1_000_000] {
-                let filters = Filters::default();
+                let filters = Filters::new(dialler());
                 let filter = Filter {
                     size_max: u64::MAX,
                     unavailable: Fallback::Defer,
@@ -159,7 +159,7 @@ async fn broken_servers_lead_to_the_fallback_in_time() {
 #[tokio::test]
 async fn next_server_helps_out() {
     let (dead, good) = (server(close).await, server(clamd).await);
-    let filters = Filters::default();
+    let filters = Filters::new(dialler());
     let filter = filter(Protocol::Clamd, &[&dead, &good]);
     for _ in 0..10 {
         assert!(check(&filters, &filter, 10).await.checked);
@@ -168,7 +168,7 @@ async fn next_server_helps_out() {
 
 #[tokio::test]
 async fn hanging_server_is_left_alone_for_a_while() {
-    let (filters, address) = (Filters::default(), server(hang).await);
+    let (filters, address) = (Filters::new(dialler()), server(hang).await);
     let filter = filter(Protocol::Clamd, &[&address]);
     for _ in 0..3 {
         assert!(check(&filters, &filter, 10).await.why.contains("in time"));

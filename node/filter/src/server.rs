@@ -1,10 +1,11 @@
 //! One server of a filter: its connections, and whether it works.
 
 use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
+use ppsw_dial::Dialler;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::{Instant, timeout},
@@ -24,6 +25,7 @@ const IDLE_MAX: Duration = Duration::from_secs(5);
 /// A server with its idle connections of the type `C`.
 #[derive(Debug)]
 pub(crate) struct Server<C> {
+    pub(crate) dialler: Arc<dyn Dialler>,
     pub(crate) address: String,
     pub(crate) connections_max: usize,
     places: Semaphore,
@@ -32,8 +34,9 @@ pub(crate) struct Server<C> {
 }
 
 impl<C> Server<C> {
-    pub(crate) fn new(address: &str, connections_max: usize) -> Self {
+    pub(crate) fn new(dialler: &Arc<dyn Dialler>, address: &str, connections_max: usize) -> Self {
         Self {
+            dialler: Arc::clone(dialler),
             address: address.to_owned(),
             connections_max,
             places: Semaphore::new(connections_max),

@@ -5,6 +5,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use ppsw_dial::{Dialler, TcpConnector};
 use ppsw_policy::{EnvelopeAddress, Filter, FilterResult, Protocol};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -112,4 +113,8 @@ pub(crate) async fn check(filters: &Filters, filter: &Filter, size: usize) -> Fi
         return Milters::new(filters.clone()).check(&filter, &facts(), message).await.result;
     }
     filters.scan(&filter, &Arc::new(facts()), header, Arc::new(Filler(size))).filter_result().await
+}
+
+pub(crate) fn dialler() -> Arc<dyn Dialler> {
+    Arc::new(TcpConnector::default())
 }

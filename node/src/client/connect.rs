@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
@@ -10,21 +10,10 @@ use std::{
 use async_trait::async_trait;
 use ppsw_base::NodeId;
 use ppsw_control::Lenders;
+pub use ppsw_dial::{Dialler, Stream, TcpConnector};
 use ppsw_policy::route::Protocol;
 use ppsw_proto::control::Egress;
-use rustix::io::Errno;
 use rustls::sign::SingleCertAndKey;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::{TcpSocket, TcpStream, UnixStream},
-};
-
-use crate::sys::sandbox;
-
-/// A byte stream to a server.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// Another node from whose address a connection leaves the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,25 +32,18 @@ pub(crate) fn is_shared(address: SocketAddr) -> bool {
     !(ip.is_loopback() || ip.is_unspecified() || is_link_local)
 }
 
-/// Opens connections. Tests and simulations implement their own.
+/// A dialler that also knows the other ways to a mail server.
 #[async_trait]
-pub trait Connector: Send + Sync + 'static {
-    /// Connects within `limit`, from the address `from` if there is one.
-    ///
-    /// # Errors
-    /// The error of the network; `TimedOut` after `limit`. `NetworkUnreachable` only if this
-    /// machine itself has no route, which says nothing about the host.
-    async fn connect(
-        &self,
-        from: Option<IpAddr>,
-        to: SocketAddr,
-        limit: Duration,
-    ) -> io::Result<Box<dyn Stream>>;
+pub trait Connector: Dialler {
+    /// Returns the server that takes the place of all mail servers with this protocol, in a demo.
+    fn sink(&self, _protocol: Protocol) -> Option<SocketAddr> {
+        None
+    }
 
     /// Connects to a server on the machine of the node with this name.
     ///
     /// # Errors
-    /// Those of [`Self::connect`], and those of the connection to the other node.
+    /// Those of [`Dialler::connect`], and those of the connection to the other node.
     async fn connect_via(
         &self,
         node: &str,
@@ -94,147 +76,4 @@ pub trait Connector: Send + Sync + 'static {
     }
 }
 
-/// Connects over TCP, from one of our addresses or from one that the operating system chooses.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct TcpConnector {
-    from: Option<IpAddr>,
-}
-
-impl From<IpAddr> for TcpConnector {
-    fn from(address: IpAddr) -> Self {
-        Self { from: Some(address) }
-    }
-}
-
-#[async_trait]
-impl Connector for TcpConnector {
-    async fn connect(
-        &self,
-        from: Option<IpAddr>,
-        to: SocketAddr,
-        limit: Duration,
-    ) -> io::Result<Box<dyn Stream>> {
-        Ok(Box::new(Self::open(from.or(self.from), to, limit).await?))
-    }
-}
-
-impl TcpConnector {
-    /// See [`Connector::connect`].
-    #[allow(clippy::disallowed_methods, reason = "delivery opens its sockets here, and only here")]
-    pub(crate) async fn open(
-        from: Option<IpAddr>,
-        to: SocketAddr,
-        limit: Duration,
-    ) -> io::Result<TcpStream> {
-        sandbox::check(to)?;
-        find_route(from, to)?;
-        let connect = async {
-            let Some(from) = from else {
-                return TcpStream::connect(to).await;
-            };
-            let socket = match to {
-                SocketAddr::V4(_) => TcpSocket::new_v4()?,
-                SocketAddr::V6(_) => TcpSocket::new_v6()?,
-            };
-            socket.bind(SocketAddr::new(from, 0))?;
-            socket.connect(to).await
-        };
-        let stream = tokio::time::timeout(limit, connect)
-            .await
-            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out"))?
-            .map_err(|error| match error.kind() {
-                // This machine has a route, so the error comes from a router on the way.
-                io::ErrorKind::NetworkUnreachable => {
-                    io::Error::new(io::ErrorKind::HostUnreachable, error)
-                }
-                _ => error,
-            })?;
-        // Commands are small and wait for their replies.
-        stream.set_nodelay(true)?;
-        Ok(stream)
-    }
-}
-
-/// Connects to the sink of a demo, in place of any server with this protocol.
-pub(super) async fn connect_to_sink(
-    sink: &sandbox::Sink,
-    protocol: Protocol,
-    limit: Duration,
-) -> io::Result<Box<dyn Stream>> {
-    let to = if protocol == Protocol::Lmtp { sink.lmtp } else { sink.smtp };
-    TcpConnector::default().connect(None, to, limit).await
-}
-
-/// Connects to a Unix socket. This fails at once if the server's backlog is full.
-pub(super) async fn connect_to_socket(path: &str) -> io::Result<Box<dyn Stream>> {
-    Ok(Box::new(UnixStream::connect(path).await?))
-}
-
-/// Asks the kernel whether there is a route to `to`. Sends nothing: to connect a UDP socket only
-/// sets its destination.
-fn find_route(from: Option<IpAddr>, to: SocketAddr) -> io::Result<()> {
-    let any = match to {
-        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let own = UdpSocket::bind(SocketAddr::new(from.unwrap_or(any), 0)).and_then(|socket| {
-        socket.connect(to)?;
-        socket.local_addr()
-    });
-    if is_way(&own, to.ip(), from.is_some()) {
-        return Ok(());
-    }
-    let family = if to.is_ipv4() { "IPv4" } else { "IPv6" };
-    let text = format!("no {family} route to host");
-    Err(io::Error::new(io::ErrorKind::NetworkUnreachable, text))
-}
-
-/// Whether a connection is worth trying, by the source address that it would have. `given`: the
-/// kernel did not choose this address.
-fn is_way(own: &io::Result<SocketAddr>, to: IpAddr, given: bool) -> bool {
-    match own {
-        // With only a link-local address, this machine gets no answer from beyond the link.
-        Ok(SocketAddr::V6(own)) => !own.ip().is_unicast_link_local() || is_link_local(to),
-        Ok(SocketAddr::V4(_)) => true,
-        Err(error) => match error.raw_os_error().map(Errno::from_raw_os_error) {
-            Some(Errno::NETUNREACH | Errno::HOSTUNREACH | Errno::AFNOSUPPORT) => false,
-            // IPv6 is switched off. But if the address was given, it may be wrong, and the
-            // connection will say so.
-            Some(Errno::ADDRNOTAVAIL) => given,
-            _ => true,
-        },
-    }
-}
-
-fn is_link_local(address: IpAddr) -> bool {
-    matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn family_without_route_or_address_is_unreachable() {
-        let address = |text: &str| text.parse::<IpAddr>().unwrap();
-        let own = |text: &str| Ok(SocketAddr::new(address(text), 0));
-        let error = |errno: Errno| Err(errno.into());
-        let world = address("2001:db8::1");
-        for (found, to, given, expected) in [
-            (own("2001:db8::2"), world, false, true),
-            (own("fd00::2"), world, false, true),
-            (own("fe80::2"), world, false, false),
-            (own("fe80::2"), address("fe80::1"), false, true),
-            (own("::1"), address("::1"), false, true),
-            (own("127.0.0.1"), address("127.0.0.5"), false, true),
-            (error(Errno::NETUNREACH), world, false, false),
-            (error(Errno::AFNOSUPPORT), world, false, false),
-            (error(Errno::ADDRNOTAVAIL), world, false, false),
-            (error(Errno::ADDRNOTAVAIL), world, true, true),
-            (error(Errno::MFILE), world, false, true),
-        ] {
-            assert_eq!(is_way(&found, to, given), expected, "{found:?} {to}");
-        }
-        assert!(find_route(None, "127.0.0.1:9".parse().unwrap()).is_ok());
-    }
-}
+impl Connector for TcpConnector {}

@@ -27,6 +27,7 @@ pub(crate) mod pool;
 pub(crate) mod public;
 pub(crate) mod race;
 pub(crate) mod reply;
+pub mod sandbox;
 mod sasl;
 pub(crate) mod secured;
 pub(crate) mod session;

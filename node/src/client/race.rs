@@ -1,9 +1,8 @@
-//! Races an IPv6 address against an IPv4 address (RFC 8305), so that a family whose packets vanish costs little time.
+//! Races an IPv6 address of a mail server against an IPv4 address, and keeps the connection for the session.
 
 use std::{
     io,
     net::{IpAddr, SocketAddr},
-    pin::pin,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -11,17 +10,16 @@ use std::{
 use async_trait::async_trait;
 use ppsw_base::MutexExt as _;
 use ppsw_healing::detours::Ends;
+use ppsw_policy::route::Protocol;
 use rustls::sign::SingleCertAndKey;
-use tokio::time::sleep;
 
-use super::connect::{Connector, Stream};
-
-/// The head start of the first address (RFC 8305 §5).
-const HEAD_START: Duration = Duration::from_millis(250);
+use super::connect::{Connector, Dialler, Stream};
 
 /// A connector whose first connection is the result of a race.
 pub(crate) struct Raced {
     pub(crate) has_rival_won: bool,
+    /// The address to which `result` belongs.
+    to: SocketAddr,
     result: Mutex<Option<io::Result<Box<dyn Stream>>>>,
     connector: Arc<dyn Connector>,
 }
@@ -33,34 +31,52 @@ pub(crate) async fn race(
     rival: Ends,
     limit: Duration,
 ) -> Raced {
-    let second = pin!(async {
-        sleep(HEAD_START).await;
-        connector.connect(rival.0, rival.1, limit).await
-    });
-    let (has_rival_won, result) = tokio::select! {
-        biased;
-        result = connector.connect(first.0, first.1, limit) => (false, result),
-        Ok(stream) = second => (true, Ok(stream)),
+    let attempt = |(has_rival_won, (from, to)): (bool, Ends)| async move {
+        match connector.connect(from, to, limit).await {
+            Err(error) if has_rival_won => Err(error),
+            // A failure of the first address ends the race too, so that the caller can record it.
+            result => Ok((has_rival_won, to, result)),
+        }
     };
-    Raced { has_rival_won, result: Mutex::new(Some(result)), connector: Arc::clone(connector) }
+    let raced = ppsw_dial::race([(false, first), (true, rival)].map(attempt)).await;
+    let (has_rival_won, to, result) = match raced {
+        Ok((has_rival_won, to, result)) => (has_rival_won, to, Some(result)),
+        Err(_) => (false, first.1, None),
+    };
+    Raced { has_rival_won, to, result: Mutex::new(result), connector: Arc::clone(connector) }
 }
 
 #[async_trait]
-impl Connector for Raced {
-    async fn certificate(&self, name: &str) -> Option<Arc<SingleCertAndKey>> {
-        self.connector.certificate(name).await
-    }
-
+impl Dialler for Raced {
     async fn connect(
         &self,
         from: Option<IpAddr>,
         to: SocketAddr,
         limit: Duration,
     ) -> io::Result<Box<dyn Stream>> {
-        let result = self.result.locked().take();
+        let result = self.result.locked().take_if(|_| to == self.to);
         match result {
             Some(result) => result,
             None => self.connector.connect(from, to, limit).await,
         }
+    }
+
+    async fn connect_to_socket(&self, path: &str) -> io::Result<Box<dyn Stream>> {
+        self.connector.connect_to_socket(path).await
+    }
+
+    fn is_confined(&self) -> bool {
+        self.connector.is_confined()
+    }
+}
+
+#[async_trait]
+impl Connector for Raced {
+    fn sink(&self, protocol: Protocol) -> Option<SocketAddr> {
+        self.connector.sink(protocol)
+    }
+
+    async fn certificate(&self, name: &str) -> Option<Arc<SingleCertAndKey>> {
+        self.connector.certificate(name).await
     }
 }

@@ -21,7 +21,7 @@ use tokio::{io::AsyncWriteExt, time::timeout};
 use tracing::info;
 
 use super::{
-    connect::{Connector, Exit, Stream, connect_to_sink, connect_to_socket},
+    connect::{Connector, Exit, Stream},
     diagnostic::Diagnostic,
     extensions::{Extensions, extensions},
     hosts::Candidate,
@@ -33,10 +33,7 @@ use super::{
 };
 use crate::{
     observe::trace::{Direction, Tap, Tracer},
-    sys::{
-        limits::{QUIT_TIMEOUT, REMOTE_REPLY_TIMEOUT},
-        sandbox,
-    },
+    sys::limits::{QUIT_TIMEOUT, REMOTE_REPLY_TIMEOUT},
 };
 
 /// Time for one write of data (RFC 5321 §4.5.3.2.5).
@@ -183,13 +180,14 @@ impl ConnectionKey {
 
     /// Describes a session for mail from `sender` to a host of a destination.
     pub(crate) fn new(
+        connector: &dyn Connector,
         destination: &Destination,
         host: &Candidate,
         from: Option<IpAddr>,
         sender: &str,
     ) -> Result<Self, FileError> {
         let Destination { protocol, tls, ref client, .. } = *destination;
-        if sandbox::sink().is_some() {
+        if connector.sink(protocol).is_some() {
             // The site's keys and passwords may be absent, and the sink must not get them anyway.
             return Ok(Self { protocol, ..Self::anonymous(host.address, Tls::Never) });
         }
@@ -300,11 +298,11 @@ impl Session {
             tap.note([Some(remote.name), None], &format!("connecting to {}", line.to));
         }
         let mut name_of_exit = None;
-        let opened = match (sandbox::sink(), &line.via, &line.exit) {
-            (Some(sink), ..) => connect_to_sink(sink, line.protocol, limit).await,
+        let opened = match (connector.sink(line.protocol), &line.via, &line.exit) {
+            (Some(sink), ..) => connector.connect(None, sink, limit).await,
             (None, Some(node), _) => connector.connect_via(node, line.to, limit).await,
             (None, None, None) => match &line.socket {
-                Some(path) => connect_to_socket(path).await,
+                Some(path) => connector.connect_to_socket(path).await,
                 None => connector.connect(line.from, line.to, limit).await,
             },
             (None, None, Some(exit)) => {

@@ -12,7 +12,7 @@ use ppsw_control::{Lenders, Plane};
 use rustls::sign::SingleCertAndKey;
 use tokio::sync::watch;
 
-use crate::client::connect::{Connector, Exit, Stream, TcpConnector};
+use crate::client::connect::{Connector, Dialler, Exit, Stream, TcpConnector};
 
 /// Finds the certificate that this node has for a name.
 type FindCertificate = Box<dyn Fn(&str) -> Option<Arc<SingleCertAndKey>> + Send + Sync>;
@@ -36,7 +36,7 @@ impl ClusterConnector {
 }
 
 #[async_trait]
-impl Connector for ClusterConnector {
+impl Dialler for ClusterConnector {
     async fn connect(
         &self,
         from: Option<IpAddr>,
@@ -46,6 +46,17 @@ impl Connector for ClusterConnector {
         self.direct.connect(from, to, limit).await
     }
 
+    async fn connect_to_socket(&self, path: &str) -> io::Result<Box<dyn Stream>> {
+        self.direct.connect_to_socket(path).await
+    }
+
+    async fn look_up(&self, server: &str) -> io::Result<Vec<SocketAddr>> {
+        self.direct.look_up(server).await
+    }
+}
+
+#[async_trait]
+impl Connector for ClusterConnector {
     async fn certificate(&self, name: &str) -> Option<Arc<SingleCertAndKey>> {
         // The first deliveries after a start must not be deferred, or present an old file.
         self.has_certificates.clone().wait_for(|has| *has).await.ok()?;

@@ -23,10 +23,7 @@ use ppsw_base::units::format_duration;
 use ppsw_policy::{Service, retry::RetryRule};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    observe::otlp,
-    sys::{files, sandbox},
-};
+use crate::{observe::otlp, sys::files};
 
 pub use annotated::{annotated, page};
 pub use https::HttpsConfig;
@@ -231,7 +228,7 @@ pub struct NodeConfig {
     pub otlp: Option<String>,
     /// Only for `ppswd dev --policy`: all mail goes to this sink instead of its destination, without TLS
     /// or login. The node asks no filters, runs no `pipe` transports and makes no HTTPS requests.
-    pub dev_sink: Option<sandbox::Sink>,
+    pub dev_sink: Option<crate::client::sandbox::Sink>,
     /// Limits for fetching the aliases of managed domains from web servers. Use the same values on all
     /// nodes: any of them may do the fetching.
     #[serde(default)]

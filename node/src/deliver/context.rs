@@ -98,6 +98,8 @@ pub struct Programs {
     pub dir: std::path::PathBuf,
     /// Address at which programs can submit mail.
     pub smtp: Option<std::net::SocketAddr>,
+    /// The node belongs to a demo, whose sandbox a program could leave.
+    pub is_confined: bool,
 }
 
 /// State that all attempts of a node share.

@@ -108,7 +108,7 @@ impl Programs {
     /// # Errors
     /// The change that an administrator must make.
     pub(crate) fn command(&self, order: &Order) -> Result<Command, String> {
-        if crate::sys::sandbox::sink().is_some() {
+        if self.is_confined {
             return Err("a node of `ppswd dev --policy` runs no programs".to_owned());
         }
         let user = User::of(order.user.as_deref())?;

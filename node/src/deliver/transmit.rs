@@ -405,7 +405,7 @@ impl Transmitter {
         let source = match self.sources.choose(name, what.personality, candidate.address.ip()) {
             Ok(source) => source,
             // A demo has none of the site's source addresses.
-            Err(_) if crate::sys::sandbox::sink().is_some() => None,
+            Err(_) if self.connector.is_confined() => None,
             Err(error) => {
                 return Err(SessionError::Connect {
                     text: error.to_string(),
@@ -415,7 +415,8 @@ impl Transmitter {
         };
         let from = source.map(|source| source.address);
         let sender = what.mail.original_sender.as_ref().unwrap_or(&what.mail.sender);
-        let mut line = ConnectionKey::new(what.destination, candidate, from, sender)?;
+        let mut line =
+            ConnectionKey::new(&*self.connector, what.destination, candidate, from, sender)?;
         if let Path::Through(node) = path {
             line.exit = what.egress(candidate).map(|egress| Box::new(Exit { node, egress }));
         }

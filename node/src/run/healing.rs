@@ -12,7 +12,7 @@ use ppsw_control::{
     HealingHooks,
     limits::{SECOND_CONNECT_TIMEOUT, SELF_CHECK_TIMEOUT},
 };
-use ppsw_filter::{Facts, Filters};
+use ppsw_filter::Facts;
 use ppsw_policy::{EnvelopeAddress, Fallback};
 use ppsw_proto::control::{self as pb, FaultKind};
 use tokio::{net::TcpStream, time::timeout};
@@ -33,7 +33,7 @@ impl HealingHooks for Hooks {
         for (name, filter) in running.used_filters() {
             let is_suspected = scanners.contains(&filter.name) || front.filters.has_failed(filter);
             if is_suspected && filter.unavailable != Fallback::Accept {
-                scans.push(check(FaultKind::Scanner, name, Filters::works(filter, &facts)));
+                scans.push(check(FaultKind::Scanner, name, front.filters.works(filter, &facts)));
             }
         }
         let (names, scans) = tokio::join!(names, join_all(scans));
@@ -61,7 +61,8 @@ impl HealingHooks for Hooks {
         let parts = self.parts.get().zip(self.sources.get());
         let ((front, _), sources) =
             parts.ok_or_else(|| io::Error::other("the node is starting"))?;
-        if !is_shared(to) {
+        let is_confined = self.dialler.get().is_none_or(|dialler| dialler.is_confined());
+        if is_confined || !is_shared(to) {
             return Err(io::ErrorKind::NetworkUnreachable.into());
         }
         let source = sources

@@ -46,6 +46,7 @@ pub(super) struct Hooks {
     draining: AtomicBool,
     pub(super) parts: OnceLock<(Arc<FrontEnd>, Deliverer)>,
     pub(super) dns: OnceLock<Arc<crate::dns::Resolver>>,
+    pub(super) dialler: OnceLock<Arc<dyn ppsw_dial::Dialler>>,
     pub(super) sources: OnceLock<crate::config::Sources>,
     log: OnceLock<MailLog>,
     explainer: OnceLock<Explainer>,

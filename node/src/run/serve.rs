@@ -35,9 +35,7 @@ const CRASHES_DIR: &str = "crashes";
 /// Runs a node until it has to stop.
 pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     let _lock = lock::lock(&config.data).await.map_err(|e| Stop::of_lock(&config.data, &e))?;
-    if let Some(sink) = config.dev_sink {
-        crate::sys::sandbox::enter(sink);
-    }
+    let dialler = start::dialler(&config);
     let metrics = http::install_metrics()?;
     observe::metrics::describe();
     own::listens_on(config.listener.iter().map(|listener| listener.address), net::is_of_machine);
@@ -56,13 +54,14 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     plane.spool().set_log_floor(config.log_floor);
     let configuration = configured(&config, &plane, &hooks.live).await?;
     let (log, log_thread) = MailLog::open(&config.log, plane.node(), Arc::new(SystemClock))?;
-    let log = log.traced(start::telemetry(&config, &plane, &metrics)?);
+    let log = log.traced(start::telemetry(&config, &dialler, &plane, &metrics)?);
     let Running { front, deliverer, cache } = Node {
         config: &config,
         hooks: &hooks,
         plane: &plane,
         configuration,
         dns,
+        dialler,
         log: log.clone(),
         metrics,
     }

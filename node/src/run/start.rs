@@ -22,8 +22,9 @@ use crate::{
     auth::{secrets, sign},
     client::{
         callout::Caller,
-        connect::TcpConnector,
+        connect::{Connector, Dialler, TcpConnector},
         https::HttpsFetcher,
+        sandbox::Sandbox,
         sts::{self, StsPolicies},
         tokens::Tokens,
         via::ClusterConnector,
@@ -99,6 +100,7 @@ pub(super) struct Node<'a> {
     pub(super) plane: &'a Plane,
     pub(super) configuration: watch::Receiver<Arc<Configuration>>,
     pub(super) dns: Arc<Resolver>,
+    pub(super) dialler: Arc<dyn Connector>,
     pub(super) log: MailLog,
     pub(super) metrics: PrometheusHandle,
 }
@@ -112,11 +114,18 @@ pub(super) struct Running {
 
 /// The connections to other servers, and what is known about these.
 struct Outgoing {
-    connector: Arc<ClusterConnector>,
+    connector: Arc<dyn Connector>,
     web: HttpsFetcher,
     tokens: Tokens,
     sts: StsPolicies,
     callouts: Arc<Caller>,
+}
+
+/// Returns the dialler for all connections that leave the cluster.
+pub(super) fn dialler(config: &NodeConfig) -> Arc<dyn Connector> {
+    let Some(sink) = config.dev_sink else { return Arc::new(TcpConnector::default()) };
+    tracing::warn!(sink = %sink.smtp, "dev_sink is set: no mail is filtered or really delivered");
+    Arc::new(Sandbox(sink))
 }
 
 pub(super) fn resolver(config: &NodeConfig) -> Result<Arc<Resolver>, Failure> {
@@ -145,6 +154,7 @@ pub(super) fn history(config: &NodeConfig, hooks: &Hooks) {
 /// Starts the export to an OpenTelemetry collector, if there is one.
 pub(super) fn telemetry(
     config: &NodeConfig,
+    dialler: &Arc<dyn Connector>,
     plane: &Plane,
     metrics: &PrometheusHandle,
 ) -> Result<Spans, Failure> {
@@ -152,13 +162,17 @@ pub(super) fn telemetry(
     let node = otlp::Node { number: plane.node(), name: &config.name };
     let metrics = metrics.clone();
     let read = Box::new(move || http::metrics_text(&metrics));
-    Ok(otlp::start(collector, node, Arc::new(SystemClock), read)?)
+    Ok(otlp::start(collector, Arc::clone(dialler) as _, node, Arc::new(SystemClock), read)?)
 }
 
 impl Node<'_> {
     /// Starts everything. The listeners open only when the control plane can reach all other parts.
     pub(super) fn start(&self, tasks: &mut Tasks) -> Result<Running, Failure> {
-        let load = Arc::new(Load::of_machine());
+        let load = Arc::new(match self.dialler.is_confined() {
+            // The nodes of a demo share their machine, often with a compiler.
+            true => Load::new(Arc::new(|| None)),
+            false => Load::of_machine(),
+        });
         let certificates = Certificates::load(&self.config.certificates)?;
         let (loaded, has_certificates) = watch::channel(false);
         let outgoing = self.client(certificates.clone(), has_certificates.clone(), tasks)?;
@@ -188,7 +202,8 @@ impl Node<'_> {
         self.dns.compare_with(Arc::new(self.plane.clone()));
         self.hooks.dns.get_or_init(|| self.dns.clone());
         self.hooks.sources.get_or_init(|| self.config.sources());
-        let direct = Arc::new(TcpConnector::default());
+        let direct: Arc<dyn Dialler> = self.dialler.clone();
+        self.hooks.dialler.get_or_init(|| direct.clone());
         let web = HttpsFetcher::new(self.dns.clone(), direct, sts::FETCH)?
             .through(https::proxy(self.config)?)
             .also_trusting(https::roots(self.config)?)?;
@@ -203,7 +218,11 @@ impl Node<'_> {
         let _ = self.hooks.sts.set(sts.clone());
         tasks.spawn(sts.clone().refresh());
         let find = Box::new(move |name: &str| certificates.key(name));
-        let connector = Arc::new(ClusterConnector::new(self.plane.clone(), find, has_certificates));
+        let connector: Arc<dyn Connector> = match self.dialler.is_confined() {
+            // Other nodes must not offer a way out of the sandbox.
+            true => self.dialler.clone(),
+            false => Arc::new(ClusterConnector::new(self.plane.clone(), find, has_certificates)),
+        };
         let tokens =
             Tokens::new(no_redirects, Arc::new(self.plane.grants()), Arc::new(SystemClock));
         let callouts = Caller::new(connector.clone(), Arc::new(SystemClock), self.name())
@@ -235,7 +254,8 @@ impl Node<'_> {
             .with_sts(outgoing.sts.clone(), hooks.tls_sessions.clone())
             .with_tagged(hooks.tagged.clone());
         let dir = config.data.join(PROGRAMS_DIR);
-        let programs = Programs { host: self.name(), dir, smtp: config.local_smtp };
+        let is_confined = self.dialler.is_confined();
+        let programs = Programs { host: self.name(), dir, smtp: config.local_smtp, is_confined };
         let _ = hooks.programs.set(programs.clone());
         let parts = DeliveryDeps {
             name: self.name(),
@@ -299,7 +319,7 @@ impl Node<'_> {
                 clients: Clients::default(),
             },
             keys: keys.clone(),
-            filters: Filters::default().with_tasks(contain::inherit),
+            filters: Filters::new(self.dialler.clone()).with_tasks(contain::inherit),
             intake: Arc::new(plane.spool()),
             events: Arc::new(self.log.clone()),
             certificates,

@@ -7,7 +7,7 @@ use std::{
 
 use ppsw_base::MutexExt as _;
 
-use crate::sys::{files, sandbox};
+use crate::sys::files;
 
 /// How long a load average is cached. The kernel computes a new one every 5 seconds.
 const LOAD_AGE_MAX: Duration = Duration::from_secs(1);
@@ -32,10 +32,6 @@ impl Load {
     /// Reads the load average of this machine.
     #[must_use]
     pub fn of_machine() -> Self {
-        // The nodes of a demo share their machine, often with a compiler.
-        if sandbox::sink().is_some() {
-            return Self::new(Arc::new(|| None));
-        }
         Self::new(Arc::new(files::load_average))
     }
 

@@ -8,6 +8,5 @@ pub mod limits;
 pub mod load;
 pub mod net;
 pub mod owner;
-pub mod sandbox;
 pub mod systemd;
 pub(crate) mod tls;

@@ -19,7 +19,7 @@ use std::{
 };
 
 /// Folders of the crates that follow the rules.
-const CRATES: [&str; 19] = [
+const CRATES: [&str; 20] = [
     "proto/base",
     "proto",
     "spool",
@@ -28,6 +28,7 @@ const CRATES: [&str; 19] = [
     "node/mail",
     "node/auth",
     "node/policy",
+    "node/dial",
     "node/filter",
     "node/import",
     "node/postfix",

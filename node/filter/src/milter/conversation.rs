@@ -173,7 +173,9 @@ impl Conversation {
             Some(open) => open,
             None => {
                 self.refused.clear();
-                let connection = Connection::open(&server.address, self.filter.timeout).await?;
+                let connection =
+                    Connection::open(&*server.dialler, &server.address, self.filter.timeout)
+                        .await?;
                 let link = Link::negotiate(connection, &self.filter).await?;
                 Open { server: Arc::clone(server), link, told: 0 }
             }

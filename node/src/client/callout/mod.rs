@@ -34,6 +34,7 @@ use crate::{
         hosts::{Candidate, Tries, candidates},
         open::open,
         pool::Pool,
+        race::{Raced, race},
         secured::Publications,
         session::{ConnectionKey, OpenLimits, Remote, Session, SessionError, quit_all},
         sts::StsPolicies,
@@ -45,7 +46,7 @@ use crate::{
 };
 use cache::{Cache, Key};
 use dialogue::{CalloutError, CalloutReply, Envelope};
-use permits::Permits;
+use permits::{Permit, Permits};
 
 /// How long callouts avoid a host that one of them could not reach, because a client waits for each
 /// callout.
@@ -149,12 +150,12 @@ impl Caller {
             permits: Permits::new(Arc::clone(&clock)),
             pool: Pool::new(Arc::clone(&clock)),
             down: DownHosts::new(Arc::clone(&clock)),
+            services: PolicyServices::new(Arc::clone(&connector) as _),
             connector,
             clock,
             tracer: Tracer::default(),
             sts: None,
             tokens: None,
-            services: PolicyServices::default(),
         }
     }
 
@@ -229,8 +230,16 @@ impl Caller {
         let mut tries = Tries::new(hosts.clone());
         let mut last = None;
         let mut without_utf8 = None;
-        while let Some(host) = tries.next(up) {
-            match self.ask_host(question, &host).await {
+        while let Some(first) = tries.next(up) {
+            let (host, raced, permit) = self.choose(question, first, &mut tries).await;
+            let connector = raced.as_ref().map_or(&*self.connector, |it| it as &dyn Connector);
+            let outcome = match permit {
+                Ok(_permit) => self.ask_host(question, &host, connector).await,
+                Err(why) => {
+                    HostOutcome::Reply(CalloutReply::Later(format!("{}: {why}", host.name)))
+                }
+            };
+            match outcome {
                 HostOutcome::Reply(CalloutReply::Later(why)) => last = Some(why),
                 HostOutcome::Reply(said) => return Ok(said),
                 HostOutcome::WithoutUtf8 => without_utf8 = Some(host.name),
@@ -248,21 +257,50 @@ impl Caller {
         }
     }
 
-    async fn ask_host(&self, question: &Question<'_>, host: &Candidate) -> HostOutcome {
+    /// Returns `first` or its rival of the other family, with its permit. If it has won a race, it
+    /// comes with its connection.
+    async fn choose(
+        &self,
+        question: &Question<'_>,
+        first: Candidate,
+        tries: &mut Tries,
+    ) -> (Candidate, Option<Raced>, Result<Permit, &'static str>) {
+        let permit = self.permits.take(first.address.ip(), question.calls_back).await;
+        let is_direct = question.destination.client.via.is_none();
+        let may_race = permit.is_ok() && is_direct && !self.pool.has(first.address);
+        let rival = tries.rival(&first, |host| self.down.is_down(host.address).is_none());
+        let Some(rival) = rival.filter(|_| may_race) else { return (first, None, permit) };
+        let limit = question.options.connect.unwrap_or(question.options.time);
+        let (ends, rival_ends) = ((None, first.address), (None, rival.address));
+        let raced = match self.pool.has(rival.address) {
+            true => None,
+            false => Some(race(&self.connector, ends, rival_ends, limit).await),
+        };
+        if raced.as_ref().is_some_and(|raced| !raced.has_rival_won) {
+            return (first, raced, permit);
+        }
+        drop(permit);
+        tries.exchange(first, &rival);
+        let permit = self.permits.take(rival.address.ip(), question.calls_back).await;
+        (rival, raced, permit)
+    }
+
+    async fn ask_host(
+        &self,
+        question: &Question<'_>,
+        host: &Candidate,
+        connector: &dyn Connector,
+    ) -> HostOutcome {
         let later =
             |why: String| HostOutcome::Reply(CalloutReply::Later(format!("{}: {why}", host.name)));
-        let _permit = match self.permits.take(host.address.ip(), question.calls_back).await {
-            Ok(permit) => permit,
-            Err(why) => return later(why.to_owned()),
-        };
         let envelope = Envelope {
             reverse_path: question.reverse_path,
             address: question.address,
             random: question.options.random,
             time: question.options.time,
         };
-        let line = match ConnectionKey::new(question.destination, host, None, question.reverse_path)
-        {
+        let (destination, sender) = (question.destination, question.reverse_path);
+        let line = match ConnectionKey::new(connector, destination, host, None, sender) {
             Ok(line) => line,
             Err(error) => return later(error.to_string()),
         };
@@ -282,7 +320,7 @@ impl Caller {
         let remote = Remote { line: &line, name: &host.name, token: None, tracer: &self.tracer };
         let whole = connect + question.options.time;
         let limits = OpenLimits { connect, optional_tls: whole / 2 };
-        let opening = open(&*self.connector, self.tokens.as_ref(), remote, &self.name, limits);
+        let opening = open(connector, self.tokens.as_ref(), remote, &self.name, limits);
         let opened = timeout(whole, opening).await;
         match opened {
             Ok(Ok(session)) => {

@@ -1,31 +1,77 @@
-//! Opens the stream to a web server, directly or through the proxy.
+//! Connects to a web server, directly or through the proxy, by whichever address works first.
 
 use std::{
     io,
     net::{IpAddr, SocketAddr},
+    sync::Arc,
 };
 
-use tokio::time::{Instant, timeout_at};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use ppsw_dial::{Stream, interleave, race};
+use rustls::{ClientConfig, pki_types::ServerName};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout_at},
+};
+use tokio_rustls::TlsConnector;
 use url::{Host, Url};
 
-use super::{FetchError, HttpsFetcher, Proxy};
-use crate::client::{connect::Stream, public::is_public};
+use super::{
+    Connection, FETCH_HEAD_BYTES_MAX, FetchError, HttpsFetcher, Proxy, protocol, tls_error,
+};
+use crate::client::public::is_public;
 
-/// Maximum number of addresses of a server that are tried.
-const ADDRESSES_MAX: usize = 4;
+/// One way to a server.
+enum Way<'a> {
+    Direct(SocketAddr),
+    Tunnel { proxy: &'a Proxy, at: SocketAddr, target: String },
+}
 
 impl HttpsFetcher {
-    /// Returns the stream, and the time by which the TLS handshake must be complete.
-    pub(super) async fn dial(
+    /// Returns the first connection whose TLS handshake succeeds.
+    pub(super) async fn connect(
         &self,
         url: &Url,
+        tls: &Arc<ClientConfig>,
         deadline: Instant,
-    ) -> Result<(Box<dyn Stream>, Instant), FetchError> {
-        let connect_by = || deadline.min(Instant::now() + self.fetch_limits.connect);
+    ) -> Result<Connection, FetchError> {
+        self.at_any_address(url, tls, deadline, |connection| async { Ok(connection) }).await
+    }
+
+    /// Races the addresses of a server. One wins only if `work` succeeds on its connection, so
+    /// `work` may run several times at once.
+    pub(super) async fn at_any_address<T, F: Future<Output = Result<T, FetchError>>>(
+        &self,
+        url: &Url,
+        tls: &Arc<ClientConfig>,
+        deadline: Instant,
+        work: impl Fn(Connection) -> F,
+    ) -> Result<T, FetchError> {
+        let host = host(url).trim_matches(['[', ']']);
+        let name = ServerName::try_from(host.to_owned())
+            .map_err(|_| FetchError::Unusable(format!("{host:?} is not a valid server name")))?;
+        let ways = self.ways(url, deadline).await?;
+        let connect_by = deadline.min(Instant::now() + self.fetch_limits.connect);
+        let (name, work) = (&name, &work);
+        let mut attempts = Vec::new();
+        for way in &ways {
+            attempts.push(async move {
+                let stream = self.open(url, way, connect_by).await?;
+                let connection = self.shake_hands(stream, name, tls, connect_by).await?;
+                work(connection).await
+            });
+        }
+        race(attempts).await.map_err(|errors| {
+            let furthest = errors.into_iter().max_by_key(progress);
+            furthest.unwrap_or_else(|| no_connection(url, "no address".to_owned()))
+        })
+    }
+
+    async fn ways(&self, url: &Url, deadline: Instant) -> Result<Vec<Way<'_>>, FetchError> {
         let Some(proxy) = self.proxy.as_deref().filter(|proxy| proxy.is_used_for(url)) else {
             let addresses = self.allowed_addresses(url, deadline).await?;
-            let deadline = connect_by();
-            return Ok((self.open(url, &addresses, deadline).await?, deadline));
+            return Ok(addresses.into_iter().map(Way::Direct).collect());
         };
         let targets = if self.is_public_only {
             // Given the name, the proxy might find another address than the one that was checked.
@@ -34,48 +80,67 @@ impl HttpsFetcher {
         } else {
             vec![format!("{}:{}", host(url), port(url))]
         };
-        let deadline = connect_by();
-        let mut last = "no address".to_owned();
-        for target in targets.iter().take(ADDRESSES_MAX) {
-            match self.tunnel(proxy, target, deadline).await {
-                Ok(stream) => return Ok((stream, deadline)),
-                Err(error) => last = format!("the proxy {}: {error}", proxy.url.authority()),
-            }
+        let addresses = self.addresses(&proxy.url, deadline).await;
+        let addresses = interleave(addresses.map_err(|error| no_tunnel(url, proxy, &error))?);
+        let mut ways = Vec::new();
+        for target in targets {
+            let tunnel = |at: &SocketAddr| Way::Tunnel { proxy, at: *at, target: target.clone() };
+            ways.extend(addresses.iter().map(tunnel));
         }
-        Err(no_connection(url, last))
-    }
-
-    async fn tunnel(
-        &self,
-        proxy: &Proxy,
-        target: &str,
-        deadline: Instant,
-    ) -> io::Result<Box<dyn Stream>> {
-        let addresses = self.addresses(&proxy.url, deadline).await.map_err(io::Error::other)?;
-        let stream = self.open(&proxy.url, &addresses, deadline).await.map_err(io::Error::other)?;
-        timeout_at(deadline, proxy.tunnel(stream, target)).await?
+        Ok(ways)
     }
 
     async fn open(
         &self,
         url: &Url,
-        addresses: &[SocketAddr],
+        way: &Way<'_>,
         deadline: Instant,
     ) -> Result<Box<dyn Stream>, FetchError> {
-        let mut last = no_connection(url, "no address".to_owned());
-        for to in addresses.iter().take(ADDRESSES_MAX) {
-            let left = deadline.saturating_duration_since(Instant::now());
-            last = match self.connector.connect(None, *to, left).await {
-                Ok(stream) => return Ok(stream),
-                Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                    self.timed_out("connection", self.fetch_limits.connect)
-                }
-                Err(error) => {
-                    no_connection(url, format!("{} port {}: {error}", to.ip(), to.port()))
-                }
-            };
-        }
-        Err(last)
+        let (proxy, at, target) = match way {
+            Way::Direct(to) => return self.reach(url, *to, deadline).await,
+            Way::Tunnel { proxy, at, target } => (proxy, at, target),
+        };
+        let tunnel = async {
+            let stream = self.reach(&proxy.url, *at, deadline).await.map_err(io::Error::other)?;
+            timeout_at(deadline, proxy.tunnel(stream, target)).await?
+        };
+        tunnel.await.map_err(|error| no_tunnel(url, proxy, &error))
+    }
+
+    async fn reach(
+        &self,
+        url: &Url,
+        to: SocketAddr,
+        deadline: Instant,
+    ) -> Result<Box<dyn Stream>, FetchError> {
+        let left = deadline.saturating_duration_since(Instant::now());
+        self.dialler.connect(None, to, left).await.map_err(|error| match error.kind() {
+            io::ErrorKind::TimedOut => self.timed_out("connection", self.fetch_limits.connect),
+            _ => no_connection(url, format!("{} port {}: {error}", to.ip(), to.port())),
+        })
+    }
+
+    async fn shake_hands(
+        &self,
+        stream: Box<dyn Stream>,
+        name: &ServerName<'static>,
+        tls: &Arc<ClientConfig>,
+        deadline: Instant,
+    ) -> Result<Connection, FetchError> {
+        let handshake = TlsConnector::from(Arc::clone(tls)).connect(name.clone(), stream);
+        let stream = match timeout_at(deadline, handshake).await {
+            Ok(done) => done.map_err(|error| tls_error(&name.to_str(), &error))?,
+            Err(_) => return Err(self.timed_out("TLS handshake", self.fetch_limits.connect)),
+        };
+        let (sender, driver) = http1::Builder::new()
+            .max_buf_size(FETCH_HEAD_BYTES_MAX)
+            .handshake(TokioIo::new(stream))
+            .await
+            .map_err(protocol)?;
+        let mut task = JoinSet::new();
+        // Ignore errors here: the caller gets them as the result of its request.
+        task.spawn(async move { drop(driver.await) });
+        Ok(Connection { sender, _task: task })
     }
 
     async fn allowed_addresses(
@@ -90,7 +155,7 @@ impl HttpsFetcher {
                 return Err(no_connection(url, "not a public address".to_owned()));
             }
         }
-        Ok(addresses)
+        Ok(interleave(addresses))
     }
 
     async fn addresses(&self, url: &Url, deadline: Instant) -> Result<Vec<SocketAddr>, FetchError> {
@@ -103,6 +168,17 @@ impl HttpsFetcher {
             }
         };
         Ok(addresses.into_iter().map(|address| SocketAddr::new(address, port(url))).collect())
+    }
+}
+
+/// Ranks the errors of several addresses. The attempt that got furthest says most about the server.
+const fn progress(error: &FetchError) -> u8 {
+    match error {
+        FetchError::NoConnection { .. } => 0,
+        FetchError::Timeout { .. } => 1,
+        FetchError::NoTls { .. } => 2,
+        FetchError::Certificate { .. } => 3,
+        _ => 4,
     }
 }
 
@@ -124,4 +200,8 @@ fn port(url: &Url) -> u16 {
 
 fn no_connection(url: &Url, why: String) -> FetchError {
     FetchError::NoConnection { host: host(url).to_owned(), why }
+}
+
+fn no_tunnel(url: &Url, proxy: &Proxy, error: &dyn std::error::Error) -> FetchError {
+    no_connection(url, format!("the proxy {}: {error}", proxy.url.authority()))
 }

@@ -24,8 +24,8 @@ use hyper::{
     header::{self, HeaderName, HeaderValue},
     http::request,
 };
-use hyper_util::rt::TokioIo;
 use ppsw_control::https::{Password, Url};
+use ppsw_dial::Dialler;
 use ppsw_policy::{
     aliases::shown,
     dns::{Dns, DnsError},
@@ -33,17 +33,15 @@ use ppsw_policy::{
 };
 use rustls::{
     CertificateError, ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, ServerName, pem::PemObject},
+    pki_types::{CertificateDer, pem::PemObject},
 };
 use tokio::{
     task::JoinSet,
     time::{Instant, timeout_at},
 };
-use tokio_rustls::TlsConnector;
 use url::Position;
 use zeroize::Zeroizing;
 
-use crate::client::connect::Connector;
 pub(crate) use proxy::Proxy;
 pub(crate) use send::Call;
 
@@ -172,12 +170,10 @@ pub(crate) trait Fetch: Send + Sync + 'static {
 #[derive(Clone)]
 pub(crate) struct HttpsFetcher {
     dns: Arc<dyn Dns>,
-    connector: Arc<dyn Connector>,
+    dialler: Arc<dyn Dialler>,
     fetch_limits: FetchLimits,
-    /// Number of redirections that are followed.
-    redirections: usize,
-    /// Whether a connection that breaks may end a file whose length the server did not give.
-    takes_ragged_end: bool,
+    /// See [`Self::for_policies`].
+    is_for_policies: bool,
     /// Trusts the public CAs, and those of `https_ca_file`.
     tls: Arc<ClientConfig>,
     proxy: Option<Arc<Proxy>>,
@@ -187,15 +183,14 @@ pub(crate) struct HttpsFetcher {
 impl HttpsFetcher {
     pub(crate) fn new(
         dns: Arc<dyn Dns>,
-        connector: Arc<dyn Connector>,
+        dialler: Arc<dyn Dialler>,
         fetch_limits: FetchLimits,
     ) -> Result<Self, rustls::Error> {
         Ok(Self {
             dns,
-            connector,
+            dialler,
             fetch_limits,
-            redirections: FETCH_REDIRECTIONS_MAX,
-            takes_ragged_end: false,
+            is_for_policies: false,
             tls: client_config(public_roots())?,
             proxy: None,
             is_public_only: false,
@@ -223,9 +218,10 @@ impl HttpsFetcher {
     }
 
     /// Follows no redirection, but tolerates small servers that do not end TLS: a file that was cut off
-    /// must be recognizable by itself.
+    /// must be recognizable by itself. A fetch fails only if it fails at every address, because mail
+    /// would otherwise go without the protection of the policy.
     pub(crate) fn for_policies(self) -> Self {
-        Self { redirections: 0, takes_ragged_end: true, ..self }
+        Self { is_for_policies: true, ..self }
     }
 
     /// Sends requests until the answer is not a redirection.
@@ -237,18 +233,47 @@ impl HttpsFetcher {
     ) -> Result<Fetched, FetchError> {
         let tls = self.trust(&source.ca_pem)?;
         let mut url = source.url.as_url().clone();
-        for _ in 0..=self.redirections {
+        for _ in 0..=FETCH_REDIRECTIONS_MAX {
             let mut connection = self.connect(&url, &tls, deadline).await?;
-            let request = request(&url, source, known)?;
-            let sent = connection.sender.send_request(request);
-            let response = self.within(deadline, "answer", sent).await?.map_err(protocol)?;
-            if response.status().is_redirection() && response.status() != StatusCode::NOT_MODIFIED {
-                url = redirection(&url, response.headers())?;
-                continue;
+            let response =
+                self.ask(&mut connection, request(&url, source, known)?, deadline).await?;
+            if !is_redirection(response.status()) {
+                return self.read(response, known, deadline).await;
             }
-            return self.read(response, known, deadline).await;
+            url = redirection(&url, response.headers())?;
         }
-        Err(FetchError::RedirectedTooOften(self.redirections))
+        Err(FetchError::RedirectedTooOften(FETCH_REDIRECTIONS_MAX))
+    }
+
+    /// Returns the file from the first address that has it. A policy is small, so it does no harm
+    /// if a slow server is asked at several.
+    async fn fetch_policy(
+        &self,
+        source: &Source,
+        known: Option<&Validators>,
+        deadline: Instant,
+    ) -> Result<Fetched, FetchError> {
+        let (tls, url) = (self.trust(&source.ca_pem)?, source.url.as_url());
+        let fetch = |mut connection: Connection| async move {
+            let response =
+                self.ask(&mut connection, request(url, source, known)?, deadline).await?;
+            if is_redirection(response.status()) {
+                redirection(url, response.headers())?;
+                return Err(FetchError::RedirectedTooOften(0));
+            }
+            self.read(response, known, deadline).await
+        };
+        self.at_any_address(url, &tls, deadline, fetch).await
+    }
+
+    async fn ask(
+        &self,
+        connection: &mut Connection,
+        request: Request<Full<Bytes>>,
+        deadline: Instant,
+    ) -> Result<Response<Incoming>, FetchError> {
+        let sent = connection.sender.send_request(request);
+        self.within(deadline, "answer", sent).await?.map_err(protocol)
     }
 
     fn trust(&self, ca_pem: &str) -> Result<Arc<ClientConfig>, FetchError> {
@@ -263,32 +288,6 @@ impl HttpsFetcher {
             roots.add(certificate).map_err(|error| unusable(&error))?;
         }
         client_config(roots).map_err(|error| unusable(&error))
-    }
-
-    async fn connect(
-        &self,
-        url: &url::Url,
-        tls: &Arc<ClientConfig>,
-        deadline: Instant,
-    ) -> Result<Connection, FetchError> {
-        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-        let name = ServerName::try_from(host.to_owned())
-            .map_err(|_| FetchError::Unusable(format!("{host:?} is not a valid server name")))?;
-        let (stream, deadline) = self.dial(url, deadline).await?;
-        let handshake = TlsConnector::from(Arc::clone(tls)).connect(name, stream);
-        let stream = match timeout_at(deadline, handshake).await {
-            Ok(done) => done.map_err(|error| tls_error(host, &error))?,
-            Err(_) => return Err(self.timed_out("TLS handshake", self.fetch_limits.connect)),
-        };
-        let (sender, driver) = http1::Builder::new()
-            .max_buf_size(FETCH_HEAD_BYTES_MAX)
-            .handshake(TokioIo::new(stream))
-            .await
-            .map_err(protocol)?;
-        let mut task = JoinSet::new();
-        // Ignore errors here: the caller gets them as the result of its request.
-        task.spawn(async move { drop(driver.await) });
-        Ok(Connection { sender, _task: task })
     }
 
     async fn read(
@@ -340,7 +339,7 @@ impl HttpsFetcher {
             };
             let frame = match frame {
                 Ok(frame) => frame,
-                Err(error) if self.takes_ragged_end && ends(&error) && !has_length => {
+                Err(error) if self.is_for_policies && ends(&error) && !has_length => {
                     return Ok(content);
                 }
                 Err(error) => {
@@ -378,7 +377,11 @@ impl Fetch for HttpsFetcher {
         source: &Source,
         known: Option<&Validators>,
     ) -> Result<Fetched, FetchError> {
-        self.follow(source, known, Instant::now() + self.fetch_limits.whole).await
+        let deadline = Instant::now() + self.fetch_limits.whole;
+        if self.is_for_policies {
+            return self.fetch_policy(source, known, deadline).await;
+        }
+        self.follow(source, known, deadline).await
     }
 }
 
@@ -441,6 +444,10 @@ fn request(
         }
     }
     request.body(Full::default()).map_err(|error| FetchError::Unusable(format!("the URL: {error}")))
+}
+
+fn is_redirection(status: StatusCode) -> bool {
+    status.is_redirection() && status != StatusCode::NOT_MODIFIED
 }
 
 /// Returns the target of a redirection, if it may be followed.

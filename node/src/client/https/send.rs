@@ -12,7 +12,7 @@ use ppsw_control::https::Url;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use super::{Connection, FetchError, Fetched, HttpsFetcher, head, path, protocol};
+use super::{Connection, FetchError, Fetched, HttpsFetcher, head, path};
 use crate::client::traits::{FormAnswer, SendForm};
 
 #[async_trait]
@@ -91,8 +91,7 @@ impl HttpsFetcher {
         let request = head(request, url.as_url())
             .body(Full::from(content))
             .map_err(|error| FetchError::Unusable(format!("the URL: {error}")))?;
-        let sent = connection.sender.send_request(request);
-        let response = self.within(deadline, "answer", sent).await?.map_err(protocol)?;
+        let response = self.ask(&mut connection, request, deadline).await?;
         Ok((connection, response))
     }
 }

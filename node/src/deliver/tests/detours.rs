@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     client::{
-        connect::{Connector, Exit, Stream, TcpConnector},
+        connect::{Connector, Dialler, Exit, Stream, TcpConnector},
         envelope::{Mail, RecipientResult, Sent},
     },
     deliver::transmit::Transmitter,
@@ -69,7 +69,7 @@ struct Network {
 }
 
 #[async_trait]
-impl Connector for Network {
+impl Dialler for Network {
     async fn connect(
         &self,
         _: Option<IpAddr>,
@@ -78,6 +78,10 @@ impl Connector for Network {
     ) -> io::Result<Box<dyn Stream>> {
         self.own.connect().await
     }
+}
+
+#[async_trait]
+impl Connector for Network {
     fn lenders(&self) -> Lenders {
         self.lenders.lock().unwrap().clone()
     }

@@ -28,7 +28,7 @@ use tokio::{
 use super::server::{At, Script, Server};
 use crate::{
     client::{
-        connect::{Connector, Stream, TcpConnector},
+        connect::{Connector, Dialler, Stream, TcpConnector},
         envelope::{Mail, Rcpt, RecipientResult, Sent},
         traits::{BodySource, Fence},
     },
@@ -386,8 +386,10 @@ struct Pipe {
     server: Mutex<Option<JoinHandle<Vec<u8>>>>,
 }
 
+impl Connector for Pipe {}
+
 #[async_trait]
-impl Connector for Pipe {
+impl Dialler for Pipe {
     async fn connect(
         &self,
         _: Option<IpAddr>,

@@ -250,6 +250,7 @@ impl Setting {
                 host: "us.example".to_owned(),
                 dir: dir.path().join("programs"),
                 smtp: None,
+                is_confined: false,
             },
             received_reports: Default::default(),
             tls_sessions: crate::deliver::tls_reports::TlsSessions::default(),

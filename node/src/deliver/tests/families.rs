@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     client::{
-        connect::{Connector, Stream, TcpConnector},
+        connect::{Connector, Dialler, Stream, TcpConnector},
         envelope::{Mail, RecipientResult},
     },
     deliver::transmit::Transmitter,
@@ -29,8 +29,10 @@ struct Machine {
     asked: Mutex<Vec<IpAddr>>,
 }
 
+impl Connector for Machine {}
+
 #[async_trait]
-impl Connector for Machine {
+impl Dialler for Machine {
     async fn connect(
         &self,
         from: Option<IpAddr>,

@@ -24,7 +24,7 @@ use tokio::{
 use super::dialogue::destination;
 use crate::{
     client::{
-        connect::{Connector, Stream},
+        connect::{Connector, Dialler, Stream},
         envelope::{Mail, Rcpt, RecipientResult},
         traits::{BodySource, NoFence},
     },
@@ -34,8 +34,10 @@ use crate::{
 /// A server that sends this many replies, and then no more.
 struct Tired(usize);
 
+impl Connector for Tired {}
+
 #[async_trait]
-impl Connector for Tired {
+impl Dialler for Tired {
     async fn connect(
         &self,
         _: Option<IpAddr>,

@@ -26,7 +26,7 @@ use super::{
     fake::{Fixed, Setting, Table, deliver_to, id},
 };
 use crate::{
-    client::connect::{Connector, Stream},
+    client::connect::{Connector, Dialler, Stream},
     deliver::traits::Router,
 };
 
@@ -77,8 +77,10 @@ pub(super) struct World {
 
 struct Network(Arc<World>);
 
+impl Connector for Network {}
+
 #[async_trait]
-impl Connector for Network {
+impl Dialler for Network {
     async fn connect(
         &self,
         _: Option<IpAddr>,

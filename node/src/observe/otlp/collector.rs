@@ -1,7 +1,9 @@
 //! The connection to the collector.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use hyper_util::rt::TokioIo;
+use ppsw_dial::{Dialler, dial};
 use ppsw_proto::otlp::Exported;
 use prost::Message;
 use tonic::{
@@ -11,6 +13,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 use tonic_prost::ProstCodec;
+use tower::service_fn;
 use tracing::{info, warn};
 
 /// Paths of the two calls in OTLP.
@@ -44,13 +47,19 @@ fn endpoint(address: &str) -> Result<Endpoint, AddressError> {
         |uri: &Uri| uri.scheme_str() == Some("http") && uri.port().is_some() && uri.path() == "/";
     let uri = address.parse().ok().filter(is_collector);
     let uri = uri.ok_or_else(|| AddressError(address.to_owned()))?;
-    Ok(Endpoint::from(uri).timeout(REQUEST_TIMEOUT).connect_timeout(REQUEST_TIMEOUT))
+    Ok(Endpoint::from(uri).timeout(REQUEST_TIMEOUT))
 }
 
 impl Collector {
     /// Does not connect yet.
-    pub(super) fn new(address: &str) -> Result<Self, AddressError> {
-        let client = Grpc::new(endpoint(address)?.connect_lazy());
+    pub(super) fn new(address: &str, dialler: Arc<dyn Dialler>) -> Result<Self, AddressError> {
+        let connector = service_fn(move |uri: Uri| {
+            let dialler = Arc::clone(&dialler);
+            let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or_default());
+            let server = format!("{host}:{port}");
+            async move { dial(&*dialler, &server, REQUEST_TIMEOUT).await.map(TokioIo::new) }
+        });
+        let client = Grpc::new(endpoint(address)?.connect_with_connector_lazy(connector));
         Ok(Self { client, is_failing: false })
     }
 

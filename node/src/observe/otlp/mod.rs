@@ -12,6 +12,7 @@ use std::{sync::Arc, time::Duration};
 
 use metrics::counter;
 use ppsw_base::{Clock, UnixMs};
+use ppsw_dial::Dialler;
 use ppsw_proto::otlp::{
     AnyValue, ExportMetrics, ExportSpans, KeyValue, Resource, ResourceMetrics, ResourceSpans,
     ScopeMetrics, ScopeSpans, Span, any_value::Value,
@@ -55,13 +56,14 @@ pub struct Node<'a> {
 /// See [`check`].
 pub fn start(
     address: &str,
+    dialler: Arc<dyn Dialler>,
     node: Node<'_>,
     clock: Arc<dyn Clock>,
     read_metrics: ReadMetrics,
 ) -> Result<Spans, AddressError> {
     let (sender, spans) = mpsc::channel(SPANS_MAX);
     let exporter = Exporter {
-        collector: Collector::new(address)?,
+        collector: Collector::new(address, dialler)?,
         resource: resource(node),
         started: clock.now(),
         clock,

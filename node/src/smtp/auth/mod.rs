@@ -275,10 +275,11 @@ impl Credentials {
         } else {
             let password = self.password.as_slice();
             let request = dovecot::Request { service, client, server, user: &user, password };
+            let (dialler, realm) = (front.filters.dialler(), &options.saslauthd_realm);
             let check = || async {
                 match &options.saslauthd {
-                    Some(path) => saslauthd::check(path, &options.saslauthd_realm, &request).await,
-                    None => dovecot::check(&options.dovecot_auth, &request).await,
+                    Some(path) => saslauthd::check(dialler, path, realm, &request).await,
+                    None => dovecot::check(dialler, &options.dovecot_auth, &request).await,
                 }
             };
             // Boxed, so that it does not enlarge the future of every session.

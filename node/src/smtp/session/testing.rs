@@ -342,7 +342,7 @@ impl Bench {
             rules: Arc::new(TestRules { policy: Arc::clone(&policy), rule }),
             eval_context,
             keys: Keys::default(),
-            filters: Filters::default(),
+            filters: Filters::new(Arc::new(ppsw_dial::TcpConnector::default())),
             intake: Arc::new(TestIntake(Arc::clone(&spool))),
             events: Arc::clone(&events) as Arc<dyn Events>,
             certificates,

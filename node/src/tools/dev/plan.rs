@@ -14,7 +14,7 @@ use super::{
     site::{Direction, Ends, ExampleMail, Site, is_plain},
     zones::{BROKEN, internet},
 };
-use crate::sys::sandbox::Sink;
+use crate::client::sandbox::Sink;
 
 /// File in `certs/` with the CA that nodes trust for MTA-STS.
 pub(super) const CA_FILE: &str = "ca.pem";

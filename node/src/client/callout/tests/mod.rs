@@ -2,7 +2,10 @@
 
 mod tls;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+    sync::atomic::{AtomicU64, Ordering},
+};
 
 use ppsw_control::Recall;
 use ppsw_policy::{
@@ -17,7 +20,7 @@ use super::{
     *,
 };
 use crate::{
-    client::connect::TcpConnector,
+    client::connect::{Dialler, Stream, TcpConnector},
     deliver::tests::{
         fake::{START, TestClock},
         server::{At, Script, Server},
@@ -330,4 +333,37 @@ async fn connection_that_takes_no_more_questions_is_replaced_at_once() {
     }
     assert_eq!(server.connections(), 3);
     assert_eq!(server.commands().iter().filter(|c| c.starts_with("MAIL")).count(), 7);
+}
+
+/// A machine whose IPv6 packets vanish.
+struct SilentSix;
+
+#[async_trait]
+impl Dialler for SilentSix {
+    async fn connect(
+        &self,
+        from: Option<IpAddr>,
+        to: SocketAddr,
+        limit: Duration,
+    ) -> io::Result<Box<dyn Stream>> {
+        if to.is_ipv6() {
+            return std::future::pending().await;
+        }
+        TcpConnector::default().connect(from, to, limit).await
+    }
+}
+
+impl Connector for SilentSix {}
+
+#[tokio::test]
+async fn silent_family_does_not_use_up_the_time() {
+    let (mut bench, server) = (Bench::new(), refusing().await);
+    bench.caller = Caller::new(Arc::new(SilentSix), bench.clock.clone(), "us.example".into());
+    let mut there = at(&[&server]);
+    there.hosts[0].addresses.insert(0, Ipv6Addr::LOCALHOST.into());
+    let options = CalloutOptions { maxwait: Some(options().time), ..options() };
+    for address in ["a@y.example", "b@y.example"] {
+        assert_eq!(bench.ask_as(&there, address, "", &options).await, Answer::Yes);
+    }
+    assert_eq!(server.connections(), 1);
 }

@@ -1,7 +1,5 @@
 //! Callouts treat TLS as deliveries do.
 
-use std::net::IpAddr;
-
 use ppsw_policy::dns::{Dane, DnsError, Mx, Tlsa};
 use rustls::{ServerConfig, crypto::ring, pki_types::PrivateKeyDer};
 

@@ -1,5 +1,6 @@
 //! Fetches from web servers that are correct, careless or malicious.
 
+mod addresses;
 mod proxy;
 mod web;
 

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional, duple
 
 use super::*;
 use crate::client::{
-    connect::{Connector, Stream},
+    connect::{Dialler, Stream},
     https::Proxy,
 };
 
@@ -27,13 +27,16 @@ struct Network {
 }
 
 #[async_trait]
-impl Connector for Network {
+impl Dialler for Network {
     async fn connect(
         &self,
         _: Option<IpAddr>,
         to: SocketAddr,
         limit: Duration,
     ) -> io::Result<Box<dyn Stream>> {
+        if to.is_ipv6() {
+            return std::future::pending().await;
+        }
         if to != PROXY.parse().unwrap() {
             return Err(io::Error::other("no direct connections"));
         }
@@ -120,6 +123,16 @@ async fn proxy_gets_only_checked_addresses_for_the_urls_of_strangers() {
         requests.len() == 1 && requests[0].starts_with("CONNECT [3000::1]:443 "),
         "{requests:?}"
     );
+}
+
+#[tokio::test]
+async fn silent_address_of_the_proxy_is_passed_over() {
+    let site = Site::new(OPEN);
+    let dns = FixedDns::default()
+        .with_address("proxy.example", "::1".parse().unwrap())
+        .with_address("proxy.example", "127.0.0.2".parse().unwrap());
+    let proxy = Proxy::new("http://proxy.example:3128", &[]).unwrap();
+    assert_eq!(site.get(&site.client(dns).through(Some(proxy)), HOST).await, "hello");
 }
 
 #[tokio::test]
