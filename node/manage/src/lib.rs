@@ -29,6 +29,8 @@ mod me;
 mod members;
 mod oidc;
 mod oidc_claims;
+mod oidc_cookies;
+mod oidc_errors;
 mod organisation;
 mod pages;
 mod people;

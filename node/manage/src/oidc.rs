@@ -3,6 +3,7 @@
 use std::sync::{Arc, RwLock};
 
 use async_trait::async_trait;
+use axum::http::Response;
 use base64::{
     Engine as _,
     prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD as BASE64},
@@ -17,7 +18,11 @@ use url::{
 };
 use zeroize::Zeroizing;
 
-use crate::{oidc_claims::UserClaim, random::random};
+use crate::{
+    oidc_claims::UserClaim,
+    oidc_errors::{SignInError, content},
+    random::random,
+};
 
 /// Cache lifetime of the provider's metadata.
 const DESCRIPTION_MS: u64 = 3_600 * 1_000;
@@ -28,18 +33,22 @@ pub trait Web: Send + Sync + 'static {
     /// Fetches a document. `authorization` is the value of that header field.
     ///
     /// # Errors
-    /// Why there is none.
-    async fn get(&self, url: &str, authorization: Option<&str>) -> Result<Vec<u8>, String>;
-    /// Sends a form, and returns the answer.
+    /// Why there is no answer.
+    async fn get(
+        &self,
+        url: &str,
+        authorization: Option<&str>,
+    ) -> Result<Response<Vec<u8>>, String>;
+    /// Sends a form, and returns the answer, whatever its status.
     ///
     /// # Errors
-    /// Why there is no answer, or what status it has.
+    /// Why there is no answer.
     async fn send_form(
         &self,
         url: &str,
         form: &str,
         authorization: Option<&str>,
-    ) -> Result<Vec<u8>, String>;
+    ) -> Result<Response<Vec<u8>>, String>;
 }
 
 /// An OpenID provider and this cluster's client credentials.
@@ -136,7 +145,7 @@ impl Provider {
         auth_request: &AuthRequest,
         back: &str,
         now_ms: u64,
-    ) -> Result<String, String> {
+    ) -> Result<String, SignInError> {
         let metadata = self.describe(now_ms).await?;
         let mut url = Url::parse(&metadata.authorization_endpoint)
             .map_err(|error| format!("the provider's authorization_endpoint: {error}"))?;
@@ -159,25 +168,48 @@ impl Provider {
         code: &str,
         back: &str,
         now_ms: u64,
-    ) -> Result<String, String> {
+    ) -> Result<String, SignInError> {
         let metadata = self.describe(now_ms).await?;
         let tokens = self.tokens(&metadata, auth_request, code, back).await?;
         let claims = self.claims(&metadata, &tokens.id_token, &auth_request.nonce, now_ms)?;
         let (Some(url), Some(token), true) =
             (&metadata.userinfo_endpoint, &tokens.access_token, self.claim.needs_more(&claims))
         else {
-            return self.claim.user(&claims, &Value::Null).map_err(|why| why.to_string());
+            return Ok(self.claim.user(&claims, &Value::Null)?);
         };
         // In this flow, the ID token need not contain the claims of the scopes (§5.4).
         let bearer = Zeroizing::new(format!("Bearer {token}"));
-        let more = self.web.get(url, Some(bearer.as_str())).await?;
-        let more: Value =
-            serde_json::from_slice(&more).map_err(|error| format!("{url}: {error}"))?;
+        let answer = self.web.get(url, Some(bearer.as_str())).await?;
+        let more = self.user_info(&metadata, &content(url, answer)?);
+        let more = more.map_err(|why| format!("{url}: {why}"))?;
         if !claims["sub"].is_string() || more["sub"] != claims["sub"] {
             let (expected, found) = (&claims["sub"], &more["sub"]);
-            return Err(format!("{url}: expected the subject {expected}, found {found}"));
+            return Err(format!("{url}: expected the subject {expected}, found {found}").into());
         }
-        self.claim.user(&claims, &more).map_err(|why| why.to_string())
+        Ok(self.claim.user(&claims, &more)?)
+    }
+
+    /// Returns the claims in a UserInfo response, which is JSON or a signed JWT (§5.3.2). The signature is not verified, for
+    /// the same reason as that of the ID token.
+    fn user_info(&self, metadata: &ProviderMetadata, answer: &[u8]) -> Result<Value, &'static str> {
+        if let Ok(claims) = serde_json::from_slice(answer) {
+            return Ok(claims);
+        }
+        let claims = str::from_utf8(answer).ok().and_then(payload).ok_or(
+            "expected JSON or a signed JWT, found something else; \
+             turn off the encryption of UserInfo responses for this client",
+        )?;
+        let is_us = |one: &Value| one == self.client_id.as_str();
+        let is_for_us = match &claims["aud"] {
+            Value::Null => true,
+            Value::Array(all) => all.iter().any(is_us),
+            one => is_us(one),
+        };
+        let is_theirs = claims.get("iss").is_none_or(|issuer| issuer == metadata.issuer.as_str());
+        if !is_for_us || !is_theirs {
+            return Err("the signed response has the wrong issuer or audience");
+        }
+        Ok(claims)
     }
 
     async fn tokens(
@@ -186,22 +218,23 @@ impl Provider {
         auth_request: &AuthRequest,
         code: &str,
         back: &str,
-    ) -> Result<Tokens, String> {
+    ) -> Result<Tokens, SignInError> {
+        let url = &metadata.token_endpoint;
         let mut errors = Vec::new();
         for auth in metadata.client_auths() {
             let form = self.form(auth_request, code, back, *auth);
             let basic = (*auth == ClientAuth::Basic).then(|| self.basic());
             let basic = basic.as_ref().map(|basic| basic.as_str());
-            match self.web.send_form(&metadata.token_endpoint, &form, basic).await {
+            let answer = self.web.send_form(url, &form, basic).await.map_err(SignInError::from);
+            match answer.and_then(|answer| content(url, answer)) {
                 Ok(answer) => {
-                    return serde_json::from_slice(&Zeroizing::new(answer))
-                        .map_err(|error| format!("the provider sent no id_token: {error}"));
+                    let tokens = serde_json::from_slice(&answer);
+                    return Ok(tokens.map_err(|e| format!("the provider sent no id_token: {e}"))?);
                 }
                 Err(error) => errors.push(error),
             }
         }
-        errors.dedup();
-        Err(errors.join("; "))
+        Err(SignInError::of_all(&errors))
     }
 
     /// Returns the request for a token.
@@ -240,10 +273,7 @@ impl Provider {
         nonce: &str,
         now_ms: u64,
     ) -> Result<Value, String> {
-        let payload = token.split('.').nth(1).and_then(|payload| BASE64.decode(payload).ok());
-        let claims: Value = payload
-            .and_then(|payload| serde_json::from_slice(&payload).ok())
-            .ok_or("the provider's id_token cannot be read")?;
+        let claims = payload(token).ok_or("the provider's id_token cannot be read")?;
         let text = |name: &str| claims.get(name).and_then(Value::as_str).unwrap_or_default();
         let is_for_us = match claims.get("aud") {
             Some(Value::Array(all)) => {
@@ -266,26 +296,30 @@ impl Provider {
         Ok(claims)
     }
 
-    async fn describe(&self, now_ms: u64) -> Result<ProviderMetadata, String> {
+    async fn describe(&self, now_ms: u64) -> Result<ProviderMetadata, SignInError> {
         if let Some((known, until)) = &*self.metadata.read_locked()
             && now_ms < *until
         {
             return Ok(known.clone());
         }
         let url = format!("{}/.well-known/openid-configuration", self.issuer);
-        let answer = self.web.get(&url, None).await?;
+        let answer = content(&url, self.web.get(&url, None).await?)?;
         let new: ProviderMetadata =
             serde_json::from_slice(&answer).map_err(|error| format!("{url}: {error}"))?;
         if new.issuer.trim_end_matches('/') != self.issuer {
-            return Err(format!(
-                "{url}: expected the issuer {}, found {}",
-                self.issuer, new.issuer
-            ));
+            let (expected, found) = (&self.issuer, &new.issuer);
+            return Err(format!("{url}: expected the issuer {expected}, found {found}").into());
         }
         let mut known = self.metadata.write_locked();
         *known = Some((new.clone(), now_ms + DESCRIPTION_MS));
         Ok(new)
     }
+}
+
+/// Returns the claims of a signed JWT.
+fn payload(token: &str) -> Option<Value> {
+    let payload = BASE64.decode(token.split('.').nth(1)?).ok()?;
+    serde_json::from_slice(&payload).ok()
 }
 
 #[cfg(test)]
@@ -303,15 +337,24 @@ mod tests {
         userinfo: Mutex<Value>,
         /// The client is registered for `client_secret_basic`.
         is_basic: bool,
+        signs_userinfo: bool,
         methods: Option<Vec<&'static str>>,
     }
 
     #[async_trait]
     impl Web for Fake {
-        async fn get(&self, url: &str, authorization: Option<&str>) -> Result<Vec<u8>, String> {
+        async fn get(
+            &self,
+            url: &str,
+            authorization: Option<&str>,
+        ) -> Result<Response<Vec<u8>>, String> {
             if url == "https://id.example/me" {
                 assert_eq!(authorization, Some("Bearer access"));
-                return Ok(self.userinfo.lock().unwrap().to_string().into_bytes());
+                let mut answer = self.userinfo.lock().unwrap().to_string();
+                if self.signs_userinfo {
+                    answer = format!("e30.{}.c2ln\n", BASE64.encode(answer));
+                }
+                return Ok(Response::new(answer.into_bytes()));
             }
             assert_eq!(url, "https://id.example/.well-known/openid-configuration");
             let metadata = json!({
@@ -321,7 +364,7 @@ mod tests {
                 "userinfo_endpoint": "https://id.example/me",
                 "token_endpoint_auth_methods_supported": self.methods,
             });
-            Ok(metadata.to_string().into_bytes())
+            Ok(Response::new(metadata.to_string().into_bytes()))
         }
 
         async fn send_form(
@@ -329,17 +372,19 @@ mod tests {
             url: &str,
             form: &str,
             authorization: Option<&str>,
-        ) -> Result<Vec<u8>, String> {
+        ) -> Result<Response<Vec<u8>>, String> {
             assert_eq!(url, "https://id.example/token");
             assert!(form.contains("code=c%26d&"), "{form}");
             let basic = format!("Basic {}", BASE64_STANDARD.encode("ppswitch:se%3Acret"));
             let found = (authorization == Some(&*basic), form.contains("client_secret=se%3Acret"));
             if found != (self.is_basic, !self.is_basic) {
-                return Err("401".to_owned());
+                let refusal = br#"{"error": "invalid_client"}"#.to_vec();
+                return Ok(Response::builder().status(401).body(refusal).unwrap());
             }
             let claims = BASE64.encode(self.claims.lock().unwrap().to_string());
             let id_token = format!("e30.{claims}.c2ln");
-            Ok(json!({ "id_token": id_token, "access_token": "access" }).to_string().into_bytes())
+            let tokens = json!({ "id_token": id_token, "access_token": "access" });
+            Ok(Response::new(tokens.to_string().into_bytes()))
         }
     }
 
@@ -365,6 +410,28 @@ mod tests {
                 let user = provider.end(&request, "c&d", "", 1_000_000).await;
                 assert_eq!(user.as_deref().ok(), expected, "{user:?}");
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn signed_userinfo_counts_if_it_is_for_us() {
+        let web = Arc::new(Fake { signs_userinfo: true, ..Fake::default() });
+        let (provider, request) = (provider(&web), AuthRequest::new());
+        let issuer = "https://id.example/";
+        *web.claims.lock().unwrap() = json!({
+            "iss": issuer, "aud": "ppswitch", "exp": 2_000, "nonce": request.nonce, "sub": "1",
+        });
+        for (mut claims, expected) in [
+            (json!({ "sub": "1", "iss": issuer, "aud": ["ppswitch"] }), Some("spqr5")),
+            (json!({ "sub": "1" }), Some("spqr5")),
+            (json!({ "sub": "2" }), None),
+            (json!({ "sub": "1", "aud": "other" }), None),
+            (json!({ "sub": "1", "iss": "https://evil.example" }), None),
+        ] {
+            claims["preferred_username"] = json!("spqr5");
+            *web.userinfo.lock().unwrap() = claims;
+            let user = provider.end(&request, "c&d", "", 1_000_000).await;
+            assert_eq!(user.as_deref().ok(), expected, "{user:?}");
         }
     }
 
@@ -403,8 +470,8 @@ mod tests {
             *web.claims.lock().unwrap() = claims.clone();
             let user = provider.end(&auth_request, "c&d", back, 1_000_000).await;
             match expected {
-                Ok(name) => assert_eq!(user.as_deref(), Ok(name), "{claims}"),
-                Err(why) => assert!(user.unwrap_err().contains(why), "{claims}"),
+                Ok(name) => assert_eq!(user.unwrap(), name, "{claims}"),
+                Err(why) => assert!(user.unwrap_err().to_string().contains(why), "{claims}"),
             }
         }
     }

@@ -16,16 +16,22 @@ use crate::{
     error::PageError,
     form::{Form, Posted, UrlQuery},
     oidc::AuthRequest,
+    oidc_claims::NoUser,
+    oidc_cookies,
+    oidc_errors::{SignInError, reason},
     pages, rights,
     session::{self, User},
     site::{Client, Site},
 };
 
-/// Purpose of a signature, and the name of the cookie that has it.
+/// Purpose of a signature.
 const AUTH_REQUEST: &str = "ppswitch-visit";
 
 /// Time to sign in at the provider.
 const AUTH_REQUEST_SECONDS: u64 = 900;
+
+/// Longest path to which a user is led back from the provider. A cookie has to hold it.
+const RETURN_PATH_BYTES_MAX: usize = 1_024;
 
 const STARTING: &str = "This server is starting. Try again in a few seconds.";
 
@@ -100,17 +106,26 @@ pub(crate) async fn sign_out(State(site): State<Site>, posted: Posted) -> Respon
 /// Sends the user to the OpenID provider.
 pub(crate) async fn to_provider(
     State(site): State<Site>,
+    headers: HeaderMap,
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let provider = site.provider.as_ref().ok_or(PageError::NotFound)?;
     let auth_request = AuthRequest::new();
     let url = provider.begin(&auth_request, &return_url(&site), site.cluster.now_ms()).await;
-    let url = url.map_err(unreachable_provider)?;
-    let kept = format!("{} {}", auth_request.to_text(), own_path(query.get("to")));
+    let url = url.map_err(failed)?;
+    let to = Some(query.get("to")).filter(|to| to.len() <= RETURN_PATH_BYTES_MAX);
+    let kept = format!("{} {}", auth_request.to_text(), own_path(to.unwrap_or_default()));
     let kept = site.keys.sign(AUTH_REQUEST, &kept);
     let kept = kept.ok_or_else(|| PageError::Unavailable(STARTING.to_owned()))?;
-    let cookie = session::set_cookie(&site, AUTH_REQUEST, &kept, AUTH_REQUEST_SECONDS);
-    Ok((AppendHeaders([(header::SET_COOKIE, cookie)]), Redirect::to(&url)).into_response())
+    let mut cookies = Vec::new();
+    for name in [oidc_cookies::NEWEST, &oidc_cookies::name(&auth_request.state)] {
+        cookies.push(session::set_cookie(&site, name, &kept, AUTH_REQUEST_SECONDS));
+    }
+    for name in oidc_cookies::surplus(&headers) {
+        cookies.push(session::set_cookie(&site, name, "", 0));
+    }
+    let cookies = AppendHeaders(cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie)));
+    Ok((cookies, Redirect::to(&url)).into_response())
 }
 
 /// The user comes back from the OpenID provider.
@@ -120,30 +135,49 @@ pub(crate) async fn from_provider(
     UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let provider = site.provider.as_ref().ok_or(PageError::NotFound)?;
-    let kept = session::cookie(&headers, AUTH_REQUEST)
-        .and_then(|kept| site.keys.verify(AUTH_REQUEST, kept));
-    let auth_request = kept.as_deref().and_then(AuthRequest::from_text);
-    let auth_request = auth_request.filter(|auth_request| auth_request.state == query.get("state"));
-    let Some((auth_request, kept)) = auth_request.zip(kept) else {
+    let state = query.get("state");
+    let begun = oidc_cookies::values(&headers, state).into_iter().find_map(|cookie| {
+        let kept = site.keys.verify(AUTH_REQUEST, cookie)?;
+        let auth_request = AuthRequest::from_text(&kept).filter(|it| it.state == state)?;
+        Some((auth_request, kept))
+    });
+    let Some((auth_request, kept)) = begun else {
         return Err(PageError::Form("Signing in took too long. Try again.".to_owned()));
     };
     if query.get("code").is_empty() {
-        let why = format!("The sign-in service answered: {}", query.get("error"));
-        return Err(PageError::Form(why));
+        let why = reason(&[query.get("error"), query.get("error_description")]);
+        tracing::warn!(why, "OpenID Connect sign-in failed");
+        return Err(PageError::Form(format!("The sign-in service answered: {why}")));
     }
     let now = site.cluster.now_ms();
     let user = provider.end(&auth_request, query.get("code"), &return_url(&site), now).await;
-    let user = AddrSpec::new(&user.map_err(unreachable_provider)?).key();
+    let user = AddrSpec::new(&user.map_err(failed)?).key();
     let user = site.cluster.configuration().signed_on_as(&user);
     enter(&site, &user, kept.splitn(4, ' ').last().unwrap_or_default())
 }
 
-fn unreachable_provider(why: String) -> PageError {
-    tracing::warn!(why, "OpenID Connect sign-in failed");
-    PageError::Unavailable(
-        "The sign-in service is unavailable. An administrator can find the reason in the log."
-            .to_owned(),
-    )
+/// Logs why a sign-in has failed, and returns what the user is told.
+fn failed(error: SignInError) -> PageError {
+    tracing::warn!(why = error.to_string(), "OpenID Connect sign-in failed");
+    match error {
+        SignInError::Provider(_) => PageError::Unavailable(
+            "The sign-in service is unavailable. An administrator can find the reason in the log."
+                .to_owned(),
+        ),
+        SignInError::StaleCode(_) => {
+            PageError::Form("This sign-in has expired, or was already used. Try again.".to_owned())
+        }
+        SignInError::NoUser(NoUser::Unverified(_)) => PageError::Refused(
+            "The sign-in service has not verified your mail address. Confirm the address \
+             there and try again, or ask an administrator."
+                .to_owned(),
+        ),
+        SignInError::NoUser(NoUser::Missing(_) | NoUser::Invalid) => PageError::Refused(
+            "The sign-in service has sent no usable name for your account. An administrator \
+             can find the reason in the log."
+                .to_owned(),
+        ),
+    }
 }
 
 fn return_url(site: &Site) -> String {
@@ -192,6 +226,15 @@ pub(crate) fn client_of(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_faults_of_the_provider_are_an_outage() {
+        assert!(matches!(failed(SignInError::Provider(String::new())), PageError::Unavailable(_)));
+        assert!(matches!(failed(SignInError::StaleCode(String::new())), PageError::Form(_)));
+        for why in [NoUser::Unverified("a@x".to_owned()), NoUser::Missing("email".to_owned())] {
+            assert!(matches!(failed(why.into()), PageError::Refused(_)));
+        }
+    }
 
     #[test]
     fn nobody_is_sent_elsewhere() {

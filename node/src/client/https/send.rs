@@ -46,23 +46,12 @@ impl HttpsFetcher {
         content: Bytes,
         ca_pem: &str,
     ) -> Result<Vec<u8>, String> {
-        self.send(Method::POST, url, &[(header::CONTENT_TYPE, media_type)], content, ca_pem).await
-    }
-
-    /// Like [`Self::post`], with any method and header fields.
-    pub(crate) async fn send(
-        &self,
-        method: Method,
-        url: &str,
-        fields: &[(HeaderName, &str)],
-        content: Bytes,
-        ca_pem: &str,
-    ) -> Result<Vec<u8>, String> {
+        let fields = [(header::CONTENT_TYPE, media_type)];
         let url = Url::parse(url)?;
         let deadline = Instant::now() + self.fetch_limits.whole;
         let answer = async {
             let (_open, response) =
-                self.exchange(method, &url, fields, content, ca_pem, deadline).await?;
+                self.exchange(Method::POST, &url, &fields, content, ca_pem, deadline).await?;
             self.read(response, None, deadline).await
         };
         match answer.await {

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hyper::{Method, header};
+use hyper::{Method, Response, header, header::HeaderName};
 use ppsw_control::https::{Password, Url};
 use ppsw_manage::Web;
 
-use crate::client::https::{Fetch as _, FetchLimits, Fetched, HttpsFetcher, Source};
+use crate::client::https::{Call as _, Fetch as _, FetchLimits, Fetched, HttpsFetcher, Source};
 
 /// Somebody waits for these answers, which are short.
 const FETCH_LIMITS: FetchLimits = FetchLimits {
@@ -26,15 +26,31 @@ impl ProviderWeb {
     pub(super) fn new(web: &HttpsFetcher, ca_pem: String) -> Self {
         Self { fetcher: web.with_limits(FETCH_LIMITS), ca_pem }
     }
+
+    async fn call(
+        &self,
+        method: Method,
+        url: &str,
+        fields: &[(HeaderName, &str)],
+        content: Bytes,
+    ) -> Result<Response<Vec<u8>>, String> {
+        let url = Url::parse(url)?;
+        let response = self.fetcher.call(method, &url, fields, content, &self.ca_pem).await;
+        response.map_err(|error| format!("{url}: {error}"))
+    }
 }
 
 #[async_trait]
 impl Web for ProviderWeb {
-    async fn get(&self, url: &str, authorization: Option<&str>) -> Result<Vec<u8>, String> {
+    async fn get(
+        &self,
+        url: &str,
+        authorization: Option<&str>,
+    ) -> Result<Response<Vec<u8>>, String> {
         // This follows no redirection, which could lead the token elsewhere.
         if let Some(authorization) = authorization {
             let fields = [(header::AUTHORIZATION, authorization)];
-            return self.fetcher.send(Method::GET, url, &fields, Bytes::new(), &self.ca_pem).await;
+            return self.call(Method::GET, url, &fields, Bytes::new()).await;
         }
         let source = Source {
             url: Url::parse(url)?,
@@ -43,7 +59,7 @@ impl Web for ProviderWeb {
             ca_pem: self.ca_pem.clone(),
         };
         match self.fetcher.fetch(&source, None).await {
-            Ok(Fetched::File { content, .. }) => Ok(content),
+            Ok(Fetched::File { content, .. }) => Ok(Response::new(content)),
             Ok(Fetched::NotModified) => Err(format!("{url}: no content")),
             Err(error) => Err(format!("{url}: {error}")),
         }
@@ -54,10 +70,10 @@ impl Web for ProviderWeb {
         url: &str,
         form: &str,
         authorization: Option<&str>,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<Response<Vec<u8>>, String> {
         let mut fields = vec![(header::CONTENT_TYPE, "application/x-www-form-urlencoded")];
         fields.extend(authorization.map(|value| (header::AUTHORIZATION, value)));
         let form = Bytes::copy_from_slice(form.as_bytes());
-        self.fetcher.send(Method::POST, url, &fields, form, &self.ca_pem).await
+        self.call(Method::POST, url, &fields, form).await
     }
 }
