@@ -1,16 +1,30 @@
 //! The names under which mail programs may show or save a part. Programs disagree about which of
 //! several names counts, so all are collected.
 
-use super::values::{MediaType, PARAMETERS_BYTES_MAX, decoded};
+use super::{
+    parameters,
+    values::{MediaType, PARAMETERS_BYTES_MAX, decoded},
+};
 
 /// Names that are kept for one part. Real mail has at most four.
 pub(super) const NAMES_MAX: usize = 32;
 
 /// Returns the names in a value of `Content-Type` or `Content-Disposition`.
 pub(super) fn in_parameters(value: &[u8]) -> Vec<String> {
+    let value = &value[..value.len().min(PARAMETERS_BYTES_MAX)];
+    let lenient = MediaType::read_leniently(&prepared(value)).unwrap_or_default();
+    let all = lenient.into_parameters().chain(parameters::read(value).into_iter().flatten());
+    let names = all.filter(|(key, _)| matches!(&**key, "filename" | "name" | "filenam_" | "nam_"));
+    let mut names: Vec<String> = names.map(|(_, name)| name).collect();
+    names.dedup();
+    names.iter().flat_map(|name| forms(&decoded(name.as_bytes()))).collect()
+}
+
+/// Returns a value in which the lenient parser finds all names.
+fn prepared(value: &[u8]) -> Vec<u8> {
     // The parser would append the sections of a continued name (RFC 2231 §3) to a plain name in the
     // same field, so the sections get a parameter of their own: `filenam_*0`.
-    let mut value = value[..value.len().min(PARAMETERS_BYTES_MAX)].to_vec();
+    let mut value = value.to_vec();
     for at in 0..value.len() {
         if let Some([word @ .., b'*', b'0'..=b'9']) = value.get_mut(at..at + 6)
             && word.eq_ignore_ascii_case(b"name")
@@ -22,10 +36,7 @@ pub(super) fn in_parameters(value: &[u8]) -> Vec<String> {
     if value.starts_with(b";") {
         value.insert(0, b'x');
     }
-    let field = MediaType::read(&value).unwrap_or_default();
-    let is_name = |key: &str| matches!(key, "filename" | "name" | "filenam_" | "nam_");
-    let names = field.parameters().filter(|(key, _)| is_name(key));
-    names.flat_map(|(_, name)| forms(&decoded(name.as_bytes()))).collect()
+    value
 }
 
 /// Returns the names of a uuencoded file that begins with this line, such as `begin 644 a.exe`.
@@ -39,11 +50,13 @@ pub(super) fn in_text(line: &[u8]) -> Vec<String> {
 }
 
 /// Returns a name in lower case, as it is written and as a file would be called. Programs in C stop
-/// at a NUL, and Windows drops dots and spaces at the end.
+/// at a NUL, others skip it, and Windows drops dots and spaces at the end.
 fn forms(name: &str) -> Vec<String> {
     let name = name.trim().to_lowercase();
     let saved = name.split('\0').next().unwrap_or_default().trim_end_matches(['.', ' ']);
-    [name.as_str(), saved].into_iter().filter(|form| !form.is_empty()).map(str::to_owned).collect()
+    let whole = name.replace('\0', "");
+    let forms = [name.as_str(), saved, whole.trim_end_matches(['.', ' '])];
+    forms.into_iter().filter(|form| !form.is_empty()).map(str::to_owned).collect()
 }
 
 #[cfg(test)]
@@ -63,6 +76,15 @@ mod tests {
             "filename*=utf-8''a.txt; filename*0*=utf-8''a.%65; filename*1=xe",
             "filename=\"a.exe. .\"",
             "filename*=utf-8''a.exe%00.txt",
+            "filename=\r\n \"a.exe\"",
+            "filename\r\n =a.exe",
+            "filename*0*=utf-16le''a%00.; filename*1*=%00e%00x%00e%00",
+            "filename*=utf-32''a%00%00%00.%00%00%00e%00%00%00x%00%00%00e%00%00%00",
+            "filename*=utf-8''a.e; filename*1=xe",
+            "filename=(1)b(2)a.exe",
+            // Only lenient programs find these.
+            "size=1\r\n filename=a.exe",
+            "filename=a.exe\r\n size=1",
             &long,
         ] {
             for kind in ["attachment", ""] {

@@ -6,6 +6,7 @@
 //! levels, so time is linear.
 
 use super::{
+    boundaries::Boundaries,
     excerpts::{Excerpts, Section},
     file_names::{self, NAMES_MAX},
     reader::{fields, name_and_value},
@@ -24,10 +25,6 @@ const DEPTH_MAX: usize = 100;
 
 /// Longest header of a part.
 const HEADER_BYTES_MAX: usize = 64 * 1024;
-
-/// Longest line that can be a boundary: two hyphens, 70 characters (RFC 2046 §5.1.1), and some more for
-/// programs that use longer ones.
-const BOUNDARY_BYTES_MAX: usize = 250;
 
 /// Encoded messages within each other.
 const ENCODED_DEPTH_MAX: usize = 3;
@@ -109,11 +106,13 @@ struct Level {
 pub struct MimeScan {
     parts: Parts,
     /// Boundaries of the open multiparts, the innermost last, each with the level of its parts.
-    boundaries: Vec<(Vec<u8>, Level)>,
+    boundaries: Vec<(Boundaries, Level)>,
     /// Level of the current part.
     level: Level,
     /// The header of the current part, until its end.
     header: Option<Vec<u8>>,
+    /// The last line had only white space. The next one shows whether that has ended the header.
+    is_after_blank: bool,
     /// Beginning of the current line.
     line: Vec<u8>,
     /// Offset of the current line in the body.
@@ -143,7 +142,7 @@ impl MimeScan {
     #[must_use]
     pub fn new(header: &[u8]) -> Self {
         let mut scan = Self::default();
-        scan.begin(header);
+        scan.begin(header, 0);
         scan
     }
 
@@ -162,7 +161,7 @@ impl MimeScan {
     fn with_excerpts(header: &[u8], excerpts: Excerpts) -> Self {
         let parts = Parts { excerpts: Some(excerpts), ..Parts::default() };
         let mut scan = Self { parts, ..Self::default() };
-        scan.begin(header);
+        scan.begin(header, 0);
         scan
     }
 
@@ -212,9 +211,7 @@ impl MimeScan {
     }
 
     fn end_part(&mut self) {
-        if let Some(header) = self.header.take() {
-            self.begin(&header);
-        }
+        self.end_header(self.offset);
         if let Some(encoded) = self.encoded.take() {
             let (_, mut inner) = *encoded;
             inner.end();
@@ -225,6 +222,12 @@ impl MimeScan {
 
     /// Takes a line, perhaps cut.
     fn take(&mut self, line: &[u8]) {
+        if std::mem::take(&mut self.is_after_blank) && !continues_header(line) {
+            self.end_header(self.line_start);
+            if self.is_full {
+                return;
+            }
+        }
         if line.starts_with(b"--") && self.boundary(line.trim_ascii_end()) {
             self.parts.excerpts.iter_mut().for_each(|excerpts| excerpts.add_boundary(line));
             return;
@@ -237,9 +240,17 @@ impl MimeScan {
             }
             return header.extend_from_slice(line);
         }
-        let header = std::mem::take(header);
-        self.header = None;
-        self.begin(&header);
+        // Such a line is an obsolete fold (RFC 5322 §4.2), but careless programs end a header with it.
+        self.is_after_blank = !header.is_empty() && matches!(line.first(), Some(b' ' | b'\t'));
+        if !self.is_after_blank {
+            self.end_header(self.offset);
+        }
+    }
+
+    fn end_header(&mut self, body_start: usize) {
+        if let Some(header) = self.header.take() {
+            self.begin(&header, body_start);
+        }
     }
 
     fn take_body(&mut self, line: &[u8]) {
@@ -261,25 +272,26 @@ impl MimeScan {
 
     /// Whether a line begins or ends a part. A boundary also ends all multiparts inside its own.
     fn boundary(&mut self, line: &[u8]) -> bool {
-        let found = self.boundaries.iter().rposition(|(boundary, _)| {
-            let rest = line[2..].strip_prefix(&boundary[..]);
-            rest.is_some_and(|rest| rest.is_empty() || rest == b"--")
-        });
-        let Some(at) = found else { return false };
+        let mut open = self.boundaries.iter().enumerate().rev();
+        let found = open.find_map(|(at, (boundaries, _))| Some((at, boundaries.find(&line[2..])?)));
+        let Some((at, delimiter)) = found else { return false };
         self.end_part();
         if let Some(part) = self.parts.list.last_mut() {
             part.body.end.get_or_insert(self.line_start);
         }
-        let (boundary, level) = &self.boundaries[at];
-        let ends = line.len() > boundary.len() + 2;
+        let (boundaries, level) = &mut self.boundaries[at];
+        if !boundaries.pass(delimiter) {
+            self.parts.fault.get_or_insert("a multipart with two boundaries");
+        }
         self.level = *level;
-        self.boundaries.truncate(if ends { at } else { at + 1 });
-        self.header = (!ends).then(Vec::new);
+        let still_open = at + usize::from(!boundaries.is_empty());
+        self.boundaries.truncate(still_open);
+        self.header = (!delimiter.closes).then(Vec::new);
         true
     }
 
     /// Notes a part with this header.
-    fn begin(&mut self, header: &[u8]) {
+    fn begin(&mut self, header: &[u8], body_start: usize) {
         self.headers += 1;
         if self.parts.list.len() >= PARTS_MAX || self.headers > HEADERS_MAX {
             self.parts.reach_limit("more than 1,000 parts");
@@ -295,7 +307,7 @@ impl MimeScan {
         }
         let Fields { kind, is_attachment, encoding, names } = self.read(header);
         let body = Body {
-            start: self.offset,
+            start: body_start,
             end: None,
             encoding,
             charset: kind.parameter("charset").map(str::to_owned),
@@ -341,12 +353,13 @@ impl MimeScan {
             self.header = Some(Vec::new());
             return;
         }
-        let boundary = kind.parameter("boundary").unwrap_or_default();
-        if boundary.is_empty() || boundary.len() > BOUNDARY_BYTES_MAX - 10 {
+        let (boundaries, is_usable) = Boundaries::of(&kind);
+        if !is_usable {
             self.parts.fault.get_or_insert("a multipart without a usable boundary");
-            return;
         }
-        self.boundaries.push((boundary.trim_end().as_bytes().to_vec(), self.level));
+        if !boundaries.is_empty() {
+            self.boundaries.push((boundaries, self.level));
+        }
     }
 
     /// Reads the header of a part. Of repeated fields, the last one counts, but all give names.
@@ -382,6 +395,12 @@ impl MimeScan {
             names,
         }
     }
+}
+
+/// Whether a line can belong to the header of a part: a fold, a MIME field, or the empty line.
+fn continues_header(line: &[u8]) -> bool {
+    let is_mime_field = line.get(..8).is_some_and(|start| start.eq_ignore_ascii_case(b"Content-"));
+    is_mime_field || line.first().is_none_or(u8::is_ascii_whitespace)
 }
 
 /// Adds the names that are new. Returns false if there are too many.

@@ -126,3 +126,43 @@ proptest::proptest! {
         proptest::prop_assert_eq!(whole.finish(), split.finish());
     }
 }
+
+#[test]
+fn folds_and_comments_hide_no_file() {
+    let file = "Content-Type: a/b; name=a.exe\n\n";
+    let enclosed = global(PROGRAM).replace("base64", "\n base64 (as usual)");
+    for (parameters, body) in [
+        (";\n boundary=\n \"b\"", format!("--b\n{file}")),
+        ("; boundary\n =b", format!("--b\n{file}")),
+        ("\n boundary=b", format!("--b\n{file}")),
+        ("; boundary=\"b\n c\"", format!("--b c\n{file}")),
+        ("; boundary=b\n c=d", format!("--b\n{file}")),
+        ("; boundary=\"\n b\"", format!("-- b\n{file}")),
+        ("; boundary=\"\n b\"", format!("--b\n{file}")),
+        ("; boundary=b", format!("--b\nContent-Type: message/\n rfc822\n\n{file}")),
+        ("; boundary=b", format!("--b\n{enclosed}")),
+        ("; boundary=b", "--b\nContent-Type: a/b; name=\n \n a.exe\n\n".to_owned()),
+        ("; boundary=b", format!("--b\nX: y\n \n{file}")),
+        ("; boundary=b", "--b\nX: y\n \nbegin 644 a.exe\n".to_owned()),
+    ] {
+        let text = format!("Content-Type: multipart/mixed{parameters}\n\n{body}");
+        for chunk in [1, 1_000] {
+            let parts = parts(&text, chunk);
+            assert!(summary(&parts).ends_with(" a.exe"), "{text}: {parts:?}");
+            assert_eq!(parts.fault, None, "{text}");
+        }
+    }
+}
+
+#[test]
+fn one_reading_of_a_boundary_does_not_close_the_other() {
+    for (closed, open) in [("b c", "b"), ("b", "b c")] {
+        let text = format!(
+            "Content-Type: multipart/mixed; boundary=b\n c\n\n\
+             --{closed}--\n--{open}\nContent-Type: a/b; name=a.exe\n\n"
+        );
+        let parts = parts(&text, 1_000);
+        assert_eq!(summary(&parts), "a/b a.exe");
+        assert_eq!(parts.fault, Some("a multipart with two boundaries"));
+    }
+}

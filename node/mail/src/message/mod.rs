@@ -4,6 +4,7 @@ mod address_list;
 mod addresses;
 mod authors;
 pub mod bounce;
+mod boundaries;
 mod builder;
 mod clean;
 pub mod date;
@@ -14,6 +15,9 @@ mod fixups;
 mod fold;
 mod header;
 mod mime;
+#[cfg(test)]
+mod mime_peer_tests;
+mod parameters;
 mod reader;
 mod received;
 mod text;

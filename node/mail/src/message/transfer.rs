@@ -2,7 +2,7 @@
 
 use mail_parser::decoders::{base64::base64_decode, quoted_printable::quoted_printable_decode};
 
-use super::values::decoded;
+use super::{parameters::without_comments, values::decoded};
 
 /// The value of `Content-Transfer-Encoding`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub(super) enum Encoding {
 
 impl Encoding {
     pub(super) fn read(value: &[u8]) -> Self {
-        match &*decoded(value).to_ascii_lowercase() {
+        match &*decoded(&without_comments(value)).to_ascii_lowercase() {
             "" | "7bit" | "8bit" | "binary" => Self::Identity,
             "base64" => Self::Base64,
             "quoted-printable" => Self::QuotedPrintable,

@@ -5,7 +5,10 @@ use std::borrow::Cow;
 
 use mail_parser::{HeaderValue, parsers::MessageStream};
 
-use super::reader::field_values;
+use super::{
+    parameters::{self, Parameter, unfolded},
+    reader::field_values,
+};
 
 /// Encoded words in a row that may begin without ending. The parser searches the rest of the field for
 /// the end of each.
@@ -29,7 +32,8 @@ pub struct MediaType {
     pub main: String,
     /// Such as `plain`, in lower case.
     pub sub: String,
-    parameters: Vec<(String, String)>,
+    /// The parameters, in each way in which mail programs read them.
+    readings: Vec<Vec<Parameter>>,
 }
 
 impl MediaType {
@@ -42,21 +46,50 @@ impl MediaType {
     /// Returns the decoded value of a parameter. `name` is in lower case.
     #[must_use]
     pub fn parameter(&self, name: &str) -> Option<&str> {
-        self.parameters.iter().find(|(found, _)| found == name).map(|(_, value)| value.as_str())
+        self.readings_of(name).next()
     }
 
-    /// Returns all parameters, including repeated ones.
-    pub(super) fn parameters(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    /// Returns the value of a parameter in each reading that has it. Values may be repeated.
+    pub(super) fn readings_of(&self, name: &str) -> impl Iterator<Item = &str> {
+        let found = self.readings.iter().filter_map(move |all| all.iter().find(|it| it.0 == name));
+        found.map(|(_, value)| value.as_str())
+    }
+
+    /// Returns the parameters of all readings, including repeated ones.
+    pub(super) fn into_parameters(self) -> impl Iterator<Item = Parameter> {
+        self.readings.into_iter().flatten()
     }
 
     pub(super) fn or_plain(value: Option<&[u8]>) -> Self {
-        let plain = || Self { main: "text".into(), sub: "plain".into(), parameters: Vec::new() };
+        let plain = || Self { main: "text".into(), sub: "plain".into(), readings: Vec::new() };
         value.and_then(Self::read).unwrap_or_else(plain)
     }
 
     pub(super) fn read(value: &[u8]) -> Option<Self> {
-        let line = line(&value[..value.len().min(PARAMETERS_BYTES_MAX)]);
+        let value = &value[..value.len().min(PARAMETERS_BYTES_MAX)];
+        let mut kind = Self::read_leniently(value)?;
+        kind.readings.extend(parameters::read(value));
+        Some(kind)
+    }
+
+    /// Reads a value as programs do that forgive mistakes. Some of them take a fold for a missing
+    /// semicolon, or drop its white space, so a folded value has two readings.
+    pub(super) fn read_leniently(value: &[u8]) -> Option<Self> {
+        let as_written = Self::parse(value);
+        if !value.contains(&b'\n') {
+            return as_written;
+        }
+        let Some(unfolded) = Self::parse(&unfolded(value)) else { return as_written };
+        let Some(mut kind) = as_written else { return Some(unfolded) };
+        if kind.sub.is_empty() && !unfolded.sub.is_empty() {
+            (kind.main, kind.sub) = (unfolded.main, unfolded.sub);
+        }
+        kind.readings.extend(unfolded.readings);
+        Some(kind)
+    }
+
+    fn parse(value: &[u8]) -> Option<Self> {
+        let line = line(value);
         let HeaderValue::ContentType(read) = MessageStream::new(&line).parse_content_type() else {
             return None;
         };
@@ -64,7 +97,7 @@ impl MediaType {
         Some(Self {
             main: read.c_type.to_ascii_lowercase(),
             sub: read.c_subtype.unwrap_or_default().to_ascii_lowercase(),
-            parameters: parameters.map(|one| (one.name.into(), one.value.into())).collect(),
+            readings: vec![parameters.map(|one| (one.name.into(), one.value.into())).collect()],
         })
     }
 }

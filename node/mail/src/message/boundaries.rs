@@ -1,0 +1,65 @@
+//! The boundaries of one multipart. Mail programs read a folded or malformed parameter in different
+//! ways, so there may be several, and a sender could put a file behind any of them.
+
+use super::values::MediaType;
+
+/// Longest boundary: 70 characters (RFC 2046 §5.1.1), and more for programs that use longer ones.
+const BOUNDARY_BYTES_MAX: usize = 240;
+
+/// The boundaries that have not been closed yet.
+#[derive(Debug, Default)]
+pub(super) struct Boundaries {
+    open: Vec<Vec<u8>>,
+    /// The first one that the body has used.
+    used: Option<Vec<u8>>,
+}
+
+/// A line that begins or ends a part.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Delimiter {
+    index: usize,
+    /// No part follows it.
+    pub(super) closes: bool,
+}
+
+impl Boundaries {
+    /// Also returns whether the type has a boundary, and none that is too long.
+    pub(super) fn of(kind: &MediaType) -> (Self, bool) {
+        let (mut open, mut is_complete) = (Vec::new(), true);
+        for boundary in kind.readings_of("boundary").filter(|boundary| !boundary.is_empty()) {
+            let bytes = boundary.trim_end().as_bytes().to_vec();
+            if boundary.len() > BOUNDARY_BYTES_MAX {
+                is_complete = false;
+            } else if !open.contains(&bytes) {
+                open.push(bytes);
+            }
+        }
+        let is_usable = is_complete && !open.is_empty();
+        (Self { open, used: None }, is_usable)
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Recognises a line, which is given without the hyphens before it and the white space after it.
+    pub(super) fn find(&self, line: &[u8]) -> Option<Delimiter> {
+        let position = |text: &[u8]| self.open.iter().position(|boundary| boundary == text);
+        if let Some(index) = position(line) {
+            return Some(Delimiter { index, closes: false });
+        }
+        let index = position(line.strip_suffix(b"--")?)?;
+        Some(Delimiter { index, closes: true })
+    }
+
+    /// Notes a line that [`Self::find`] has just recognised. Returns false if the body has used another
+    /// boundary before, so that programs see different parts.
+    pub(super) fn pass(&mut self, delimiter: Delimiter) -> bool {
+        let boundary = &self.open[delimiter.index];
+        let is_consistent = self.used.get_or_insert_with(|| boundary.clone()) == boundary;
+        if delimiter.closes {
+            self.open.remove(delimiter.index);
+        }
+        is_consistent
+    }
+}

@@ -1,0 +1,217 @@
+//! Reads the parameters of `Content-Type` and `Content-Disposition` by the letter of RFC 2045 §5.1 and
+//! RFC 2231: the value is unfolded first, and sections are joined before they are decoded.
+
+use std::collections::BTreeMap;
+
+use mail_parser::decoders::charsets::map::charset_decoder;
+
+/// A name in lower case, and a decoded value.
+pub(super) type Parameter = (String, String);
+
+/// A piece of a structured value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Token<'a> {
+    /// A comment with its parentheses, or one character of white space.
+    Gap(&'a [u8]),
+    /// The text between two quotation marks, still escaped.
+    Quoted(&'a [u8]),
+    Byte(u8),
+}
+
+/// A part of a continued value (RFC 2231 §3).
+struct Section {
+    /// `None` for `name*=`, which is a whole value.
+    number: Option<u32>,
+    is_encoded: bool,
+    text: Vec<u8>,
+}
+
+/// Removes the line breaks from a value, and keeps the white space after them (RFC 5322 §2.2.3).
+pub(super) fn unfolded(value: &[u8]) -> Vec<u8> {
+    value.iter().copied().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect()
+}
+
+/// Removes the comments and the white space around a value.
+pub(super) fn without_comments(value: &[u8]) -> Vec<u8> {
+    text(&tokens(&unfolded(value)))
+}
+
+/// Returns the plain parameters of a value, and those in the form of RFC 2231. Both may have the same
+/// name, and programs disagree about which counts then.
+pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 2] {
+    let value = unfolded(value);
+    let mut plain = Vec::new();
+    let mut extended: BTreeMap<String, Vec<Section>> = BTreeMap::new();
+    for parameter in tokens(&value).split(|token| *token == Token::Byte(b';')) {
+        let Some(at) = parameter.iter().position(|token| *token == Token::Byte(b'=')) else {
+            continue;
+        };
+        let (name, text) = (name(&parameter[..at]), text(&parameter[at + 1..]));
+        let Some((name, suffix)) = name.split_once('*') else {
+            plain.push((name, String::from_utf8_lossy(&text).into_owned()));
+            continue;
+        };
+        let number = suffix.trim_end_matches('*').parse().ok();
+        let is_encoded = suffix.is_empty() || suffix.ends_with('*');
+        extended.entry(name.to_owned()).or_default().push(Section { number, is_encoded, text });
+    }
+    let mut joined = Vec::new();
+    for (name, mut sections) in extended {
+        sections.sort_by_key(|section| section.number);
+        joined.extend(values(&sections).map(|value| (name.clone(), value)));
+    }
+    [plain, joined]
+}
+
+/// Returns the values that the sorted sections of one name stand for.
+fn values(sections: &[Section]) -> impl Iterator<Item = String> {
+    let whole = sections.partition_point(|section| section.number.is_none());
+    // Some programs write `name*` for `name*0*`.
+    let lacks_first = sections.get(whole).is_some_and(|section| section.number != Some(0));
+    let continued = &sections[whole.saturating_sub(usize::from(lacks_first))..];
+    let all = sections[..whole].chunks(1).chain([continued]);
+    all.filter(|sections| !sections.is_empty()).map(joined)
+}
+
+/// Joins sections, and only then decodes them, because a character may span two.
+fn joined(sections: &[Section]) -> String {
+    let mut bytes = Vec::new();
+    for Section { is_encoded, text, .. } in sections {
+        if *is_encoded {
+            add_unescaped(text, &mut bytes);
+        } else {
+            bytes.extend_from_slice(text);
+        }
+    }
+    let has_charset = sections.first().is_some_and(|first| first.is_encoded);
+    let mut pieces = bytes.splitn(3, |byte| *byte == b'\'');
+    let (Some(charset), Some(text), true) = (pieces.next(), pieces.nth(1), has_charset) else {
+        return String::from_utf8_lossy(&bytes).into_owned();
+    };
+    match charset_decoder(charset) {
+        Some(decode) => decode(text),
+        None => String::from_utf8_lossy(text).into_owned(),
+    }
+}
+
+/// Decodes `%41`. Any other percent sign stays.
+fn add_unescaped(mut text: &[u8], bytes: &mut Vec<u8>) {
+    let digit = |at: Option<&u8>| char::from(*at?).to_digit(16);
+    while let Some((first, rest)) = text.split_first() {
+        text = match (first, digit(rest.first()), digit(rest.get(1))) {
+            (b'%', Some(high), Some(low)) => {
+                bytes.push((high * 16 + low) as u8);
+                &rest[2..]
+            }
+            _ => {
+                bytes.push(*first);
+                rest
+            }
+        };
+    }
+}
+
+fn name(tokens: &[Token<'_>]) -> String {
+    let letter = |token: &Token<'_>| match token {
+        Token::Byte(byte) => Some(char::from(byte.to_ascii_lowercase())),
+        Token::Gap(_) | Token::Quoted(_) => None,
+    };
+    tokens.iter().filter_map(letter).collect()
+}
+
+/// Returns a value without its quotes. Gaps within it stay, because programs that forget the quotes
+/// mean them, as in `name=setup (1).exe`.
+fn text(tokens: &[Token<'_>]) -> Vec<u8> {
+    let (mut text, mut end) = (Vec::new(), 0);
+    for token in tokens.iter().skip_while(|token| matches!(token, Token::Gap(_))) {
+        match token {
+            Token::Gap(gap) => {
+                text.extend_from_slice(gap);
+                continue;
+            }
+            Token::Byte(byte) => text.push(*byte),
+            Token::Quoted(quoted) => {
+                let mut bytes = quoted.iter();
+                while let Some(byte) = bytes.next() {
+                    text.extend(if *byte == b'\\' { bytes.next() } else { Some(byte) });
+                }
+            }
+        }
+        end = text.len();
+    }
+    text.truncate(end);
+    text
+}
+
+fn tokens(mut value: &[u8]) -> Vec<Token<'_>> {
+    let mut tokens = Vec::with_capacity(value.len());
+    // After a comment without an end, no other is searched for. That keeps the time linear.
+    let mut has_comments = true;
+    while let Some(first) = value.first() {
+        let (token, length) = match first {
+            b' ' | b'\t' => (Token::Gap(&value[..1]), 1),
+            b'"' => {
+                let end = unescaped(value).skip(1).find(|(_, byte)| *byte == b'"');
+                let end = end.map_or(value.len(), |(at, _)| at);
+                (Token::Quoted(&value[1..end]), value.len().min(end + 1))
+            }
+            b'(' if has_comments => match comment_length(value) {
+                Some(length) => (Token::Gap(&value[..length]), length),
+                None => {
+                    has_comments = false;
+                    continue;
+                }
+            },
+            byte => (Token::Byte(*byte), 1),
+        };
+        tokens.push(token);
+        value = &value[length..];
+    }
+    tokens
+}
+
+/// Returns the length of the comment with which a text begins, if it has an end.
+fn comment_length(text: &[u8]) -> Option<usize> {
+    let mut depth = 0;
+    let end = unescaped(text).find(|(_, byte)| {
+        depth += isize::from(*byte == b'(') - isize::from(*byte == b')');
+        depth == 0
+    });
+    end.map(|(at, _)| at + 1)
+}
+
+/// Returns the bytes that follow no backslash, with their offsets.
+fn unescaped(text: &[u8]) -> impl Iterator<Item = (usize, u8)> {
+    let mut is_escaped = false;
+    text.iter().copied().enumerate().filter(move |(_, byte)| {
+        let was_escaped = is_escaped;
+        is_escaped = !was_escaped && *byte == b'\\';
+        !was_escaped
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_unfolded_and_joined_before_they_are_decoded() {
+        for (text, expected) in [
+            ("n\r\n =\r\n (a;\\)(b)) \"x\r\n \\\"y;\" (c)", "x \"y;"),
+            ("N=a (1).exe", "a (1).exe"),
+            ("n=a(.exe", "a(.exe"),
+            ("n=\"a", "a"),
+            ("n*1*=%A4%; n*0*=utf-8'de'%C3", "ä%"),
+            ("n*0*=utf-16be''%00a%00; n*1*=b", "ab"),
+            ("n*10=%41; n*2=it's'", "it's'%41"),
+        ] {
+            let found = read(format!("a; {text}").as_bytes()).concat();
+            assert_eq!(found, [("n".to_owned(), expected.to_owned())], "{text}");
+        }
+    }
+
+    #[test]
+    fn open_comments_take_linear_time() {
+        assert_eq!(tokens(&vec![b'('; 1_000_000]).len(), 1_000_000);
+    }
+}
