@@ -76,7 +76,7 @@ impl From<AcceptError> for Failure {
 /// Parts of a message that are kept because rules inspect them after its end.
 pub(super) struct Inspected {
     pub(super) original: Original,
-    /// The header ends at a malformed line.
+    /// The header ends at a malformed line, or at a bare line feed.
     pub(super) is_header_broken: bool,
     /// Set if rules need the parts of the message.
     pub(super) parts: Option<MimeScan>,
@@ -178,7 +178,7 @@ impl Content {
         self.raw > self.limit.saturating_mul(2).saturating_add(HEADER_BYTES_MAX as u64)
     }
 
-    /// Whether a bare CR or LF was converted.
+    /// Whether a line end was converted that not every client may send.
     pub(super) fn was_normalised(&self) -> bool {
         self.reader.has_bare_line_ends() && !self.reader.is_refused()
     }
@@ -319,7 +319,7 @@ impl Content {
             return self.fail(Failure::Limit(limit)).await;
         }
         if let Some((filtering, original)) = self.filtering.take().zip(original) {
-            let is_header_broken = end.separator_missing;
+            let is_header_broken = end.separator_missing || self.reader.may_have_cut_header();
             self.inspected = Some(Inspected { original, is_header_broken, parts, filtering });
         } else {
             let fields = std::mem::take(&mut self.edited.fields);

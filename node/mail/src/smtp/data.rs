@@ -4,11 +4,16 @@
 //! the first server. Therefore only `CR LF . CR LF` ends a message here. A bare CR or LF is either
 //! refused, after the message has been read to its proper end, or converted to a CRLF that cannot
 //! be part of that sequence. The only exception is [`LineEnds::Lf`].
+//!
+//! A chunk of BDAT has a length, so no server can mistake its end. There a bare LF is converted for
+//! every client: Exchange Online passes on those of scanners in this way.
+
+use super::separator::Separator;
 
 /// [`plain_length`] checks this many bytes at once.
 const BLOCK_BYTES: usize = 64;
 
-/// How to treat a bare CR or LF.
+/// How to treat a bare CR, and a bare LF after DATA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LineEnds {
     /// Drop the rest of the content. The server refuses the message at its end.
@@ -53,18 +58,20 @@ pub struct ContentReader {
     bare: bool,
     /// Whether a dot after a bare LF can end the content. `None`: the first line will decide.
     lf_begins_line: Option<bool>,
+    separator: Separator,
 }
 
 impl ContentReader {
     /// Creates a reader for DATA.
     pub fn data(line_ends: LineEnds) -> Self {
         let lf_begins_line = (line_ends != LineEnds::Lf).then_some(false);
-        Self { at: At::LineStart, line_ends, dots: true, bare: false, lf_begins_line }
+        let separator = Separator::default();
+        Self { at: At::LineStart, line_ends, dots: true, bare: false, lf_begins_line, separator }
     }
 
     /// Creates a reader for all BDAT chunks of one message.
     pub fn chunks(line_ends: LineEnds) -> Self {
-        Self { dots: false, ..Self::data(line_ends) }
+        Self { dots: false, lf_begins_line: Some(false), ..Self::data(line_ends) }
     }
 
     /// Whether the content must be refused because of a bare CR or LF.
@@ -72,8 +79,14 @@ impl ContentReader {
         self.bare && self.line_ends == LineEnds::Refuse
     }
 
+    /// Whether a line end was found that not every client may send.
     pub fn has_bare_line_ends(&self) -> bool {
         self.bare
+    }
+
+    /// Whether the server before us may have seen more header fields than the converted chunks have.
+    pub fn may_have_cut_header(&self) -> bool {
+        self.separator.is_doubtful()
     }
 
     /// Whether the final dot has been read (DATA only).
@@ -85,6 +98,9 @@ impl ContentReader {
     /// `out`, at most twice the length of the input. Returns the number of bytes read; the rest are
     /// commands.
     pub fn read(&mut self, input: &[u8], out: &mut Vec<u8>) -> usize {
+        if !self.dots {
+            self.separator.add(input);
+        }
         let mut next = 0;
         while next < input.len() && self.at != At::End {
             next += self.plain(&input[next..], out);
@@ -169,11 +185,15 @@ impl ContentReader {
             }
             (At::LineStart, b'.') if self.dots => At::Dot,
             (At::LineStart | At::Inside, b'\r') => At::Cr,
+            (At::LineStart | At::Inside, b'\n') if !self.dots => {
+                self.emit(b"\r\n", out);
+                At::LineStart
+            }
             (At::LineStart | At::Inside, b'\n') => {
                 self.bare_line_end(out);
                 if *self.lf_begins_line.get_or_insert(true) { At::LineStart } else { At::Lf }
             }
-            (At::Lf, b'.') if self.dots => {
+            (At::Lf, b'.') => {
                 self.emit(b".", out);
                 At::LfDot
             }
@@ -343,6 +363,19 @@ mod tests {
         assert_eq!(out, b".\r\n.\r\n..x\r\n");
     }
 
+    #[test]
+    fn bare_line_feeds_in_chunks_are_converted_for_everybody() {
+        let long = "x".repeat(2 * BLOCK_BYTES);
+        let input = format!("\na\n.\n..b\r\n{long}\n{long}\r\n.\r\n\n");
+        for size in 1..=input.len() {
+            let (mut reader, mut out) = (ContentReader::chunks(LineEnds::Refuse), Vec::new());
+            input.as_bytes().chunks(size).for_each(|chunk| _ = reader.read(chunk, &mut out));
+            reader.finish(&mut out);
+            assert!(!reader.has_bare_line_ends());
+            assert_eq!(out, input.replace("\r\n", "\n").replace('\n', "\r\n").as_bytes());
+        }
+    }
+
     /// Generates special bytes, lines, and long runs of ordinary bytes.
     fn content() -> impl Strategy<Value = Vec<u8>> {
         let odd = proptest::sample::select(b"\r\n.ax\0".to_vec()).prop_map(|byte| vec![byte]);
@@ -374,9 +407,10 @@ mod tests {
             }
             // The output has no bare line end, whatever the input was.
             if !bare || normalise {
-                let mut again = ContentReader::chunks(LineEnds::Refuse);
-                again.read(&out, &mut Vec::new());
-                prop_assert!(!again.bare);
+                let (mut again, mut same) = (ContentReader::chunks(LineEnds::Refuse), Vec::new());
+                again.read(&out, &mut same);
+                again.finish(&mut same);
+                prop_assert_eq!(same, out);
             }
         }
     }

@@ -7,6 +7,7 @@ pub mod data;
 pub mod line;
 pub mod reply;
 pub mod scope;
+mod separator;
 mod server_reply;
 
 pub use address::mailbox_fault;

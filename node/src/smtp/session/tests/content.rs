@@ -229,10 +229,41 @@ async fn refused_chunk_ends_the_transaction() {
 }
 
 #[tokio::test]
+async fn bare_line_feeds_in_chunks_of_strangers_are_converted() {
+    let bench = Bench::new("mx");
+    let mut client = bench.hello().await;
+    client.raw("MAIL FROM:<a@x.org>\r\nRCPT TO:<b@y.org>\r\n").await;
+    client.raw("BDAT 7\r\na: b\r\n\rBDAT 10 LAST\r\n\nx\n.\nRSET\n").await;
+    for _ in 0..4 {
+        client.expect("250").await;
+    }
+    let accepted = bench.accepted();
+    assert!(accepted[0].1.ends_with("a: b\r\n\r\nx\r\n.\r\nRSET\r\n"), "{accepted:?}");
+}
+
+#[tokio::test]
+async fn bare_line_feeds_cannot_hide_a_second_field() {
+    let rules = r#"personality "all" name="mx.y.org"
+        acl "all" { rcpt { accept domains="y.org" }; data { accept single-header="Org" } }"#;
+    let bench = Bench::configured_in(rules, ppsw_policy::dns::FixedDns::default());
+    let mut client = bench.hello().await;
+    for (content, code) in [
+        ("A: a\r\nOrg: real\r\n\r\nx\n", "250"),
+        ("A: a\r\nB: b\nOrg: x\n\nOrg: real\r\n\r\n", "550"),
+    ] {
+        client.raw("MAIL FROM:<a@x.org>\r\nRCPT TO:<b@y.org>\r\n").await;
+        client.raw(format!("BDAT {} LAST\r\n{content}", content.len())).await;
+        for code in ["250", "250", code] {
+            client.expect(code).await;
+        }
+    }
+}
+
+#[tokio::test]
 async fn chunks_have_the_limits_of_data() {
     let bench = Bench::new("mx");
     let mut client = bench.hello().await;
-    client.raw("MAIL FROM:<a@x.org>\r\nRCPT TO:<b@y.org>\r\nBDAT 8 LAST\r\na: b\r\n\nx").await;
+    client.raw("MAIL FROM:<a@x.org>\r\nRCPT TO:<b@y.org>\r\nBDAT 8 LAST\r\na: b\r\n\rx").await;
     for code in ["250", "250", "550 5.6.11"] {
         client.expect(code).await;
     }
