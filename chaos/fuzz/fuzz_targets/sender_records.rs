@@ -73,6 +73,6 @@ async fn check(text: &str) {
     let dns = Everywhere::new(format!("v=DMARC1; {text}"));
     let spf = spf::Spf { result: SpfResult::Pass, ..spf };
     let authors = dmarc::check(&dns, &["sub.x.example".to_owned()], &spf, &[]).await;
-    assert_ne!(authors[0].result, dmarc::DmarcResult::TempError, "no query has failed");
+    assert!(!matches!(authors[0].result, dmarc::DmarcResult::TempError(_)), "no query has failed");
     assert!(ppsw_auth::results("mx.example", &spf, &[], &authors, &Chain::default()).is_ascii());
 }

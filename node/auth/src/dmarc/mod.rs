@@ -58,7 +58,9 @@ pub enum DmarcResult {
     Pass,
     /// Carries the policy to apply, which is one step milder while the domain is testing.
     Fail(Policy),
-    TempError,
+    /// Carries the strictest policy that the missing answer could have made apply. `None`: no answer
+    /// could have made the message fail.
+    TempError(Option<Policy>),
     /// `From` cannot be read. [`check`] never returns this.
     PermError,
 }
@@ -71,7 +73,7 @@ impl DmarcResult {
             Self::None => "none",
             Self::Pass => "pass",
             Self::Fail(_) => "fail",
-            Self::TempError => "temperror",
+            Self::TempError(_) => "temperror",
             Self::PermError => "permerror",
         }
     }
@@ -111,11 +113,14 @@ pub fn strictest(results: &[Dmarc]) -> Option<&Dmarc> {
     results.iter().min_by_key(|author| match author.result {
         DmarcResult::Fail(Policy::Reject) => 0,
         DmarcResult::PermError => 1,
-        DmarcResult::TempError => 2,
+        DmarcResult::TempError(Some(Policy::Reject)) => 2,
         DmarcResult::Fail(Policy::Quarantine) => 3,
-        DmarcResult::Fail(Policy::None) => 4,
-        DmarcResult::None => 5,
-        DmarcResult::Pass => 6,
+        DmarcResult::TempError(Some(Policy::Quarantine)) => 4,
+        DmarcResult::Fail(Policy::None) => 5,
+        DmarcResult::TempError(Some(Policy::None)) => 6,
+        DmarcResult::None => 7,
+        DmarcResult::TempError(None) => 8,
+        DmarcResult::Pass => 9,
     })
 }
 
@@ -229,26 +234,45 @@ async fn check_author(
     signatures: &[Signature],
 ) -> Dmarc {
     let mut published = None;
+    // Each answer narrows this down, so it is right whenever a query fails or the time is up.
+    let mut at_worst = Some(Policy::Reject);
     let evaluate = async {
         let mut tree = Tree::new(dns, author);
-        let Some((record, policy)) = tree.policy().await? else {
-            return Ok((DmarcResult::None, ""));
-        };
-        published = Some(policy);
-        let identifiers = identifiers(author, &record, spf, signatures);
-        Ok(match is_confirmed(&mut tree, author, &identifiers).await? {
-            true => (DmarcResult::Pass, ""),
-            false if record.is_testing => {
-                (DmarcResult::Fail(policy.milder()), "the domain is testing its policy")
+        let Some(applicable) = tree.applicable().await? else { return Ok((DmarcResult::None, "")) };
+        let record = applicable.record;
+        let applied = |policy: Policy| if record.is_testing { policy.milder() } else { policy };
+        at_worst = applicable.strictest().map(applied);
+        let policy = match tree.choose(applicable).await {
+            Ok(None) => return Ok((DmarcResult::None, "")),
+            Ok(Some(policy)) => {
+                published = Some(policy);
+                at_worst = Some(applied(policy));
+                Ok(applied(policy))
             }
-            false => (DmarcResult::Fail(policy), ""),
-        })
+            Err(error) => Err(error),
+        };
+        let identifiers = identifiers(author, &record, spf, signatures);
+        if is_confirmed(&mut tree, author, &identifiers).await? {
+            at_worst = None;
+            return policy.map(|_| (DmarcResult::Pass, ""));
+        }
+        let why = if record.is_testing { "the domain is testing its policy" } else { "" };
+        Ok((DmarcResult::Fail(policy?), why))
     };
     let (result, why) = match within(CHECK_TIME_MAX, evaluate).await {
         Ok((result, why)) => (result, why.to_owned()),
-        Err(error) => (DmarcResult::TempError, error.to_string()),
+        Err(error) => {
+            let at_worst = at_worst.filter(|_| !is_proven(author, spf, signatures));
+            (DmarcResult::TempError(at_worst), error.to_string())
+        }
     };
     Dmarc { result, domain: author.to_owned(), published, why }
+}
+
+/// Tells whether the author's own domain has passed, which is aligned whatever a record says.
+fn is_proven(author: &str, spf: &Spf, signatures: &[Signature]) -> bool {
+    spf.result == SpfResult::Pass && spf.domain == author
+        || signatures.iter().any(|one| one.result == DkimResult::Pass && one.domain == author)
 }
 
 /// Returns the identifiers with the most promising first: those that passed, and of them the author's

@@ -66,8 +66,8 @@ async fn policy_is_that_of_the_author_or_the_organization_or_the_public_suffix()
         (&[(parent, "p=quarantine"), (top, "p=reject; psd=y")], Fail(Quarantine)),
         (&[(parent, "p=none"), ("example", "p=reject; psd=y")], Fail(Reject)),
         (&[(top, "p=reject"), ("example", "SERVFAIL")], Fail(Reject)),
-        (&[(parent, "p=none"), (top, "SERVFAIL")], TempError),
-        (&[(author, "SILENT"), (top, "p=none")], TempError),
+        (&[(parent, "p=none"), (top, "SERVFAIL")], TempError(Some(Reject))),
+        (&[(author, "SILENT"), (top, "p=none")], TempError(Some(Reject))),
     ];
     for (records, expected) in cases {
         assert_eq!(forged(&zone(records), author).await, expected, "{records:?}");
@@ -137,7 +137,10 @@ async fn only_aligned_identifiers_make_the_result_uncertain() {
             assert_eq!(confirmed_by(&zone, author, forger, has_passed).await, Fail(Reject));
         }
     }
-    assert_eq!(confirmed_by(&zone, author, "mail.bank.ac.example", false).await, TempError);
+    assert_eq!(
+        confirmed_by(&zone, author, "mail.bank.ac.example", false).await,
+        TempError(Some(Reject))
+    );
     let passed = [signature(DkimResult::Pass, "mail.bank.ac.example")];
     assert_eq!(result(&zone, author, &spf(SpfResult::TempError, author), &passed).await, Pass);
 }
@@ -155,5 +158,34 @@ async fn strictest_author_decides() {
     let results = check(&zone, &authors, &spf(SpfResult::Pass, "pass.example"), &[]).await;
     for (last, author) in authors.iter().enumerate() {
         assert_eq!(strictest(&results[..=last]).unwrap().domain, *author);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn temporary_error_knows_the_worst_that_an_answer_could_mean() {
+    let (top, sub) = ("x.example", "real.x.example");
+    for (tags, author, identifier, has_passed, at_worst) in [
+        ("p=none", top, top, false, Some(Policy::None)),
+        ("p=quarantine", top, top, false, Some(Quarantine)),
+        ("p=reject", top, top, false, Some(Reject)),
+        ("p=reject; t=y", top, top, false, Some(Quarantine)),
+        ("p=reject; sp=none", sub, sub, false, Some(Policy::None)),
+        ("p=none; np=reject", sub, sub, false, Some(Policy::None)),
+        ("p=none; np=reject", "ghost.x.example", top, false, Some(Reject)),
+        ("SERVFAIL", top, top, true, None),
+        ("SILENT", sub, sub, true, None),
+        // The record may demand strict alignment.
+        ("SERVFAIL", top, sub, true, Some(Reject)),
+        ("SERVFAIL", top, top, false, Some(Reject)),
+    ] {
+        let found = confirmed_by(&zone(&[(top, tags)]), author, identifier, has_passed).await;
+        assert_eq!(found, TempError(at_worst), "{tags}: {author} by {identifier}");
+    }
+    // Whether the author's domain exists is not known.
+    for (tags, at_worst) in [("np=reject", Reject), ("sp=quarantine; np=none", Quarantine)] {
+        let records = format!("_dmarc.{top} TXT v=DMARC1; p=none; {tags}\n{sub} SERVFAIL");
+        let zone = Zone::new(&records);
+        assert_eq!(forged(&zone, sub).await, TempError(Some(at_worst)), "{tags}");
+        assert_eq!(confirmed_by(&zone, sub, top, true).await, TempError(None), "{tags}");
     }
 }

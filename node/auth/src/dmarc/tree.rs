@@ -18,6 +18,20 @@ pub(super) struct Tree<'a> {
     known: Vec<(&'a str, Result<Option<Record>, LookupError>)>,
 }
 
+/// The record that applies to an author, with its policies for a domain that exists and one that does not.
+#[derive(Clone, Copy)]
+pub(super) struct Applicable {
+    pub(super) record: Record,
+    if_existing: Option<Policy>,
+    if_missing: Option<Policy>,
+}
+
+impl Applicable {
+    pub(super) fn strictest(self) -> Option<Policy> {
+        self.if_existing.max(self.if_missing)
+    }
+}
+
 impl<'a> Tree<'a> {
     pub(super) const fn new(dns: &'a dyn Lookup, author: &'a str) -> Self {
         Self { dns, author, known: Vec::new() }
@@ -25,16 +39,30 @@ impl<'a> Tree<'a> {
 
     /// Returns the record that applies to the author, and its policy for them (RFC 9989 §4.10.1).
     pub(super) async fn policy(&mut self) -> Result<Option<(Record, Policy)>, LookupError> {
+        let Some(applicable) = self.applicable().await? else { return Ok(None) };
+        let policy = self.choose(applicable).await?;
+        Ok(policy.map(|policy| (applicable.record, policy)))
+    }
+
+    pub(super) async fn applicable(&mut self) -> Result<Option<Applicable>, LookupError> {
         if let Some(record) = self.record(self.author).await? {
-            return Ok(record.policy.map(|policy| (record, policy)));
+            return Ok(Some(Applicable {
+                record,
+                if_existing: record.policy,
+                if_missing: record.policy,
+            }));
         }
-        let Some(record) = self.inherited().await? else { return Ok(None) };
-        let matters = record.for_missing_subdomains != record.for_subdomains;
-        let policy = match matters && !self.author_exists().await? {
-            true => record.for_missing_subdomains,
-            false => record.for_subdomains,
-        };
-        Ok(policy.map(|policy| (record, policy)))
+        Ok(self.inherited().await?.map(|record| Applicable {
+            record,
+            if_existing: record.for_subdomains,
+            if_missing: record.for_missing_subdomains,
+        }))
+    }
+
+    /// Returns the policy for the author. It asks whether their domain exists only if that matters.
+    pub(super) async fn choose(&self, found: Applicable) -> Result<Option<Policy>, LookupError> {
+        let is_missing = found.if_missing != found.if_existing && !self.author_exists().await?;
+        Ok(if is_missing { found.if_missing } else { found.if_existing })
     }
 
     /// Returns the record of the organizational domain, or else that of the public suffix.

@@ -43,6 +43,7 @@ pub fn results(
         let policy = match author.result {
             DmarcResult::Fail(applied) => applied.word(),
             DmarcResult::PermError => "",
+            DmarcResult::TempError(_) => author.published.map_or("", Policy::word),
             _ => author.published.unwrap_or(Policy::None).word(),
         };
         let properties = [("header.from", author.domain.as_str()), ("policy.dmarc", policy)];

@@ -39,6 +39,8 @@ use std::{
 
 use crate::{
     acl::{
+        check::Check,
+        condition::Condition,
         connection::{Connection, Transaction},
         context::{Context, LoadMetrics},
         decision::{Decision, Stage},
@@ -490,6 +492,14 @@ impl Configuration {
     pub fn accepts_server_certificate(&self, client: IpAddr, name: Option<&str>) -> bool {
         let list = &self.definitions.option_lists.server_certificate_hosts;
         self.definitions.holds(list, Subject::Host(client, name, None))
+    }
+
+    /// Whether any rule asks for this result of DMARC.
+    #[must_use]
+    pub fn tests_dmarc_for(&self, result: &str) -> bool {
+        self.all_conditions().into_iter().any(|condition| {
+            matches!(condition, Condition::Checked(Check::Dmarc, results) if results.contains(&result))
+        })
     }
 
     /// Whether the results of a host count that has sealed a message (`arc_trusted_sealers`).

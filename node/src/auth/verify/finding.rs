@@ -66,12 +66,13 @@ pub(super) fn dkim(signatures: &[Signature]) -> Outcome {
 }
 
 /// Describes the strictest result of the authors' domains. `None`: the message claims no domain.
-pub(super) fn dmarc(strictest: Option<&Dmarc>) -> Outcome {
+/// `is_tested` tells whether a rule of the policy asks for a result.
+pub(super) fn dmarc(strictest: Option<&Dmarc>, is_tested: &dyn Fn(&str) -> bool) -> Outcome {
     let Some(dmarc) = strictest else { return Outcome::new(AuthResult::None, String::new()) };
     let (result, asks) = match dmarc.result {
         DmarcResult::Pass => (AuthResult::Pass, ""),
         DmarcResult::None => (AuthResult::None, ""),
-        DmarcResult::TempError => (AuthResult::TempError, ""),
+        DmarcResult::TempError(_) => (AuthResult::TempError, ""),
         DmarcResult::PermError => (AuthResult::PermError, ""),
         DmarcResult::Fail(Policy::Reject) => (AuthResult::Fail, " (p=reject)"),
         DmarcResult::Fail(Policy::Quarantine) => (AuthResult::Fail, " (p=quarantine)"),
@@ -82,9 +83,25 @@ pub(super) fn dmarc(strictest: Option<&Dmarc>) -> Outcome {
     match dmarc.result {
         DmarcResult::Fail(Policy::Reject) => outcome.finding.words = &["fail", "reject"],
         DmarcResult::Fail(Policy::Quarantine) => outcome.finding.words = &["fail", "quarantine"],
+        DmarcResult::TempError(at_worst) if !could_matter(at_worst, is_tested) => {
+            outcome.finding.words = &[];
+        }
         _ => {}
     }
     outcome
+}
+
+/// Whether rules could have treated a message otherwise if the DNS had answered. If not, they do not
+/// see the error, so that they defer no mail that they would accept in any case.
+fn could_matter(at_worst: Option<Policy>, is_tested: &dyn Fn(&str) -> bool) -> bool {
+    let possible: &[&str] = match at_worst {
+        // A filter or a later server may refuse the message, even if no rule does.
+        Some(Policy::Reject) => return true,
+        Some(Policy::Quarantine) => &["pass", "none", "fail", "quarantine"],
+        Some(Policy::None) => &["pass", "none", "fail"],
+        None => &["pass", "none"],
+    };
+    possible.iter().any(|word| is_tested(word))
 }
 
 pub(super) const fn arc(chain: ChainResult) -> AuthResult {

@@ -34,6 +34,9 @@ use crate::sys::{blocking, limits};
 /// Tells whether the policy trusts the seals of a domain.
 pub(crate) type Trust = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
+/// Tells whether a rule of the policy asks for a result of DMARC.
+pub(crate) type Interest = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+
 /// A message as it came, before any rewriting.
 pub(crate) struct Original {
     pub(crate) header: Vec<u8>,
@@ -48,6 +51,7 @@ pub(crate) struct Site {
     /// Our name in `Authentication-Results`.
     pub(crate) server: String,
     pub(crate) trusts: Trust,
+    pub(crate) is_tested: Interest,
     pub(crate) now: UnixMs,
     /// The cluster sends DMARC reports.
     pub(crate) reports: bool,
@@ -144,7 +148,8 @@ impl SenderCheck {
         .await;
         let spf = self.spf.result().await;
         let mut found = dmarc::check(&dns, &domains, &spf, &signatures).await;
-        let claimed = || finding::dmarc(dmarc::strictest(&found)).finding.words;
+        let claimed =
+            || finding::dmarc(dmarc::strictest(&found), &*self.site.is_tested).finding.words;
         let fault = Finding::of_faulty_authors(&self.authors, spf.is_helo, claimed);
         let dmarc = match fault {
             Some(finding) => Outcome { result: AuthResult::PermError, finding },
@@ -172,14 +177,19 @@ impl SenderCheck {
     /// pass, before it forwarded and perhaps changed the message.
     fn judge(&self, found: &[Dmarc], chain: &arc::Chain) -> Outcome {
         let (mut found, mut witness) = (found.to_vec(), None);
-        for dmarc in found.iter_mut().filter(|one| matches!(one.result, DmarcResult::Fail(_))) {
+        for dmarc in &mut found {
+            let spared = match dmarc.result {
+                DmarcResult::Fail(_) => DmarcResult::Fail(Policy::None),
+                DmarcResult::TempError(Some(_)) => DmarcResult::TempError(Some(Policy::None)),
+                _ => continue,
+            };
             if let Some(host) = chain.witness(&dmarc.domain, &*self.site.trusts) {
-                dmarc.result = DmarcResult::Fail(Policy::None);
+                dmarc.result = spared;
                 witness = Some((host, dmarc.domain.clone()));
             }
         }
         let strictest = dmarc::strictest(&found);
-        let mut outcome = finding::dmarc(strictest);
+        let mut outcome = finding::dmarc(strictest, &*self.site.is_tested);
         if let Some((host, domain)) = witness
             && strictest.is_some_and(|strictest| strictest.domain == domain)
         {

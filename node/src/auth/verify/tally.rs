@@ -41,7 +41,7 @@ pub(super) fn rows(found: &[Dmarc], spf: &Spf, signatures: &[Signature]) -> Vec<
     let row = |dmarc: &Dmarc| {
         let asked = match dmarc.result {
             DmarcResult::Pass => None,
-            DmarcResult::TempError if dmarc.published.is_some() => None,
+            DmarcResult::TempError(_) if dmarc.published.is_some() => None,
             DmarcResult::Fail(policy) => Some(policy),
             _ => return None,
         };

@@ -7,12 +7,23 @@ fn check(header: &str) -> SenderCheck {
 }
 
 fn check_from(sender: &str, header: &str) -> SenderCheck {
+    check_for("reject", sender, header)
+}
+
+/// `tested` is the result that the rules ask for.
+fn check_for(tested: &'static str, sender: &str, header: &str) -> SenderCheck {
     let dns: Arc<dyn Dns> = Arc::new(
         FixedDns::default()
             .with_text("_dmarc.bank.example", "v=DMARC1; p=reject")
             .with_text("_dmarc.xn--bcher-kva.example", "v=DMARC1; p=quarantine")
             .with_text("_dmarc.own.example", "v=DMARC1; p=reject")
             .with_text("own.example", "v=spf1 ip4:192.0.2.1 -all")
+            .with_text("broken.example", "v=spf1 ip4:192.0.2.1 -all")
+            .with_text("_dmarc.mild.example", "v=DMARC1; p=none")
+            .with_text("mild.example", "v=spf1 include:gone.example")
+            .with_text("bank.example", "v=spf1 include:gone.example")
+            .with_text("xn--bcher-kva.example", "v=spf1 include:gone.example")
+            .broken("gone.example")
             .broken("_dmarc.broken.example"),
     );
     let server = "mx.example".to_owned();
@@ -22,7 +33,15 @@ fn check_from(sender: &str, header: &str) -> SenderCheck {
         address: sender.into(),
     };
     let spf = SpfCheck::start(Arc::clone(&dns), sender);
-    let site = Site { dns, server, trusts: Arc::new(|_| false), now: UnixMs(0), reports: false };
+    let is_tested = Arc::new(move |result: &str| result == tested);
+    let site = Site {
+        dns,
+        server,
+        trusts: Arc::new(|_| false),
+        is_tested,
+        now: UnixMs(0),
+        reports: false,
+    };
     let header = header.as_bytes().to_vec();
     let (authors, body) = (Authors::of(&header), BodyHashes::for_header(&header));
     SenderCheck::new(site, spf, Original { header, authors, body })
@@ -73,5 +92,25 @@ async fn bounce_needs_no_address_in_from() {
     for (from, word) in [("MAILER-DAEMON", "none"), ("<>", "none"), ("<a@x.example", "permerror")] {
         let check = check_from("", &format!("From: {from}\r\n"));
         assert_eq!(check.finding(Check::Dmarc).await.words, [word], "{from}");
+    }
+}
+
+#[tokio::test]
+async fn rules_see_a_dns_error_only_if_an_answer_could_matter_to_them() {
+    for (domain, tested, matters) in [
+        ("bank.example", "permerror", true),
+        ("bücher.example", "reject", false),
+        ("bücher.example", "quarantine", true),
+        ("mild.example", "quarantine", false),
+        ("mild.example", "fail", true),
+        ("broken.example", "fail", false),
+        ("broken.example", "pass", true),
+    ] {
+        let check = check_for(tested, &format!("a@{domain}"), &format!("From: a@{domain}\r\n"));
+        let expected: &[&str] = if matters { &["temperror"] } else { &[] };
+        assert_eq!(check.finding(Check::Dmarc).await.words, expected, "{domain} {tested}");
+        let field = check.field().await;
+        assert!(field.contains("dmarc=temperror"), "{field}");
+        assert_eq!(field.contains("policy.dmarc"), domain != "broken.example", "{field}");
     }
 }

@@ -98,9 +98,11 @@ impl Session {
         }
         let policy = self.policy();
         let reports = policy.options().dmarc_report_sender.is_some();
+        let rules = Arc::clone(&policy);
+        let is_tested = Arc::new(move |result: &str| rules.tests_dmarc_for(result));
         let trusts = Arc::new(move |domain: &str| policy.trusts_sealer(domain));
-        let site =
-            Site { dns, server: server.clone(), trusts, now: self.front.clock.now(), reports };
+        let now = self.front.clock.now();
+        let site = Site { dns, server: server.clone(), trusts, is_tested, now, reports };
         let checks = MessageChecks {
             sender: SenderCheck::new(site, spf, original),
             server,
