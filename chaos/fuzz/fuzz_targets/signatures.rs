@@ -123,7 +123,7 @@ async fn as_body_and_results(text: &[u8], key: &OurKey, dns: &Everywhere) {
     let hashes = hashed(BodyHashes::for_signing(), text, usize::MAX);
     let results = format!("mx; {}", String::from_utf8_lossy(text).replace('\n', "\n "));
     let set = arc::seal(key, HEADER, &hashes, &results, ChainResult::None, 1).ok().flatten();
-    let signature = dkim::sign(key, HEADER, &hashes, 1).expect("the key signs");
+    let signature = dkim::sign(key, HEADER, &[], &hashes, 1).expect("the key signs");
     let header = [set.expect("it is the first").as_bytes(), signature.as_bytes(), HEADER].concat();
     let hashes = hashed(BodyHashes::for_header(&header), text, 1 + text.len() % 7 * 50);
     assert_eq!(dkim::verify(dns, &header, &hashes, &[], 1).await[0].result, DkimResult::Pass);

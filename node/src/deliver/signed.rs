@@ -90,9 +90,10 @@ impl Signatures {
             strip_nul: to.strip_nul && message.envelope.nul_count > 0,
             fold_long_lines: to.client.fold_long_lines && to.program.is_none(),
         };
+        let more = &routing.options().dkim_sign_headers;
         if kind_of(&message.envelope) == SenderKind::ListPost {
-            return for_member(context, replica, message, delivery, &header.head, form, &self.hash)
-                .await;
+            let copy = (&header.head, form, &self.hash);
+            return for_member(context, replica, message, delivery, more, copy).await;
         }
         let ring = context.parts.keys.current().await;
         if ring.is_empty() {
@@ -118,7 +119,7 @@ impl Signatures {
             let signature = own
                 .as_ref()
                 .unwrap_or(&self.by_author[slot])
-                .get_or_try_init(|| make(Signer::Dkim(domain)));
+                .get_or_try_init(|| make(Signer::Dkim(domain, more)));
             return signature.await.cloned();
         }
         let found = provenance.authentication.as_ref().filter(|found| !found.results.is_empty());
@@ -165,9 +166,8 @@ async fn for_member(
     replica: &Arc<Replica>,
     message: &QueuedMessage,
     delivery: &Delivery,
-    head: &Head,
-    form: Form,
-    hash: &SharedHash,
+    more: &[String],
+    (head, form, hash): (&Head, Form, &SharedHash),
 ) -> Result<Bytes, LogError> {
     let Some(first) = delivery.addresses.first() else { return Ok(Bytes::new()) };
     let number = first.recipients.first().and_then(|number| usize::try_from(*number).ok());
@@ -180,7 +180,7 @@ async fn for_member(
     let domain = AddrSpec::new(list).canonical_domain();
     let (ring, now) = (context.parts.keys.current().await, context.parts.clock.now());
     let mut body = Signed::new(&head.clone().after(fields.clone()), replica, message);
-    let signature = sign(&ring, Signer::Dkim(&domain), &mut body, form, hash, now).await?;
+    let signature = sign(&ring, Signer::Dkim(&domain, more), &mut body, form, hash, now).await?;
     Ok(if signature.is_empty() { fields } else { [signature, fields].concat().into() })
 }
 

@@ -182,7 +182,8 @@ impl Job<'_> {
         let (ring, now) = (self.parts().keys.current().await, self.parts().clock.now());
         let mut copy = Copy::new(self.replica, self.message, composed);
         let (form, hash) = (Form::default(), SharedHash::default());
-        let signature = sign(&ring, Signer::Dkim(domain), &mut copy, form, &hash, now).await;
+        let signer = Signer::Dkim(domain, &self.configuration.options().dkim_sign_headers);
+        let signature = sign(&ring, signer, &mut copy, form, &hash, now).await;
         composed.before.splice(..0, signature.map_err(|error| error.to_string())?);
         Ok(())
     }

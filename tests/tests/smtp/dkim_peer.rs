@@ -160,7 +160,7 @@ fn request(message: &Message, key: &OurKey, random: &mut StdRng) -> String {
         let first = seal(&message.header, ChainResult::None);
         ("arc", seal(&[first.as_bytes(), &message.header].concat(), ChainResult::Pass) + &first)
     } else {
-        ("dkim", dkim::sign(key, &message.header, &hashes, 1).unwrap())
+        ("dkim", dkim::sign(key, &message.header, &[], &hashes, 1).unwrap())
     };
     let mut fields = vec!["from"];
     fields.extend((0..random.random_range(0..12)).map(|_| NAMES.choose(random).unwrap()));

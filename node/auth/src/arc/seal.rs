@@ -41,7 +41,7 @@ pub fn seal(
     let Some(earlier) = earlier.filter(|_| highest < SETS_MAX) else { return Ok(None) };
     let instance = format!("i={}", highest + 1);
     let results = format!("{ARC_RESULTS}: {instance}; {}\r\n", results.trim());
-    let signature = sign_message(ARC_SIGNATURE, &instance, key, header, hashes, now_seconds)?;
+    let signature = sign_message(ARC_SIGNATURE, &instance, key, header, &[], hashes, now_seconds)?;
     let mut text = Vec::new();
     for set in earlier {
         set.write(&mut text);

@@ -41,12 +41,12 @@ enum Oversign {
     Always,
     /// The next hop may add the field if it is missing.
     IfPresent,
-    /// Mailing lists may add the field.
+    /// Mailing lists and providers may add the field.
     Never,
 }
 
-/// The fields that are signed (RFC 6376 §5.4.1, RFC 8460 §5.3).
-const SIGNED: [(&str, Oversign); 24] = [
+/// The fields that are signed (RFC 6376 §5.4.1), and those that count only if they are.
+const SIGNED: [(&str, Oversign); 34] = [
     ("From", Oversign::Always),
     ("Reply-To", Oversign::Always),
     ("Subject", Oversign::Always),
@@ -69,6 +69,18 @@ const SIGNED: [(&str, Oversign); 24] = [
     ("List-Archive", Oversign::Never),
     ("Sender", Oversign::Never),
     ("Auto-Submitted", Oversign::Never),
+    ("Resent-Date", Oversign::Never),
+    ("Resent-From", Oversign::Never),
+    ("Resent-To", Oversign::Never),
+    ("Resent-Cc", Oversign::Never),
+    // The feedback loops of Gmail and of RFC 9477.
+    ("Feedback-ID", Oversign::Never),
+    ("CFBL-Address", Oversign::Never),
+    ("CFBL-Feedback-ID", Oversign::Never),
+    ("Author", Oversign::Never),
+    ("Autocrypt", Oversign::Never),
+    ("BIMI-Selector", Oversign::Never),
+    // RFC 8460 §5.3.
     ("TLS-Report-Domain", Oversign::IfPresent),
     ("TLS-Report-Submitter", Oversign::IfPresent),
 ];
@@ -76,17 +88,18 @@ const SIGNED: [(&str, Oversign); 24] = [
 /// Width of the lines of a signature.
 const LINE_BYTES: usize = 72;
 
-/// Returns a `DKIM-Signature` field with its CRLF.
+/// Returns a `DKIM-Signature` field with its CRLF. It also covers the fields that `more` names.
 ///
 /// # Errors
 /// The key cannot sign, or the hashes were not computed for signing.
 pub fn sign(
     key: &dyn Key,
     header: &[u8],
+    more: &[String],
     hashes: &Hashes,
     now_seconds: u64,
 ) -> Result<String, SignError> {
-    sign_message(DKIM_SIGNATURE, "v=1", key, header, hashes, now_seconds)
+    sign_message(DKIM_SIGNATURE, "v=1", key, header, more, hashes, now_seconds)
 }
 
 /// Returns a field that signs the header and the body, and whose value begins with `first_tag`.
@@ -95,13 +108,14 @@ pub(crate) fn sign_message(
     first_tag: &str,
     key: &dyn Key,
     header: &[u8],
+    more: &[String],
     hashes: &Hashes,
     now_seconds: u64,
 ) -> Result<String, SignError> {
     let body_hash = hashes.of(Form::Relaxed).ok_or(SignError::NoBodyHash)?;
     let index = Index::new(header::split(header).collect());
     let (mut names, mut text) = (Vec::new(), Vec::new());
-    for (signed, oversign) in SIGNED {
+    for (signed, oversign) in signed_fields(more) {
         let fields = index.named(signed.as_bytes());
         // The last one comes first (RFC 6376 §5.4.2).
         for field in fields.iter().rev() {
@@ -130,6 +144,17 @@ pub(crate) fn sign_message(
     }
     _ = write!(value, "\r\n\tbh={};\r\n\tb=", BASE64_STANDARD.encode(body_hash.digest));
     complete(name, &value, key, text)
+}
+
+/// Returns the fields to sign. A repeated name would stand for another instance of its field.
+fn signed_fields(more: &[String]) -> Vec<(&str, Oversign)> {
+    let mut all = SIGNED.to_vec();
+    for name in more {
+        if !all.iter().any(|(known, _)| known.eq_ignore_ascii_case(name)) {
+            all.push((name, Oversign::Never));
+        }
+    }
+    all
 }
 
 /// Completes a field whose value ends with `b=`. It signs the canonical `text`, and then itself.

@@ -12,7 +12,7 @@ const BODY: &str = "text\r\n";
 
 fn signed_by(domain: &str, header: &str) -> String {
     let hashes = hashed(BodyHashes::for_signing(), BODY);
-    sign(&TestKey(domain), header.as_bytes(), &hashes, NOW).unwrap()
+    sign(&TestKey(domain), header.as_bytes(), &[], &hashes, NOW).unwrap()
 }
 
 /// Returns a header with a correct signature that has these tags. They must name `From` once.
@@ -47,7 +47,7 @@ fn signature_names_its_fields() {
     let field = signed_by("x.example", more);
     assert!(more.lines().all(|line| field.contains(line.split(' ').next().unwrap())), "{field}");
     assert!(field.lines().all(|line| line.len() < 80), "{field}");
-    assert_eq!(sign(&KEY, b"", &Hashes::default(), NOW), Err(SignError::NoBodyHash));
+    assert_eq!(sign(&KEY, b"", &[], &Hashes::default(), NOW), Err(SignError::NoBodyHash));
     assert!(is_signed(field.as_bytes()) && is_signed(b"arc-seal : x\r\n"));
     assert!(!is_signed(b"Subject: x\r\n DKIM-Signature: x\r\n"));
 }
@@ -146,4 +146,19 @@ async fn hopeless_signatures_are_reported_without_a_query() {
     let found: Vec<_> = found.iter().map(|one| (one.result, one.domain.as_str())).collect();
     assert_eq!(found, [(PermError, "y.example"), (Neutral, ""), (Fail, "x.example")]);
     assert!(zone.asked().is_empty());
+}
+
+#[tokio::test]
+async fn fields_of_feedback_loops_and_of_the_policy_are_signed() {
+    let names = ["Feedback-ID", "CFBL-Address", "CFBL-Feedback-ID", "X-Campaign"];
+    let header = HEADER.to_owned() + &names.map(|name| format!("{name}: old\r\n")).concat();
+    let more = ["x-campaign", "X-Campaign", "feedback-id", "X-Missing"].map(str::to_owned);
+    let hashes = hashed(BodyHashes::for_signing(), BODY);
+    let signed = sign(&KEY, header.as_bytes(), &more, &hashes, NOW).unwrap() + &header;
+    let zone = Zone::new(&KEY.record(""));
+    assert_eq!(verified(&zone, &signed, BODY).await[0].result, Pass);
+    for name in names {
+        let changed = signed.replace(&format!("{name}: old"), &format!("{name}: new"));
+        assert_eq!(verified(&zone, &changed, BODY).await[0].result, Fail, "{name}");
+    }
 }

@@ -262,6 +262,14 @@ fn is_word_in(text: &str, word: &str) -> bool {
 }
 
 #[test]
+fn fields_that_would_break_signatures_are_refused() {
+    for name in ["received", "DKIM-Signature", "a;b", "X-A:"] {
+        let found = errors(&format!("dkim_sign_headers \"X-Good {name}\""), &[]);
+        assert!(found.len() == 1 && found[0].contains("no later server changes"), "{found:?}");
+    }
+}
+
+#[test]
 fn recursive_lists_are_refused() {
     let found = errors(r#"domains "a" { list "b" }; domains "b" { list "a" }"#, &[]);
     assert_eq!(found.len(), 2, "{found:?}");

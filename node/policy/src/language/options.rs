@@ -76,6 +76,8 @@ pub struct Options {
     pub check_spool_inodes: u64,
     /// The ACLs through which mail of users and relay hosts is signed. `None`: all.
     pub dkim_personalities: Option<Vec<String>>,
+    /// The fields that DKIM signatures cover besides the usual ones.
+    pub dkim_sign_headers: Vec<String>,
     /// Domain in which foreign senders of forwarded mail get an address of ours.
     pub srs_domain: Option<String>,
     /// Sends reports about TLS to other domains (RFC 8460).
@@ -130,12 +132,13 @@ pub(crate) struct OptionLists {
 }
 
 /// The names of all options.
-pub(crate) const NAMES: [&str; 57] = [
+pub(crate) const NAMES: [&str; 58] = [
     "qualify_domain",
     "arc_trusted_sealers",
     "dkim_domains",
     "dkim_personalities",
     "dkim_relay_domains",
+    "dkim_sign_headers",
     "srs_domain",
     "own_domains",
     "local_domains",
@@ -194,6 +197,13 @@ pub(crate) const NAMES: [&str; 57] = [
 /// message.
 const SORTED_DOMAINS_MAX: usize = 100;
 
+/// Maximum number of names in `dkim_sign_headers`. Verifiers refuse a signature that names too many.
+const SIGNED_NAMES_MAX: usize = 50;
+
+/// The fields that later servers add or remove as a matter of course (RFC 6376 §5.4.1).
+const TRANSIT_FIELDS: [&str; 6] =
+    ["Received", "Return-Path", "Bcc", "Resent-Bcc", "Authentication-Results", "DKIM-Signature"];
+
 /// Maximum for limits of connections. A process cannot have more file descriptors.
 const CONNECTIONS_MAX: u64 = 1_000_000;
 
@@ -235,6 +245,7 @@ impl Default for Options {
             check_spool_space: 1_000 << 20,
             check_spool_inodes: 1_000,
             dkim_personalities: None,
+            dkim_sign_headers: Vec::new(),
             srs_domain: None,
             lists_domain: None,
             tls_report_sender: None,
@@ -308,6 +319,10 @@ pub(crate) fn compile(
         }
         "dkim_relay_domains" => {
             lists.relay_signed_domains = Some(compiler.list_of(Kind::Domains, setting));
+            return;
+        }
+        "dkim_sign_headers" => {
+            options.dkim_sign_headers = signed_names(setting, &mut compiler.errors);
             return;
         }
         "own_domains" => {
@@ -505,6 +520,22 @@ fn field_names(setting: &Setting<'_>, entry: &KdlEntry, errors: &mut Errors) -> 
         let is_name = word.bytes().all(|byte| byte.is_ascii_graphic() && !b":,".contains(&byte));
         (is_name && !word.eq_ignore_ascii_case("From")).then(|| word.to_owned())
     })
+}
+
+/// Parses the names of header fields to sign.
+fn signed_names(setting: &Setting<'_>, errors: &mut Errors) -> Vec<String> {
+    let expected = "the name of a header field that no later server changes, such as X-Campaign";
+    let names = words(setting, expected, errors, |word| {
+        // A semicolon would end the list of names in the signature.
+        let is_name = word.bytes().all(|byte| byte.is_ascii_graphic() && !b":,;".contains(&byte));
+        let changes = TRANSIT_FIELDS.iter().any(|name| name.eq_ignore_ascii_case(word));
+        (is_name && !changes).then(|| word.to_owned())
+    });
+    if names.len() > SIGNED_NAMES_MAX {
+        let what = format!("expected at most {SIGNED_NAMES_MAX} fields, found {}", names.len());
+        errors.at(setting.span, what + "; name only those that receivers rely on");
+    }
+    names
 }
 
 /// Parses a time or `never`. Zero is refused, because other programs take it to mean never.

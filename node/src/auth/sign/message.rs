@@ -27,7 +27,8 @@ const SIGNED_HEADER_BYTES_MAX: usize = 2 * HEADER_BYTES_MAX;
 /// The domain that signs a message, in canonical form, and the kind of its signature.
 #[derive(Clone, Copy)]
 pub(crate) enum Signer<'a> {
-    Dkim(&'a str),
+    /// Also signs the fields that the policy names.
+    Dkim(&'a str, &'a [String]),
     /// Seals the results that were computed when the message arrived.
     Arc(&'a str, &'a Authentication),
 }
@@ -69,9 +70,9 @@ pub(crate) async fn sign(
     shared: &SharedHash,
     now: UnixMs,
 ) -> Result<Bytes, LogError> {
-    let (domain, sealed) = match signer {
-        Signer::Dkim(domain) => (domain, None),
-        Signer::Arc(domain, found) => (domain, Some(found)),
+    let (domain, more, sealed) = match signer {
+        Signer::Dkim(domain, more) => (domain, more.to_vec(), None),
+        Signer::Arc(domain, found) => (domain, Vec::new(), Some(found)),
     };
     if ring.of(domain).is_empty() {
         return Ok(Bytes::new());
@@ -88,7 +89,7 @@ pub(crate) async fn sign(
         let message = Message { header, hashes, seconds: now.0 / 1000 };
         match sealed {
             Some(found) => message.seal(ring.of(&domain), &found),
-            None => message.sign(ring.of(&domain)),
+            None => message.sign(ring.of(&domain), &more),
         }
     });
     match made.await {
@@ -113,9 +114,9 @@ struct Message {
 }
 
 impl Message {
-    fn sign(&self, keys: &[SigningKey]) -> Result<String, SignError> {
+    fn sign(&self, keys: &[SigningKey], more: &[String]) -> Result<String, SignError> {
         keys.iter()
-            .map(|key| dkim::sign(&Key(key), &self.header, &self.hashes, self.seconds))
+            .map(|key| dkim::sign(&Key(key), &self.header, more, &self.hashes, self.seconds))
             .collect()
     }
 
@@ -263,7 +264,7 @@ mod tests {
     }
 
     async fn signed_sharing(body: &mut Pieces, form: Form, shared: &SharedHash) -> String {
-        let signer = Signer::Dkim("sub.x.example");
+        let signer = Signer::Dkim("sub.x.example", &[]);
         let fields = sign(&ring(), signer, body, form, shared, UnixMs(5_000)).await.unwrap();
         String::from_utf8(fields.to_vec()).unwrap()
     }
@@ -307,7 +308,7 @@ mod tests {
     async fn only_domains_with_a_key_sign() {
         for domain in ["y.example", "example", "xx.example", ""] {
             let (mut body, form) = (Pieces(MESSAGE, 9), Form::default());
-            let (signer, shared) = (Signer::Dkim(domain), SharedHash::default());
+            let (signer, shared) = (Signer::Dkim(domain, &[]), SharedHash::default());
             let fields = sign(&ring(), signer, &mut body, form, &shared, UnixMs(0)).await;
             assert_eq!(fields.unwrap(), "");
         }
