@@ -1,6 +1,6 @@
 //! Decides who may join a list, and who is banned from it.
 
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{AddrSpec, local_part::unquoted};
 use ppsw_policy::tables::Tables;
 
 use crate::{List, Settings, Subscription, ban, membership::BANS};
@@ -35,12 +35,13 @@ pub fn admission(tables: &Tables, list: &List<'_>, address: &str) -> Admission {
 pub fn is_banned(tables: &Tables, list: &List<'_>, address: &str) -> bool {
     let address = AddrSpec::new(address).key();
     let (local, domain) = AddrSpec::new(&address).parts_or("");
+    let local = unquoted(local);
     let is_within = |inner: &str, outer: &str| {
         inner.strip_suffix(outer).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
     };
     let covers = |ban: String| match AddrSpec::new(&ban).parts() {
         Some((name, host)) => {
-            let tag = local.strip_prefix(name);
+            let tag = local.strip_prefix(&*unquoted(name));
             host == domain && tag.is_some_and(|tag| tag.is_empty() || tag.starts_with('+'))
         }
         None => is_within(domain, &ban),

@@ -1,7 +1,8 @@
 //! The message that members receive.
 
-use ppsw_mail::message::{
-    Header, HeaderBuilder, copied_field, field_values, header_and_body, tagged_subject,
+use ppsw_mail::{
+    message::{Header, HeaderBuilder, copied_field, field_values, header_and_body, tagged_subject},
+    preferably_ascii,
 };
 
 use crate::{
@@ -111,9 +112,10 @@ fn replace_author(
 ) {
     let old = header_and_body(post.head).0;
     let from = field_values(old, "From").next();
+    let sender = preferably_ascii(post.sender);
     let (address, mailbox) = match received.authors.first().zip(from) {
         Some((address, from)) => (address.as_str(), from),
-        None => (post.sender, post.sender.as_bytes()),
+        None => (post.sender, sender.as_bytes()),
     };
     let name = Some(received.name.trim()).filter(|name| !name.is_empty()).unwrap_or(address);
     for replaced in ["From", ORIGINAL_FROM] {

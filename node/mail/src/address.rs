@@ -5,6 +5,8 @@ use std::borrow::Cow;
 
 use url::Host;
 
+use crate::local_part::{has_specials, quoted, unquoted, without_needless_quotes};
+
 /// An address without a name or angle brackets (RFC 5322 §3.4.1). It is not validated, and may lack a
 /// domain. The last `@` separates its parts, because a quoted local part may contain others.
 #[derive(Clone, Copy, Debug)]
@@ -54,16 +56,60 @@ impl<'a> AddrSpec<'a> {
         canonical(self.domain())
     }
 
+    /// Returns the address without quotes that it does not need. A valid address stays valid.
+    #[must_use]
+    pub fn without_needless_quotes(self) -> Cow<'a, str> {
+        self.with_local(without_needless_quotes(self.local()))
+    }
+
+    /// Returns a text that is the same for all ways of quoting the address. It is only for comparisons,
+    /// because `a..b@x` loses the quotes that the standard requires.
+    #[must_use]
+    pub fn meaning(self) -> Cow<'a, str> {
+        if !self.0.starts_with('"') {
+            return Cow::Borrowed(self.0);
+        }
+        let plain = unquoted(self.local());
+        if plain.is_empty() || has_specials(&plain) {
+            return self.without_needless_quotes();
+        }
+        self.with_local(plain)
+    }
+
+    /// Returns the other ways in which a table or a pattern is likely to write the address: with the
+    /// quotes that the standard requires, and without them. Ordinary addresses have none.
+    #[must_use]
+    pub fn other_spellings(self) -> Vec<Cow<'a, str>> {
+        let local = self.local();
+        let has_odd_dots = local.starts_with('.') || local.ends_with('.') || local.contains("..");
+        if !has_odd_dots && !local.starts_with('"') {
+            return Vec::new();
+        }
+        let standard = self.with_local(Cow::Owned(quoted(&unquoted(local)).into_owned()));
+        let mut spellings = vec![standard, self.meaning()];
+        spellings.dedup();
+        spellings.retain(|spelling| spelling != self.0);
+        spellings
+    }
+
+    fn with_local(self, local: Cow<'a, str>) -> Cow<'a, str> {
+        match local {
+            Cow::Borrowed(_) => Cow::Borrowed(self.0),
+            Cow::Owned(local) => Cow::Owned(local + &self.0[self.local().len()..]),
+        }
+    }
+
     /// Returns the canonical address in lower case, by which members and users are looked up.
     #[must_use]
     pub fn key(self) -> String {
-        canonical_address(self.0).to_lowercase()
+        canonical_address(&self.without_needless_quotes()).to_lowercase()
     }
 
-    /// Compares the canonical forms of two addresses, ignoring the case of ASCII letters.
+    /// Compares two addresses by their meaning, ignoring the case of ASCII letters.
     #[must_use]
     pub fn is_same(self, other: &str) -> bool {
-        canonical_address(self.0).eq_ignore_ascii_case(&canonical_address(other))
+        let (own, other) = (self.meaning(), AddrSpec(other).meaning());
+        canonical_address(&own).eq_ignore_ascii_case(&canonical_address(&other))
     }
 
     /// Compares two addresses as they are written, ignoring the case of ASCII letters.
@@ -189,6 +235,27 @@ mod tests {
         let (one, other) = (AddrSpec::new("Anna@Bücher.example"), "anna@xn--bcher-kva.example");
         assert!(one.is_same(other) && !one.is_spelled_like(other));
         assert_eq!(one.key(), other);
+    }
+
+    #[test]
+    fn quoting_does_not_change_the_meaning() {
+        for (one, other) in [
+            ("taro..yamada@x", r#""Taro..yamada"@x"#),
+            ("anna@x", r#""an\na"@X."#),
+            (r#""a b"@x"#, r#""a\ b"@x"#),
+        ] {
+            assert!(AddrSpec::new(one).is_same(other), "{other}");
+        }
+        assert!(!AddrSpec::new(r#""a@x""#).is_same("a@x"));
+        assert!(!AddrSpec::new(r#""\"a\""@x"#).is_same("a@x"));
+        assert_eq!(AddrSpec::new(r#""Anna"@x"#).key(), "anna@x");
+        for (one, other) in [("a..b@x", r#""a..b"@x"#), (r#""a..b"@x"#, "a..b@x")] {
+            assert_eq!(AddrSpec::new(one).key(), one, "stored keys stay valid");
+            assert_eq!(AddrSpec::new(one).other_spellings(), [other]);
+        }
+        for only in ["a.b@x", r#""a b"@x"#, ""] {
+            assert!(AddrSpec::new(only).other_spellings().is_empty(), "{only}");
+        }
     }
 
     proptest::proptest! {

@@ -2,9 +2,12 @@
 //! of SMTP. This crate does no I/O and reads no clock.
 
 mod address;
+mod ascii;
+pub mod local_part;
 pub mod message;
 mod names;
 pub mod smtp;
 
 pub use address::{AddrSpec, canonical, canonical_address};
+pub use ascii::{ascii_address, escaped_address, percent_escaped, preferably_ascii};
 pub use names::{canonical_path, canonical_user};

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use ppsw_control::versions::{LineEdit, TableEdit};
 use ppsw_lists::membership::Suspended;
-use ppsw_mail::{canonical_address, canonical_user};
+use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_policy::{
     route::redirect::{Item, items},
     tables::line::{self, Kind, folded},
@@ -133,7 +133,7 @@ pub(crate) fn key(kind: Kind, line: &str) -> Option<String> {
         return Some(folded(line::split(content).0).into_owned());
     }
     let address = match items(content).first() {
-        Some(Item::Address(address)) => canonical_address(address).into_owned(),
+        Some(Item::Address(address)) => AddrSpec::new(address).key(),
         _ => content.to_owned(),
     };
     Some(address.to_lowercase())

@@ -1,8 +1,11 @@
 //! A change of the tables of a domain or list: what it would do, and how it is saved.
 
+use std::borrow::Cow;
+
 use data_encoding::HEXLOWER;
 use ppsw_control::versions::{LineEdit, NewLines, Stamp, TableEdit};
 use ppsw_lists::membership::{self, BANS, BOUNCES, Suspended};
+use ppsw_mail::AddrSpec;
 use ppsw_policy::tables::line::Kind;
 use sha2::{Digest as _, Sha256};
 
@@ -121,14 +124,23 @@ pub(crate) fn record(site: &Site, by: &str, entries: Vec<Changed>) -> Record {
 
 impl membership::Tables for Draft {
     fn line(&self, table: &str, key: &str) -> Option<&str> {
-        self.tables.iter().find(|opened| opened.name == table)?.new.get(key)
+        let document = &self.tables.iter().find(|opened| opened.name == table)?.new;
+        document.get(&spelling_in(document, key))
     }
 
     fn set_line(&mut self, table: &str, key: &str, line: Option<&str>) {
         if let Some(document) = self.table(table) {
-            document.set(key, line);
+            document.set(&spelling_in(document, key), line);
         }
     }
+}
+
+/// Returns an address with the quoting that it has in a table, if it is there.
+fn spelling_in<'a>(document: &Document, address: &'a str) -> Cow<'a, str> {
+    let mut spellings = AddrSpec::new(address).other_spellings();
+    spellings.insert(0, address.into());
+    let found = spellings.into_iter().find(|spelling| document.get(spelling).is_some());
+    found.unwrap_or(Cow::Borrowed(address))
 }
 
 /// Returns the format of a table.

@@ -293,6 +293,15 @@ impl Rule {
     /// `None`: the pattern does not match. `Some(None)`: it matches, but the address does not
     /// change.
     fn apply(&self, address: &str, definitions: &Definitions) -> Option<Option<String>> {
+        self.apply_as_written(address, definitions).or_else(|| {
+            match AddrSpec::new(address).without_needless_quotes() {
+                Cow::Owned(plain) => self.apply_as_written(&plain, definitions),
+                Cow::Borrowed(_) => None,
+            }
+        })
+    }
+
+    fn apply_as_written(&self, address: &str, definitions: &Definitions) -> Option<Option<String>> {
         let (local, domain) = AddrSpec::new(address).parts()?;
         // Patterns contain the canonical form of domains, and ignore case.
         let canonical = if domain.is_ascii() { Cow::Borrowed(domain) } else { canonical(domain) };

@@ -22,7 +22,7 @@ use super::{
     session::{END_OF_DATA, FINAL_DOT, Session, SessionError},
     surplus::{self, Counted, Further},
     traits::{BodySource, Fence},
-    utf8::{self, Fitted, Peeked},
+    utf8::{self, Fitted, Peeked, Support},
 };
 use crate::sys::limits::{QUIT_TIMEOUT, REMOTE_REPLY_TIMEOUT};
 
@@ -129,8 +129,9 @@ async fn send_all(
             return Outcome { answers, after: After::Reusable, further: None };
         }
     };
+    let support = Support::of(session.extensions.smtputf8, session.protocol, client);
     let Fitted { mail, recipients: fitting, able } =
-        Fitted::new(mail, recipients, utf8_header, session.extensions.smtputf8);
+        Fitted::new(mail, recipients, utf8_header, support);
     let Some(able) = able else {
         return send_fitting(session, client, &mail, &fitting, &mut body, fence).await;
     };

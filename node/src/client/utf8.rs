@@ -8,9 +8,15 @@ use std::{borrow::Cow, collections::VecDeque};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use ppsw_mail::AddrSpec;
-use ppsw_mail::message::Status;
-use ppsw_policy::retry::Cause;
+use ppsw_mail::{
+    AddrSpec, ascii_address,
+    local_part::{quoted, unquoted},
+    message::Status,
+};
+use ppsw_policy::{
+    retry::Cause,
+    route::{ClientOptions, Protocol},
+};
 use ppsw_spool::log::LogError;
 
 use super::{
@@ -35,22 +41,6 @@ pub(super) fn refusal() -> RecipientResult {
     }
 }
 
-/// Returns an address in ASCII, with the domain as the DNS has it; `None` if there is no such form.
-pub(crate) fn ascii(address: &str) -> Option<Cow<'_, str>> {
-    if address.is_ascii() {
-        return Some(Cow::Borrowed(address));
-    }
-    // `url::Host` takes `%` for the beginning of an encoded byte.
-    let (local, domain) =
-        AddrSpec::new(address).parts().filter(|(_, domain)| !domain.contains('%'))?;
-    match url::Host::parse(domain) {
-        Ok(url::Host::Domain(domain)) if local.is_ascii() => {
-            Some(Cow::Owned(format!("{local}@{domain}")))
-        }
-        _ => None,
-    }
-}
-
 /// Returns the value of `ORCPT` for a server without `SMTPUTF8` (RFC 6533 §3); empty if there is
 /// none.
 fn ascii_original(original: &str) -> String {
@@ -67,6 +57,52 @@ fn ascii_original(original: &str) -> String {
     out
 }
 
+/// What a server can get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Support {
+    /// Everything, because it offers `SMTPUTF8`.
+    Offered,
+    /// Only what has an ASCII form.
+    Missing,
+    /// It lacks the extension, but is the end of the way: it stores any header, and needs no sender.
+    Store,
+}
+
+impl Support {
+    pub(super) fn of(is_offered: bool, protocol: Protocol, client: &ClientOptions) -> Self {
+        // A filter returns the envelope that it gets, so the message would lose its own for good.
+        let is_store = client.downgrades_utf8.unwrap_or(protocol == Protocol::Lmtp)
+            && !client.is_content_filter;
+        match (is_offered, is_store) {
+            (true, _) => Self::Offered,
+            (false, true) => Self::Store,
+            (false, false) => Self::Missing,
+        }
+    }
+
+    /// Returns the sender in ASCII. An invented address could be somebody else's, so a store gets the
+    /// null sender, which also keeps it from answering. Our own reports still go to the real one.
+    fn sender(self, sender: &str, in_header: bool) -> Option<String> {
+        let ascii = ascii_address(sender).map(Cow::into_owned);
+        if self == Self::Store {
+            ascii.or(Some(String::new()))
+        } else {
+            ascii.filter(|_| !in_header)
+        }
+    }
+
+    /// Returns a recipient in ASCII. A store finds the mailbox without the subaddress (RFC 5233).
+    fn recipient(self, address: &str) -> Option<String> {
+        if let Some(ascii) = ascii_address(address) {
+            return Some(ascii.into_owned());
+        }
+        let (local, domain) = AddrSpec::new(address).parts().filter(|_| self == Self::Store)?;
+        let local = unquoted(local);
+        let (user, _) = local.split_once('+').filter(|(user, _)| !user.is_empty())?;
+        ascii_address(&format!("{}@{domain}", quoted(user))).map(Cow::into_owned)
+    }
+}
+
 /// Sender and recipients in a form that one server can accept.
 pub(super) struct Fitted<'a> {
     pub(super) mail: Cow<'a, Mail>,
@@ -76,12 +112,12 @@ pub(super) struct Fitted<'a> {
 }
 
 impl<'a> Fitted<'a> {
-    /// `in_header`: the header is not all ASCII. `offered`: the server offers `SMTPUTF8`.
+    /// `in_header`: the header is not all ASCII.
     pub(super) fn new(
         mail: &'a Mail,
         recipients: &'a [Rcpt],
         in_header: bool,
-        offered: bool,
+        support: Support,
     ) -> Self {
         let is_ascii = |to: &Rcpt| to.address.is_ascii() && to.original.is_ascii();
         let needed = in_header || !mail.sender.is_ascii() || !recipients.iter().all(is_ascii);
@@ -90,16 +126,15 @@ impl<'a> Fitted<'a> {
         } else {
             Cow::Owned(Mail { smtputf8: needed, ..mail.clone() })
         };
-        if !needed || offered {
+        if !needed || support == Support::Offered {
             return Self { mail, recipients: Cow::Borrowed(recipients), able: None };
         }
-        let sender = ascii(&mail.sender).filter(|_| !in_header).map(Cow::into_owned);
-        let Some(sender) = sender else {
+        let Some(sender) = support.sender(&mail.sender, in_header) else {
             return Self { mail, recipients: Cow::Borrowed(&[]), able: Some(Vec::new()) };
         };
         let mail = Cow::Owned(Mail { smtputf8: false, sender, ..mail.into_owned() });
         let able = recipients.iter().enumerate().filter_map(|(number, to)| {
-            let address = ascii(&to.address)?.into_owned();
+            let address = support.recipient(&to.address)?;
             let original = ascii_original(&to.original);
             Some((number, Rcpt { address, original, notify: to.notify.clone() }))
         });
@@ -186,19 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_have_an_ascii_form_if_their_local_part_has() {
-        for (address, expected) in [
-            ("a@b.example", Some("a@b.example")),
-            ("", Some("")),
-            ("a+b@Bücher.example", Some("a+b@xn--bcher-kva.example")),
-            ("a@my_dept.bücher.example", Some("a@my_dept.xn--bcher-kva.example")),
-            ("pelé@b.example", None),
-            ("pelé@bücher.example", None),
-            ("a@%41ü.example", None),
-            ("pelé", None),
-        ] {
-            assert_eq!(ascii(address).as_deref(), expected, "{address}");
-        }
+    fn original_recipients_are_escaped() {
         assert_eq!(ascii_original("rfc822;a@b"), "rfc822;a@b");
         assert_eq!(ascii_original("UTF-8;pelé@b"), r"UTF-8;pel\x{E9}@b");
         assert_eq!(ascii_original("rfc822;pelé@b"), "");

@@ -50,6 +50,7 @@ mod result;
 mod scans;
 mod schedule;
 mod signed;
+mod spellings;
 mod standing;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -181,7 +181,7 @@ async fn assemble(
     message: &QueuedMessage,
     routing: &dyn Routing,
     due: Vec<u32>,
-    routed: Vec<Vec<Target>>,
+    mut routed: Vec<Vec<Target>>,
 ) -> Plan {
     let path = match provenance::return_path(&message.envelope) {
         Some(recorded) => recorded,
@@ -189,6 +189,7 @@ async fn assemble(
         None => ReturnPath::Plausible,
     };
     let mut plan = Plan { done: done(message), ..Plan::default() };
+    super::spellings::unify(&mut routed, &plan.done);
     if routing.grace_rule().is_some() {
         plan.spared = routing.spared(message, &due).await;
     }

@@ -105,7 +105,7 @@ impl ListDeps {
         let head = Head::read(replica, message).await.map_err(|error| error.to_string())?;
         let post = head.received().await;
         // Because of DMARC, the copy may name the list instead of its author.
-        let is_list = |author: &str| AddrSpec::new(author).is_spelled_like(&list.address());
+        let is_list = |author: &str| AddrSpec::new(author).is_same(&list.address());
         let author = post.authors.first().filter(|author| !is_list(author));
         let to = author.unwrap_or(&message.envelope.sender);
         let subject = is_verified_post(&message.envelope).then_some(post.subject.as_str());

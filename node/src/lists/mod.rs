@@ -141,7 +141,8 @@ impl ListProgram for Lists {
             return Processed::from(later(message, SystemClock.now(), text));
         };
         let configuration = program.parts.configuration.borrow().clone();
-        let address = canonical_address(address);
+        let address = AddrSpec::new(address).meaning();
+        let address = canonical_address(&address);
         let (local, domain) = AddrSpec::new(&address).parts_or("");
         let tables = configuration.tables().names();
         let lists =

@@ -7,6 +7,7 @@ use std::{
 };
 
 use ppsw_base::{Clock, MutexExt as _, UnixMs};
+use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
 use prost::Message as _;
 
@@ -54,7 +55,7 @@ impl BatvSenders {
     /// Records that a message is sent. `user`: key of the sender in `users/settings`, if the sender
     /// wants tags there. `tagged`: whether this message has one.
     pub(crate) fn note(&self, sender: &str, user: Option<&str>, tagged: bool, now: UnixMs) {
-        let address = sender.to_lowercase();
+        let address = AddrSpec::new(sender).without_needless_quotes().to_lowercase();
         let mut state = self.0.locked();
         let is_full = state.senders.len() >= SENDERS_MAX;
         let is_new = match (state.senders.get_mut(&address), user) {
@@ -80,8 +81,9 @@ impl BatvSenders {
     /// Returns the user whose tag is missing, if a bounce to this address cannot be about mail that
     /// the user has sent. A node that is not up to date cannot tell.
     pub(crate) fn forged(&self, recipient: &str, now: UnixMs) -> Option<String> {
+        let address = AddrSpec::new(recipient).without_needless_quotes().to_lowercase();
         let state = self.0.locked();
-        let sender = state.senders.get(&recipient.to_lowercase())?;
+        let sender = state.senders.get(&address)?;
         (now < state.current_until? && sender.untagged.plus(BOUNCES_FOR) < now)
             .then(|| sender.user.clone())
     }

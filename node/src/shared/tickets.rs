@@ -101,6 +101,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn filter_may_change_the_quoting() {
+        let envelope = Envelope { sender: "\"anna\"@x".into(), ..Envelope::default() };
+        let recipient = Recipient { address: "taro..yamada@x".to_owned(), ..Recipient::default() };
+        let original = Original::new(&envelope, vec![recipient]);
+        assert!(original.is_for("\"taro..yamada\"@x") && original.is_from("anna@x"));
+    }
+
+    #[test]
     fn ticket_is_valid_on_one_node_during_one_transaction() {
         let tickets = Tickets::default();
         let recipient = Recipient { address: "a@x".to_owned(), ..Recipient::default() };

@@ -7,6 +7,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ppsw_base::{Envelope, MessageId, Origin, Provenance, Recipient, UnixMs};
 
 use super::rfc5322_date;
+use crate::preferably_ascii;
 
 /// Lines are folded at this length without CRLF, if their words allow it (RFC 5322 §2.1.1).
 const LINE_BYTES: usize = 78;
@@ -63,7 +64,8 @@ impl HeaderBuilder {
         } else if !display.is_empty() {
             self.words(if display.split(' ').all(is_atom) { display } else { &quoted });
         }
-        self.push(&["<", &one_line(address), ">"], (!display.is_empty()).then_some(' '));
+        let address = preferably_ascii(address);
+        self.push(&["<", &one_line(&address), ">"], (!display.is_empty()).then_some(' '));
         self.end()
     }
 
@@ -221,7 +223,7 @@ impl OwnMessage<'_> {
         header.field("Date", &rfc5322_date(self.now));
         header.mailbox("From", self.from.0, self.from.1).mailbox("To", "", self.to);
         if let Some(address) = self.reply_to {
-            header.field("Reply-To", address);
+            header.field("Reply-To", &preferably_ascii(address));
         }
         header.text("Subject", self.subject).field("Message-ID", &self.message_id());
         header

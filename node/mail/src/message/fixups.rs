@@ -10,7 +10,7 @@ use super::{
     builder::HeaderBuilder,
     reader::{RawField, fields, name_and_value},
 };
-use crate::AddrSpec;
+use crate::{AddrSpec, preferably_ascii};
 
 /// Longest `Message-ID` value that is kept for the log.
 const MESSAGE_ID_FIELD_BYTES_MAX: usize = 256;
@@ -127,7 +127,7 @@ pub fn fix_up(header: &mut Vec<u8>, by: &Submitter<'_>) -> String {
     if !has(FROM) {
         let sender = Some(by.envelope_sender).filter(|s| !s.is_empty());
         if let Some(author) = by.authenticated.or(sender) {
-            add(FROM, author);
+            add(FROM, &preferably_ascii(author));
         }
     }
     let user = by.authenticated.filter(|_| !by.sender_retain);
@@ -196,7 +196,7 @@ impl Block {
         let Some((_, value)) = name_and_value(&header[range.clone()]) else { return false };
         let mut authors = Authors::default();
         authors.add_field(value);
-        matches!(authors.addresses(), [only] if AddrSpec::new(only).is_spelled_like(user))
+        matches!(authors.addresses(), [only] if AddrSpec::new(only).is_same(user))
     }
 }
 
@@ -234,6 +234,8 @@ mod tests {
             added,
             "Date: DATE\r\nMessage-ID: <E000001-000002-03@h.org>\r\nFrom: u@d.org\r\n"
         );
+        let (added, _) = submit("To: z@z\r\n", Some("u@bücher.example"), false);
+        assert!(added.ends_with("From: u@xn--bcher-kva.example\r\n"), "{added}");
         assert!(submit("To: z@z\r\n", None, true).0.ends_with("From: env@x.org\r\n"));
     }
 

@@ -7,6 +7,7 @@ use jiff::{Timestamp, fmt::rfc2822, tz::TimeZone};
 use ppsw_base::{MessageId, Origin, UnixMs};
 
 use super::builder::HeaderBuilder;
+use crate::{ascii_address, escaped_address, percent_escaped};
 
 /// Initial capacity for a field. Most are shorter.
 const FIELD_BYTES: usize = 512;
@@ -32,7 +33,7 @@ pub struct Trace<'a> {
 }
 
 impl Trace<'_> {
-    /// Returns the field with its final CRLF.
+    /// Returns the field with its final CRLF. It is all ASCII.
     pub fn to_field(&self) -> String {
         let origin = self.origin;
         let (client, port) = address_and_port(&origin.client);
@@ -41,12 +42,13 @@ impl Trace<'_> {
         let space = if name.is_empty() { "" } else { " " };
         let mut field = HeaderBuilder::with_capacity(FIELD_BYTES);
         field.begin("Received");
-        let helo = domain(&origin.helo);
+        let helo = percent_escaped(domain(&origin.helo));
         if !self.hides_client {
-            field.word(&["from ", helo, " (", &name, space, "[", &client, "]:", port, ")"]);
+            field.word(&["from ", &helo, " (", &name, space, "[", &client, "]:", port, ")"]);
         }
         let service = comment(self.service_name);
-        field.word(&["by ", self.host_name, " (", &service, " [", &server, "]:", server_port, ")"]);
+        let host = percent_escaped(self.host_name);
+        field.word(&["by ", &host, " (", &service, " [", &server, "]:", server_port, ")"]);
         field.word(&["with ", &origin.protocol]);
         let shows_user = !self.hides_client && !origin.authenticated.is_empty();
         if let Some(mechanism) = self.mechanism.filter(|_| shows_user) {
@@ -56,10 +58,10 @@ impl Trace<'_> {
             field.word(&["(", &comment(&origin.tls), ")"]);
         }
         field.word(&["id ", &self.id.to_string(), " (ppswitch ", env!("CARGO_PKG_VERSION"), ")"]);
-        if let Some(recipient) = self.recipient {
-            field.word(&["for <", recipient, ">"]);
+        if let Some(recipient) = self.recipient.and_then(ascii_address) {
+            field.word(&["for <", &recipient, ">"]);
         }
-        field.word(&["(return-path <", &comment(self.sender), ">);"]);
+        field.word(&["(return-path <", &comment(&escaped_address(self.sender)), ">);"]);
         field.word(&[&rfc5322_date(self.received)]);
         field.end().finish()
     }
@@ -93,7 +95,7 @@ fn comment(text: &str) -> Cow<'_, str> {
         return Cow::Borrowed(text);
     }
     let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
+    for c in percent_escaped(text).chars() {
         if matches!(c, '(' | ')' | '\\') {
             out.push('\\');
         }
@@ -143,6 +145,30 @@ mod tests {
         assert!(field.contains("(return-path <a\\(b@example.org>); "));
         assert!(field.ends_with("00\r\n") && field.contains("Nov 2023"));
         assert!(field.lines().all(|l| l.len() <= 78));
+    }
+
+    #[test]
+    fn field_never_needs_smtputf8() {
+        let origin = Origin { helo: "é".into(), authenticated: "é".into(), ..origin() };
+        for (recipient, is_named) in [("a@bücher.example", true), ("é@x", false)] {
+            let trace = Trace {
+                origin: &origin,
+                host_name: "é",
+                service_name: "é",
+                mechanism: Some("PLAIN"),
+                hides_client: false,
+                id: MessageId { second: 1, counter: 1, node: 2 },
+                sender: "é@bücher.example",
+                recipient: Some(recipient),
+                received: UnixMs(0),
+            };
+            let field = trace.to_field();
+            assert!(
+                field.is_ascii() && field.contains("<%C3%A9@xn--bcher-kva.example>"),
+                "{field}"
+            );
+            assert_eq!(field.contains("for <a@xn--bcher-kva.example>"), is_named, "{field}");
+        }
     }
 
     #[test]

@@ -44,8 +44,10 @@ fn best_match(entries: &[String], address: &str) -> Option<usize> {
     let address = AddrSpec::new(address);
     let (key, domain) = (address.key(), canonical(address.parts()?.1));
     let plain = key.split_once('+').map(|(base, _)| format!("{base}@{domain}"));
+    let spellings = AddrSpec::new(&key).other_spellings();
     let matches = |entry: &&String| {
         **entry == key
+            || spellings.iter().any(|spelling| spelling == *entry)
             || Some(*entry) == plain.as_ref()
             || domain
                 .strip_suffix(entry.as_str())

@@ -1,6 +1,6 @@
 //! Decides whether an address in `From` belongs to an authenticated user.
 
-use ppsw_mail::{AddrSpec, canonical, canonical_address};
+use ppsw_mail::{AddrSpec, canonical, canonical_address, local_part::unquoted};
 
 use super::{
     connection::{Connection, Transaction},
@@ -9,7 +9,6 @@ use super::{
 use crate::{
     language::{definitions::Definitions, list::NamePattern},
     rewrite::Rewriting,
-    tables::local_part::unquoted,
 };
 
 /// The table that grants users further addresses.

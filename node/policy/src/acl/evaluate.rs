@@ -29,6 +29,7 @@ use std::{borrow::Cow, net::IpAddr, time::Duration};
 use futures::{FutureExt, future::BoxFuture};
 use ppsw_mail::{
     AddrSpec, canonical,
+    local_part::without_needless_quotes,
     message::date::parse_exim_time,
     smtp::codes::{Class, Codes},
 };
@@ -598,13 +599,18 @@ impl Facts for Evaluation<'_> {
         let recipient = self.recipient().unwrap_or(("", ""));
         match field {
             Placeholder::Domain => canonical(recipient.1),
-            Placeholder::LocalPart => Cow::Borrowed(recipient.0),
-            Placeholder::Address => self.transaction.recipient.as_deref().unwrap_or("").into(),
+            Placeholder::LocalPart => without_needless_quotes(recipient.0),
+            Placeholder::Address => {
+                let address = self.transaction.recipient.as_deref().unwrap_or("");
+                AddrSpec::new(address).without_needless_quotes()
+            }
             Placeholder::Prefix | Placeholder::Suffix => Cow::Borrowed(""),
             Placeholder::QualifyDomain => (&*self.acls.definitions.options.qualify_domain).into(),
-            Placeholder::Sender => Cow::Borrowed(&self.transaction.sender),
+            Placeholder::Sender => {
+                AddrSpec::new(&self.transaction.sender).without_needless_quotes()
+            }
             Placeholder::SenderDomain => canonical(sender.1),
-            Placeholder::SenderLocalPart => Cow::Borrowed(sender.0),
+            Placeholder::SenderLocalPart => without_needless_quotes(sender.0),
             Placeholder::Helo => connection.helo.as_deref().unwrap_or("").into(),
             Placeholder::Client => owned(connection.client.ip()),
             Placeholder::ClientName => connection.client_name.as_deref().unwrap_or("").into(),

@@ -75,7 +75,7 @@ impl Verifier for RouteVerifier<'_> {
             route::route_to_mailboxes(self.routes, &Good, &context, request.address).await;
         targets.iter().filter(|target| target.copy.is_none()).any(|target| {
             let mut path = target.parents.iter().chain([&target.address]);
-            path.any(|address| AddrSpec::new(address).is_spelled_like(mailbox))
+            path.any(|address| AddrSpec::new(address).is_same(mailbox))
         })
     }
 

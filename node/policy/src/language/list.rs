@@ -5,7 +5,7 @@ use std::{borrow::Cow, net::IpAddr};
 
 use ipnet::IpNet;
 use ppsw_base::Glob;
-use ppsw_mail::{AddrSpec, canonical, canonical_address};
+use ppsw_mail::{AddrSpec, canonical, canonical_address, local_part::unquoted};
 
 use super::{
     personality::Personalities,
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     accounts::ORIGIN,
-    tables::{Expression, Search, Tables, line::folded, local_part::unquoted},
+    tables::{Expression, Search, Tables, line::folded},
 };
 
 /// The kind of items in a list.
@@ -175,7 +175,25 @@ impl Matcher {
         }
     }
 
+    /// Quotes must not get an address past an item that names it.
     fn matches(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
+        if self.matches_as_written(subject, world) {
+            return true;
+        }
+        // A named list tries all spellings for each of its items, which may exclude some.
+        if matches!(self, Self::Named(_)) {
+            return false;
+        }
+        let others = |text| AddrSpec::new(text).other_spellings().into_iter();
+        let matches = |other: Subject<'_>| self.matches_as_written(other, world);
+        match subject {
+            Subject::LocalPart(text) => others(text).any(|it| matches(Subject::LocalPart(&it))),
+            Subject::Address(text) => others(text).any(|it| matches(Subject::Address(&it))),
+            Subject::Domain(_) | Subject::Host(..) => false,
+        }
+    }
+
+    fn matches_as_written(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
         match self {
             Self::Glob(glob) => match subject {
                 Subject::Domain(text) => glob.matches_domain(text),

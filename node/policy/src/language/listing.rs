@@ -5,9 +5,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ppsw_mail::{AddrSpec, canonical};
-
-use crate::tables::local_part::unquoted;
+use ppsw_mail::{AddrSpec, canonical, local_part::unquoted};
 
 /// Whether another server may read the local part of an address as a route. Quotes and backslashes
 /// make no difference, because servers remove them first.

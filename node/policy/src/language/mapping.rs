@@ -2,13 +2,13 @@
 
 use std::borrow::Cow;
 
-use ppsw_mail::AddrSpec;
-
-use super::template::{Facts, search};
-use crate::tables::{
-    Search,
+use ppsw_mail::{
+    AddrSpec,
     local_part::{has_specials, quoted, unquoted},
 };
+
+use super::template::{Facts, search};
+use crate::tables::Search;
 
 /// Tables whose values are addresses.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ use std::{
 };
 
 use ppsw_base::{Clock, RwLockExt as _, SystemClock};
-use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
+use ppsw_mail::{AddrSpec, local_part::unquoted, preferably_ascii, smtp::mailbox_fault};
 use ring::hmac;
 
 /// Longest local part (RFC 5321 §4.5.3.1.1).
@@ -106,6 +106,8 @@ impl ReturnPaths {
         if Self::tag_kind(sender, Some(domain)) == Some(TagKind::Srs) {
             return None;
         }
+        // The domain becomes a piece of the local part, where it could not be converted any more.
+        let sender = &*preferably_ascii(sender);
         let may_escape = self.0.may_escape.load(Ordering::Relaxed);
         self.kind(|secret, day| {
             Some(format!("{}@{domain}", srs::encode(secret, day, sender, may_escape)?))
@@ -115,6 +117,8 @@ impl ReturnPaths {
     /// Returns the tagged form of the sender of one of our users. Mail also arrives without a tag,
     /// so it is not worth a local part that is too long.
     pub(crate) fn tagged(&self, sender: &str) -> Option<String> {
+        // A host without SMTPUTF8 gets the domain in ASCII, and its bounce must match the signature.
+        let sender = &*preferably_ascii(sender);
         let tagged = self.kind(|secret, day| batv::encode(secret, day, sender))?;
         (AddrSpec::new(&tagged).parts()?.0.len() <= LOCAL_PART_BYTES_MAX).then_some(tagged)
     }
@@ -128,6 +132,7 @@ impl ReturnPaths {
     /// Returns the kind of tag that an address appears to have, without verifying it.
     pub(crate) fn tag_kind(address: &str, srs_domain: Option<&str>) -> Option<TagKind> {
         let (local, domain) = AddrSpec::new(address).parts()?;
+        let local = &*unquoted(local);
         if batv::is_tagged(local) {
             return Some(TagKind::Batv);
         }
@@ -141,6 +146,7 @@ impl ReturnPaths {
         // Nearly all addresses end here.
         let kind = Self::tag_kind(address, srs_domain)?;
         let (local, domain) = AddrSpec::new(address).parts()?;
+        let local = &*unquoted(local);
         let secrets = self.0.secrets.read_locked();
         let restored = match kind {
             TagKind::Batv => batv::decode(&secrets, self.day(), local, domain),

@@ -162,3 +162,22 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn bounces_come_back_whatever_their_quoting() {
+    let (_, us) = paths(&[1]);
+    let sender = "taro..yamada@x.example";
+    for tagged in [us.forwarded(sender, US), us.tagged(sender)] {
+        let quoted = format!("\"{}", tagged.unwrap().replace('@', "\"@"));
+        assert_eq!(us.restore(&quoted, Some(US)).as_deref(), Some(sender), "{quoted}");
+    }
+}
+
+#[test]
+fn tags_never_make_a_sender_need_smtputf8() {
+    let (_, us) = paths(&[1]);
+    for tagged in [us.forwarded("a@bücher.example", US), us.tagged("a@bücher.example")] {
+        let restored = us.restore(&tagged.unwrap(), Some(US));
+        assert_eq!(restored.as_deref(), Some("a@xn--bcher-kva.example"));
+    }
+}

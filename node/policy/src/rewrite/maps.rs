@@ -1,7 +1,7 @@
 //! The rewriting rules `map` and `masquerade`, which work like Postfix's `canonical_maps` and
 //! `masquerade_domains`.
 
-use ppsw_mail::canonical;
+use ppsw_mail::{canonical, local_part::unquoted};
 
 use super::Match;
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
         mapping::{Mapped, Mapping},
         source::{Setting, flag, text},
     },
-    tables::{Order, local_part::unquoted},
+    tables::Order,
 };
 
 /// A rule that finds the new address without a pattern and a replacement.

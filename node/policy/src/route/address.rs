@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use ppsw_mail::{AddrSpec, canonical, canonical_address};
+use ppsw_mail::{AddrSpec, canonical, canonical_address, local_part::unquoted};
 
 use super::{
     notes::{Keys, Notes},
@@ -15,7 +15,7 @@ use crate::{
         listing::Listing,
         template::{Facts, Placeholder},
     },
-    tables::{Tables, local_part::unquoted},
+    tables::Tables,
 };
 
 /// An address with its history, which determines the routers that it skips.
@@ -85,7 +85,7 @@ impl Address {
         let taken: Vec<usize> = (0..routers.len()).filter(|i| taken(&routers[*i])).collect();
         for text in ancestors {
             let depth = self.depth() + 1;
-            let key = canonical_address(text).to_ascii_lowercase();
+            let key = canonical_address(&AddrSpec::new(text).meaning()).to_ascii_lowercase();
             let from = self.from.take();
             let text = (*text).to_owned();
             self.from = Some(Arc::new(Ancestor { text, key, routers: taken.clone(), depth, from }));
@@ -101,6 +101,9 @@ impl Address {
     /// Returns a key that is equal for addresses that tables do not distinguish.
     pub(super) fn key(&self) -> String {
         let mut key = self.text();
+        if let Cow::Owned(meaning) = AddrSpec::new(&key).meaning() {
+            key = meaning;
+        }
         key.make_ascii_lowercase();
         key
     }
@@ -142,7 +145,7 @@ impl Address {
     /// Whether an address with another local part has led to this one.
     pub(super) fn has_changed_local_part(&self) -> bool {
         self.ancestors().any(|ancestor| {
-            !AddrSpec::new(&ancestor.text).local().eq_ignore_ascii_case(&self.local)
+            !unquoted(AddrSpec::new(&ancestor.text).local()).eq_ignore_ascii_case(&self.folded)
         })
     }
 

@@ -151,6 +151,8 @@ pub struct ClientOptions {
     /// Fail 8-bit content if the host does not offer `8BITMIME` (RFC 6152 §3), instead of sending
     /// it anyway. It is never converted to 7 bits, because that breaks DKIM and S/MIME signatures.
     pub eight_bit_strict: bool,
+    /// Deliver mail that needs `SMTPUTF8` to a host without it. `None`: only by LMTP.
+    pub downgrades_utf8: Option<bool>,
     /// Use `BDAT` if the host offers it (RFC 3030).
     pub chunking: bool,
     /// Break lines that are too long for SMTP ([`ppsw_mail::message::LineFolder`]).
@@ -254,6 +256,7 @@ impl Default for ClientOptions {
             connection_max_messages: MESSAGES_PER_CONNECTION_MAX,
             max_recipients: RECIPIENTS_PER_TRANSACTION_MAX,
             eight_bit_strict: false,
+            downgrades_utf8: None,
             chunking: false,
             fold_long_lines: false,
             names_envelope: false,

@@ -16,7 +16,7 @@ mod tidy;
 
 use std::{borrow::Cow, collections::BTreeMap, net::IpAddr, sync::Arc};
 
-use ppsw_mail::{canonical_address, canonical_path};
+use ppsw_mail::{AddrSpec, canonical_address, canonical_path};
 
 use line::folded;
 use map::Map;
@@ -132,10 +132,12 @@ impl Tables {
             Entries::Map(map) => map,
             Entries::Patterns(patterns) => return Some(patterns.find(key).into_iter().collect()),
             Entries::List(list) => {
-                let key = canonical_address(key);
+                let meaning = AddrSpec::new(key).meaning();
+                let key = canonical_address(&meaning);
                 let same = |(line, _): &(&str, u32)| {
+                    let has_other_form = !line.is_ascii() || line.starts_with('"');
                     line.eq_ignore_ascii_case(&key)
-                        || !line.is_ascii() && canonical_address(line).eq_ignore_ascii_case(&key)
+                        || has_other_form && AddrSpec::new(line).is_same(&key)
                 };
                 let found = list.entries().find(same);
                 let found =

@@ -2,12 +2,12 @@
 
 use std::{fmt, net::IpAddr};
 
-use ppsw_mail::AddrSpec;
-
-use super::{
-    Found, Tables,
-    local_part::{quoted, split_suffix, unquoted},
+use ppsw_mail::{
+    AddrSpec,
+    local_part::{quoted, unquoted},
 };
+
+use super::{Found, Tables, local_part::split_suffix};
 
 /// The key of the null sender.
 pub(crate) const NULL_SENDER: &str = "<>";

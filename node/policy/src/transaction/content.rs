@@ -4,6 +4,7 @@ use std::ops::Deref;
 
 use ppsw_base::{MessageId, SenderKind, UnixMs};
 use ppsw_mail::{
+    ascii_address, escaped_address,
     message::{
         Authors, FromForm, Header, HeaderFacts, LineFolder, RawField, Submitter, TICKET_FIELD,
         fields, fix_up, name_and_value, rfc5322_date, scan_header,
@@ -146,8 +147,8 @@ impl MailTransaction {
         let domain = self.facts.user_domain.as_deref().or(dialogue.personality.domain.as_deref());
         let address = user::mailbox(name, domain.unwrap_or(&policy.options().qualify_domain));
         // Use other characters than ASCII only in a message that needs SMTPUTF8 anyway.
-        let international = self.parameters.smtputf8 && !self.facts.sender.is_ascii();
-        Some(if international { address } else { user::ascii(&address).into_owned() })
+        let international = self.parameters.smtputf8 && ascii_address(&self.facts.sender).is_none();
+        Some(if international { address } else { escaped_address(&address).into_owned() })
     }
 }
 

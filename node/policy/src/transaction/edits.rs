@@ -54,7 +54,9 @@ impl MailTransaction {
             }
             Edit::AddRecipient(EnvelopeAddress { address, parameters }) => {
                 let address = qualified(address);
-                let is_new = !self.recipients.iter().any(|known| known.address == address);
+                let meaning = AddrSpec::new(&address).meaning();
+                let is_it = |known: &Recipient| AddrSpec::new(&known.address).meaning() == meaning;
+                let is_new = !self.recipients.iter().any(is_it);
                 if self.recipients.len() >= RECIPIENTS_MAX {
                     disposition.hold(
                         "filters have added too many recipients".to_owned(),
@@ -72,11 +74,10 @@ impl MailTransaction {
                 // A milter may have seen the address before it was rewritten.
                 let change = self.rewritten.iter().find(|change| {
                     change.place == AddressPlace::EnvelopeRecipient
-                        && AddrSpec::new(&change.old).is_spelled_like(&address)
+                        && AddrSpec::new(&change.old).is_same(&address)
                 });
                 let address = change.map_or(&address, |change| &change.new);
-                self.recipients
-                    .retain(|known| !AddrSpec::new(&known.address).is_spelled_like(address));
+                self.recipients.retain(|known| !AddrSpec::new(&known.address).is_same(address));
             }
             // The driver has the content.
             Edit::ReplaceBody(_)

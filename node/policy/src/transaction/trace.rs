@@ -1,11 +1,9 @@
 //! The origin of a message, and our `Received` field.
 
-use std::borrow::Cow;
-
 use ppsw_base::{MessageId, Origin, UnixMs};
 use ppsw_mail::message::Trace;
 
-use super::{Dialogue, MailTransaction, user};
+use super::{Dialogue, MailTransaction};
 use crate::{Configuration, Connection};
 
 impl MailTransaction {
@@ -24,7 +22,7 @@ impl MailTransaction {
             _ => None,
         };
         let trace = Trace {
-            origin: &shown(origin),
+            origin,
             host_name,
             service_name: &dialogue.personality.name,
             mechanism: dialogue.connection.mechanism,
@@ -69,19 +67,5 @@ impl MailTransaction {
         let tls = if connection.tls.is_some() { "S" } else { "" };
         let authenticated = if connection.authenticated.is_some() { "A" } else { "" };
         format!("{base}{tls}{authenticated}")
-    }
-}
-
-/// Returns the origin of a message as its header may contain it: in ASCII.
-fn shown(origin: &Origin) -> Cow<'_, Origin> {
-    let helo = user::ascii(&origin.helo);
-    let authenticated = user::ascii(&origin.authenticated);
-    match (&helo, &authenticated) {
-        (Cow::Borrowed(_), Cow::Borrowed(_)) => Cow::Borrowed(origin),
-        _ => Cow::Owned(Origin {
-            helo: helo.into_owned(),
-            authenticated: authenticated.into_owned(),
-            ..origin.clone()
-        }),
     }
 }

@@ -1,6 +1,4 @@
-//! User names in header fields: whatever characters they contain, they stay one word, in ASCII.
-
-use std::borrow::Cow;
+//! User names in header fields: whatever characters they contain, they stay one word.
 
 use ppsw_mail::{
     AddrSpec,
@@ -37,23 +35,6 @@ fn is_dot_atom(local: &str) -> bool {
     local.split('.').all(|atom| !atom.is_empty())
 }
 
-/// Converts text to ASCII, with `%C3%A9` for `é`, so that a message does not need SMTPUTF8 for what
-/// we add to its header.
-pub(super) fn ascii(text: &str) -> Cow<'_, str> {
-    if text.is_ascii() {
-        return Cow::Borrowed(text);
-    }
-    let mut out = String::with_capacity(3 * text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii() {
-            out.push(char::from(byte));
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    Cow::Owned(out)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -81,7 +62,7 @@ mod tests {
         fn each_user_becomes_a_valid_mailbox(user in "[ -~é]{1,60}") {
             let address = mailbox(&user, "d.example");
             proptest::prop_assert_eq!(mailbox_fault(&address), None, "{}", address);
-            proptest::prop_assert!(ascii(&address).is_ascii());
+            proptest::prop_assert!(ppsw_mail::escaped_address(&address).is_ascii());
         }
     }
 }

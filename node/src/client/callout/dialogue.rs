@@ -3,7 +3,7 @@
 use std::{borrow::Cow, time::Duration};
 
 use ppsw_mail::{
-    AddrSpec,
+    AddrSpec, ascii_address,
     smtp::scope::{Scope, Step},
 };
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,6 @@ use crate::client::{
     answer::failed_tls_demanded,
     reply::Reply,
     session::{Session, SessionError},
-    utf8,
 };
 
 /// Answer of one host. The file of the cache contains it, so a change needs another version of that
@@ -80,8 +79,8 @@ pub(super) async fn ask(
         if session.extensions.smtputf8 {
             parameter = " SMTPUTF8";
         } else {
-            reverse_path = utf8::ascii(envelope.reverse_path).ok_or(CalloutError::Utf8)?;
-            address = utf8::ascii(envelope.address).ok_or(CalloutError::Utf8)?;
+            reverse_path = ascii_address(envelope.reverse_path).ok_or(CalloutError::Utf8)?;
+            address = ascii_address(envelope.address).ok_or(CalloutError::Utf8)?;
         }
     }
     session.transactions += 1;

@@ -33,6 +33,20 @@ fn table(routes: &[(&str, Vec<Target>)]) -> Table {
 }
 
 #[tokio::test]
+async fn spellings_of_an_address_get_one_copy() {
+    let server = good().await;
+    let there = destination(&[&server], Protocol::Smtp);
+    let (quoted, plain) = ("\"a..b\"@one", "a..b@one");
+    let setting = Setting::new(table(&[
+        (quoted, vec![deliver_to(quoted, &there)]),
+        ("alias@one", vec![deliver_to(plain, &there), deliver_to(quoted, &there)]),
+    ]));
+    setting.put(1, "s@x", &[quoted, "alias@one"]);
+    setting.until("delivered", || setting.queue.is_empty()).await;
+    assert_eq!(server.complete()[0].rcpts, [format!("RCPT TO:<{quoted}>")]);
+}
+
+#[tokio::test]
 async fn message_is_delivered_to_all_its_destinations_in_one_outcome() {
     let (one, two) = (good().await, good().await);
     let (to_one, to_two) =

@@ -120,3 +120,25 @@ async fn host_with_smtputf8_is_asked_before_mail_that_needs_it_fails() {
         matches!(&got[0], RecipientResult::Deferred { why, .. } if why.text.contains("421 later"))
     );
 }
+
+#[tokio::test]
+async fn store_without_smtputf8_gets_all_mail_for_its_mailboxes() {
+    let mail = Mail { sender: "pelé@x".into(), ..flagged() };
+    let (rcpts, body) = (["a@y", "b+grüße@y", "pelé+a@y"], "Subject: Grüße\r\n\r\n");
+    for is_content_filter in [false, true] {
+        let server = Server::start(Script::default()).await;
+        let mut there = destination(&[&server], Protocol::Smtp);
+        there.client.downgrades_utf8 = Some(true);
+        there.client.is_content_filter = is_content_filter;
+        let fence = Switch::default();
+        let sent = transmit(&transmitter(), &there, &mail, &rcpts, body.as_bytes(), &fence).await;
+        let refused: Vec<bool> = sent.iter().map(|sent| needs_smtputf8(&sent.answer)).collect();
+        assert_eq!(refused, [is_content_filter, is_content_filter, true]);
+        if !is_content_filter {
+            let taken = &server.complete()[0];
+            assert_eq!(taken.mail, "MAIL FROM:<> SIZE=0 BODY=8BITMIME");
+            assert_eq!(taken.rcpts, ["RCPT TO:<a@y>", "RCPT TO:<b@y>"]);
+            assert_eq!(String::from_utf8_lossy(&taken.data), body);
+        }
+    }
+}

@@ -24,7 +24,7 @@ use crate::{
 /// The port of submission over implicit TLS (RFC 8314 §7.3).
 pub(super) const IMPLICIT_TLS_PORT: u16 = 465;
 
-pub(super) const WORDS: [&str; 24] = [
+pub(super) const WORDS: [&str; 25] = [
     "arc-seal",
     "auth",
     "auth-by-sender",
@@ -48,6 +48,7 @@ pub(super) const WORDS: [&str; 24] = [
     "tls-implicit",
     "tls-key-file",
     "tls-match",
+    "utf8",
     "via",
 ];
 
@@ -128,6 +129,11 @@ impl TransportOptions {
                 "send" => self.options.eight_bit_strict = false,
                 "bounce" => self.options.eight_bit_strict = true,
                 other => errors.unknown(setting.span, "eight-bit", other, ["send", "bounce"]),
+            },
+            "utf8" => match setting.text("downgrade or bounce", errors)? {
+                "downgrade" => self.options.downgrades_utf8 = Some(true),
+                "bounce" => self.options.downgrades_utf8 = Some(false),
+                other => errors.unknown(setting.span, "utf8", other, ["downgrade", "bounce"]),
             },
             "long-lines" => match setting.text("send or fold", errors)? {
                 "send" => self.options.fold_long_lines = false,

@@ -202,3 +202,20 @@ async fn starter_lets_programs_write_as_noreply_to_the_postmaster_of_a_new_domai
     client.ask("RCPT TO:<postmaster@new.example>", "250").await;
     client.ask("RCPT TO:<anna@new.example>", "550").await;
 }
+
+#[tokio::test]
+async fn quotes_get_no_address_past_a_rule() {
+    for (rule, sender) in [
+        (r#"deny senders="bad@x.org""#, r#""b\ad"@x.org"#),
+        (r#"deny senders="b..d@x.org""#, r#""b..d"@x.org"#),
+        (r#"deny senders="\"b..d\"@x.org""#, "b..d@x.org"),
+        (r#"deny local-parts="{sender_local_part}""#, r#""b"@x.org"#),
+    ] {
+        let mut client = site(STRANGER, rule).hello().await;
+        client.ask(&format!("MAIL FROM:<{sender}>"), "250").await;
+        client.ask(r#"RCPT TO:<"b"@y.org>"#, "550").await;
+    }
+    let mut client = site(STRANGER, r#"deny senders="!good@x.org *""#).hello().await;
+    client.ask(r#"MAIL FROM:<"good"@x.org>"#, "250").await;
+    client.ask("RCPT TO:<b@y.org>", "250").await;
+}
