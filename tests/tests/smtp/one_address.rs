@@ -171,3 +171,52 @@ fn open_relay_needs_a_flag(site: &Site) {
     let (code, text) = site.push(&open(27), &["--allow-open-relay"]);
     assert!(code == 1 && text.contains("shrinks") && !text.contains("OPEN RELAY"), "{text}");
 }
+
+#[test]
+fn starter_policy_completes_and_signs_the_mail_of_cron() {
+    let site = Site::start();
+    site.add_dkim_key();
+    assert_eq!(site.push(r#"dkim_sign_headers "X-Cron-Env""#, &[]).0, 0);
+    let content = b"From: root (Cron Daemon)\r\nX-Cron-Env: a\r\nFeedback-ID: b\r\n\r\nDone.\r\n";
+    site.connect(INSIDE).send("root", &["ben@example.edu"], content).unwrap().want(250).unwrap();
+    let mail = wait_for("the message", PATIENCE, || {
+        site.cluster.maildir().messages().next().map(|filed| filed.content.clone())
+    });
+    assert_eq!(field(&mail, "From").as_deref(), Some("root@example.edu (Cron Daemon)"));
+    let text = String::from_utf8_lossy(&mail);
+    for name in ["X-Cron-Env", "Feedback-ID"] {
+        assert_eq!(text.matches(name).count(), 2, "the signature must name {name}: {text}");
+    }
+}
+
+#[test]
+#[ignore = "needs root and Dovecot"]
+fn international_mail_reaches_dovecot() {
+    let mut site = Site::start();
+    let store = SocketAddr::new([127, 41, 1, 1].into(), site.cluster.file.sink.smtp.port());
+    let dovecot = Dovecot::start(store, [127, 41, 1, 2].into());
+    dovecot.set_users(&[("ben", 0)]);
+    fs::write(site.dir.join("users/stores"), format!("anna {0}\nben {0}\n", store.ip())).unwrap();
+    // LMTP needs no option for this.
+    site.policy = site.policy.replace(r#"smtp "store""#, r#"lmtp "store""#);
+    site.policy = site.policy.replace(r#"utf8="downgrade""#, "");
+    assert_eq!(site.push("", &["--force"]).0, 0);
+    let mut client = site.connect(INSIDE);
+    let envelopes = [
+        ("anna@example.edu", "ben@example.edu"),
+        ("pelé@bücher.example", "ben@example.edu"),
+        ("anna@bücher.example", "ben+grüße@example.edu"),
+    ];
+    for (sender, recipient) in envelopes {
+        client.command(&format!("MAIL FROM:<{sender}> SMTPUTF8")).unwrap().want(250).unwrap();
+        client.command(&format!("RCPT TO:<{recipient}>")).unwrap().want(250).unwrap();
+        client.command("DATA").unwrap().want(354).unwrap();
+        let content = format!("From: {sender}\r\nSubject: Grüße\r\n\r\nHello.\r\n.\r\n");
+        client.send_raw(content.as_bytes()).unwrap();
+        client.reply().unwrap().want(250).unwrap();
+    }
+    let stored = wait_for("all messages", PATIENCE, || {
+        Some(dovecot.mail("ben", "")).filter(|all| all.len() == envelopes.len())
+    });
+    assert!(stored.iter().all(|mail| field(mail, "Subject").as_deref() == Some("Grüße")));
+}
