@@ -132,6 +132,8 @@ pub struct MimeScan {
 /// The MIME fields of a part.
 struct Fields {
     kind: MediaType,
+    /// The first type, if there are several.
+    first_kind: Option<MediaType>,
     is_attachment: bool,
     encoding: Encoding,
     names: Vec<String>,
@@ -305,7 +307,7 @@ impl MimeScan {
                 if self.level.is_message { Section::NestedHeader } else { Section::PartHeader };
             excerpts.add_header(section, header);
         }
-        let Fields { kind, is_attachment, encoding, names } = self.read(header);
+        let Fields { kind, first_kind, is_attachment, encoding, names } = self.read(header);
         let body = Body {
             start: body_start,
             end: None,
@@ -315,12 +317,20 @@ impl MimeScan {
             is_enclosed: self.level.is_enclosed,
         };
         let part = Part { content_type: format!("{}/{}", kind.main, kind.sub), names, body };
-        let is_message =
-            kind.main == "message" && matches!(&*kind.sub, "rfc822" | "global" | "news");
-        if kind.main != "multipart" && !is_message {
-            self.is_text = part.content_type == "text/plain" && encoding == Encoding::Identity;
-            return self.parts.list.push(part);
-        }
+        let (kind, part) = match &first_kind {
+            _ if has_parts(&kind) => (&kind, part),
+            // Many programs go by the first of two types, and so find parts in this one.
+            Some(first) if has_parts(first) => {
+                let content_type = format!("{}/{}", first.main, first.sub);
+                self.parts.list.push(part.clone());
+                (first, Part { content_type, ..part })
+            }
+            _ => {
+                self.is_text = part.content_type == "text/plain" && encoding == Encoding::Identity;
+                return self.parts.list.push(part);
+            }
+        };
+        let is_message = kind.main == "message";
         self.parts.containers.push(part);
         let is_decoded = is_message
             && matches!(encoding, Encoding::Base64 | Encoding::QuotedPrintable)
@@ -353,7 +363,7 @@ impl MimeScan {
             self.header = Some(Vec::new());
             return;
         }
-        let (boundaries, is_usable) = Boundaries::of(&kind);
+        let (boundaries, is_usable) = Boundaries::of([kind].into_iter().chain(&first_kind));
         if !is_usable {
             self.parts.fault.get_or_insert("a multipart without a usable boundary");
         }
@@ -362,15 +372,18 @@ impl MimeScan {
         }
     }
 
-    /// Reads the header of a part. Of repeated fields, the last one counts, but all give names.
+    /// Reads the header of a part. Of repeated fields, the last one counts, but all give names, and the
+    /// first type is kept too.
     fn read(&mut self, header: &[u8]) -> Fields {
         let (mut kind, mut disposition, mut encoding) = (None, None, None);
         let mut names = Vec::new();
+        let mut first_kind = None;
         for field in fields(header) {
             let Some((name, value)) = name_and_value(field.bytes) else { continue };
             let is = |wanted: &str| name.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes());
             if is("Content-Type") {
-                if kind.replace(value).is_some() {
+                if let Some(earlier) = kind.replace(value) {
+                    first_kind.get_or_insert(earlier);
                     self.parts.fault.get_or_insert("a part with two types");
                 }
             } else if is("Content-Disposition") {
@@ -390,11 +403,17 @@ impl MimeScan {
         let disposition = disposition.and_then(MediaType::read).unwrap_or_default();
         Fields {
             kind: MediaType::or_plain(kind.or(default)),
+            first_kind: first_kind.and_then(MediaType::read),
             is_attachment: disposition.main == "attachment",
             encoding: encoding.map(Encoding::read).unwrap_or_default(),
             names,
         }
     }
+}
+
+fn has_parts(kind: &MediaType) -> bool {
+    kind.main == "multipart"
+        || kind.main == "message" && matches!(&*kind.sub, "rfc822" | "global" | "news")
 }
 
 /// Whether a line can belong to the header of a part: a fold, a MIME field, or the empty line.

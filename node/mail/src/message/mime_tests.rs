@@ -155,6 +155,24 @@ fn folds_and_comments_hide_no_file() {
 }
 
 #[test]
+fn second_type_hides_no_file() {
+    let file = "Content-Type: a/b; name=a.exe\n\n";
+    for (first, body) in [("multipart/mixed; boundary=b", "--b\n"), ("message/rfc822", "")] {
+        let others = if body.is_empty() {
+            &["text/plain"][..]
+        } else {
+            &["text/plain", "multipart/mixed; boundary=c"]
+        };
+        for other in others {
+            for [one, two] in [[first, other], [other, first]] {
+                let text = format!("Content-Type: {one}\nContent-Type: {two}\n\n{body}{file}");
+                assert!(summary(&parts(&text, 1_000)).contains("a/b a.exe"), "{text}");
+            }
+        }
+    }
+}
+
+#[test]
 fn one_reading_of_a_boundary_does_not_close_the_other() {
     for (closed, open) in [("b c", "b"), ("b", "b c")] {
         let text = format!(
