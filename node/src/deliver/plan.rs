@@ -133,12 +133,17 @@ impl Plan {
     pub(super) fn subtract(&mut self, other: &Self) {
         let delivered = other.deliveries.iter().flat_map(|delivery| &delivery.addresses);
         let decided = other.decided.iter().map(|decided| &decided.address);
-        let taken: HashSet<&str> = delivered.chain(decided).map(|it| it.key.as_str()).collect();
+        // The plans may have chosen different spellings of an address.
+        let meaning = |address: &Address| {
+            let (spec, rest) = address.key.split_at(AddrSpec::leading(&address.key).len());
+            [&*AddrSpec::new(spec).meaning(), rest].concat()
+        };
+        let taken: HashSet<String> = delivered.chain(decided).map(meaning).collect();
         for delivery in &mut self.deliveries {
-            delivery.addresses.retain(|address| !taken.contains(address.key.as_str()));
+            delivery.addresses.retain(|address| !taken.contains(&meaning(address)));
         }
         self.deliveries.retain(|delivery| !delivery.addresses.is_empty());
-        self.decided.retain(|decided| !taken.contains(decided.address.key.as_str()));
+        self.decided.retain(|decided| !taken.contains(&meaning(&decided.address)));
     }
 }
 
