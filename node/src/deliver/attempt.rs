@@ -148,6 +148,8 @@ async fn transmit_in_two(
         (known, rest)
     };
     let (first, (mut known, mut plan)) = tokio::join!(first, second);
+    // The second plan may have found further recipients that lead to these addresses.
+    plan.done.extend(first.finished_keys().map(str::to_owned));
     known.merge(first, plan.deliveries.len());
     plan.deliveries.extend(partial.deliveries);
     (known, plan)

@@ -9,17 +9,17 @@ use ppsw_mail::{
         orcpt,
     },
 };
-use ppsw_policy::route::{RouteResult, Target};
+use ppsw_policy::route::Target;
 use ppsw_spool::queue::QueuedMessage;
 
 use super::traits::Routing;
 use crate::client::envelope::Rcpt;
 
-/// A recipient who is reported as a success when one of its final addresses is delivered.
+/// A recipient who is reported as a success when a certain one of its final addresses is delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Confirmed {
     pub(crate) recipient: u32,
-    /// It leads to other addresses too.
+    /// It leads to other addresses too, so it is reported even if that one fails.
     pub(crate) is_expanded: bool,
 }
 
@@ -82,8 +82,24 @@ pub(super) fn has_requests(message: &QueuedMessage) -> bool {
 }
 
 /// Whether routers have left the recipient as it is.
-pub(super) const fn is_unchanged(target: &Target) -> bool {
+const fn is_unchanged(target: &Target) -> bool {
     target.parents.is_empty() && target.copy.is_none()
+}
+
+/// Whether the address by which reports name this recipient leads to more than one final address.
+pub(super) fn is_one_of_several(message: &QueuedMessage, number: u32, targets: &[Target]) -> bool {
+    let mut visible = targets.iter().filter(|target| !target.is_blind).map(|it| &it.address);
+    let first = visible.next();
+    if visible.any(|address| Some(address) != first) {
+        return true;
+    }
+    if let Some(from) = message.expansion_of(number) {
+        return from.errors_to.is_none();
+    }
+    // A rule or a filter may have added recipients.
+    let accepted = &message.envelope.recipients;
+    let given = accepted.get(number as usize).map_or("", |recipient| &recipient.given);
+    !given.is_empty() && accepted.iter().filter(|other| other.as_given() == given).count() > 1
 }
 
 /// Chooses the one target whose delivery counts as the success of a recipient, and returns its index.
@@ -97,11 +113,7 @@ pub(super) fn confirming(
         return None;
     }
     let visible = || targets.iter().enumerate().filter(|(_, target)| !target.is_blind);
-    let rank = |target: &Target| {
-        let is_refused = matches!(target.result, RouteResult::Fail(_));
-        (!is_unchanged(target), is_refused, target.copy.is_some())
-    };
-    let (index, chosen) = visible().min_by_key(|(_, target)| rank(target))?;
+    let (index, chosen) = visible().min_by_key(|(_, it)| (!is_unchanged(it), it.copy.is_some()))?;
     let has_others = !is_unchanged(chosen) && visible().any(|(_, it)| it.address != chosen.address);
     let is_expanded = has_others || message.expansion_of(number).is_some();
     Some((index, Confirmed { recipient: number, is_expanded }))
@@ -114,6 +126,8 @@ pub(super) struct Onward<'a> {
     pub(super) routing: &'a dyn Routing,
     pub(super) path: ReturnPath,
     pub(super) number: u32,
+    /// See [`is_one_of_several`].
+    pub(super) has_several: bool,
 }
 
 impl Onward<'_> {

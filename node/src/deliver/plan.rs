@@ -27,9 +27,7 @@ use tokio::task::coop::consume_budget;
 
 use super::{
     grace::Spared,
-    notifications::{
-        Confirmed, Onward, confirming, has_requests, is_unchanged, notify_of, sender_for,
-    },
+    notifications::{Confirmed, Onward, confirming, has_requests, is_one_of_several, sender_for},
     traits::Routing,
 };
 use crate::{
@@ -99,6 +97,8 @@ pub(crate) struct Address {
     pub(crate) is_blind: bool,
     /// The recipients for which its delivery is reported as a success.
     pub(crate) confirms: Vec<Confirmed>,
+    /// One of its recipients leads to other addresses too, so its failure says nothing about that recipient.
+    pub(crate) is_one_of_several: bool,
 }
 
 impl Address {
@@ -169,16 +169,10 @@ pub(super) async fn partial_plan(
     due: Vec<u32>,
     limit: Duration,
 ) -> Plan {
-    let mut routed = routing.route_within(message, &due, limit).await;
-    for (number, targets) in due.iter().zip(&mut routed) {
-        targets.retain(|it| matches!(it.result, RouteResult::Deliver(_) | RouteResult::Expand(_)));
-        if asks(notify_of(message, *number), Event::Success) {
-            // Only the whole plan knows which member of an alias confirms it.
-            targets.retain(is_unchanged);
-        }
-    }
+    let routed = routing.route_within(message, &due, limit).await;
     let plan = assemble(message, routing, due, routed).await;
-    Plan { targets: BTreeMap::new(), ..plan }
+    // Only the whole plan can tell what is really deferred.
+    Plan { targets: BTreeMap::new(), decided: Vec::new(), ..plan }
 }
 
 /// Makes a plan from the targets of the recipients with the numbers in `due`.
@@ -204,7 +198,8 @@ async fn assemble(
         // A long list must not keep other tasks waiting.
         consume_budget().await;
         plan.targets.insert(number, targets.iter().map(Target::key).collect());
-        let onward = Onward { message, routing, path, number };
+        let has_several = is_one_of_several(message, number, &targets);
+        let onward = Onward { message, routing, path, number, has_several };
         let confirming = confirming(message, number, &targets);
         for (index, target) in targets.into_iter().enumerate() {
             let confirmed = confirming.filter(|(chosen, _)| *chosen == index).map(|(_, it)| it);
@@ -291,7 +286,8 @@ fn done(message: &QueuedMessage) -> HashSet<String> {
     for attempt in &message.recipients {
         // Earlier versions recorded domains as they were written.
         done.extend(attempt.done.iter().map(|key| same(key)));
-        if !attempt.is_open() && attempt.done.is_empty() {
+        // The queue does not keep the recipient's own address once it is finished, but only its copies.
+        if !attempt.is_open() && attempt.done.iter().all(|key| Target::is_key_of_copy(key)) {
             done.insert(same(&attempt.recipient.address));
         }
     }
@@ -322,6 +318,7 @@ impl Deliveries {
                 known.rcpt.notify = if others.is_empty() { "NEVER".to_owned() } else { others };
             }
             known.confirms.extend(address.confirms);
+            known.is_one_of_several |= address.is_one_of_several;
             return;
         }
         let place = (address.sender().to_owned(), destination);
@@ -516,6 +513,7 @@ fn address(
         tagged_sender: None,
         is_blind: target.is_blind,
         confirms: Vec::from_iter(confirmed),
+        is_one_of_several: onward.has_several,
     };
     (address, target.result)
 }
@@ -551,6 +549,7 @@ mod tests {
                     tagged_sender: None,
                     is_blind: false,
                     confirms: Vec::new(),
+                    is_one_of_several: false,
                 };
                 deliveries.add(Box::new(destination.clone()), address);
             }

@@ -93,6 +93,15 @@ impl Known {
         (self.results, self.early)
     }
 
+    /// Returns the keys of the addresses that were delivered or have failed.
+    pub(super) fn finished_keys(&self) -> impl Iterator<Item = &str> {
+        let finished =
+            self.results.iter().filter(|it| !matches!(it.verdict, Verdict::Deferred { .. }));
+        let keys =
+            finished.map(|result| &result.address.key).chain(self.early.done.values().flatten());
+        keys.map(String::as_str)
+    }
+
     /// Adds the progress of another plan, whose deliveries are numbered from `first` on.
     pub(super) fn merge(&mut self, other: Self, first: usize) {
         self.results.extend(other.results);

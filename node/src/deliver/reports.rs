@@ -9,8 +9,8 @@ use ppsw_mail::{
     message::{
         Status,
         bounce::{
-            Event, Kind, RETURNED_MESSAGE_BYTES_MAX, Report, Reported, ReturnPath, Returned, asks,
-            divide, entitlement, wants_warning,
+            Event, Forwarding, Kind, RETURNED_MESSAGE_BYTES_MAX, Report, Reported, ReturnPath,
+            Returned, asks, divide, entitlement, wants_warning,
         },
     },
 };
@@ -84,7 +84,7 @@ fn reported(kind: Kind, named: Named<'_>, result: &Result) -> Reported {
     let reported = Reported {
         recipient: named.address.to_owned(),
         original: named.original.to_owned(),
-        is_forwarded: false,
+        forwarding: Forwarding::No,
         text: result.text.clone(),
         status: result.status,
         remote: result.host.as_ref().map(|host| host.name.clone()),
@@ -101,7 +101,13 @@ fn reported(kind: Kind, named: Named<'_>, result: &Result) -> Reported {
         let output = String::new();
         return Reported { text, status, remote: None, reply: None, output, ..reported };
     }
-    reported.concealing(address.parents.iter().chain([&address.rcpt.address]).map(String::as_str))
+    let private = address.parents.iter().chain([&address.rcpt.address]).map(String::as_str);
+    let reported = reported.concealing(private);
+    if !address.is_one_of_several {
+        return reported;
+    }
+    // A program that reads "user unknown" here would stop writing to an address that works.
+    Reported { status: Status::LIST, reply: None, forwarding: Forwarding::ToSeveral, ..reported }
 }
 
 impl Attempted<'_> {
@@ -122,17 +128,22 @@ impl Attempted<'_> {
                 // Nobody wants reports after `errors-to=""`, and one would reveal a blind copy.
                 continue;
             }
-            let kind = match (&result.verdict, delayed, result.success) {
-                (Verdict::Failed, ..) => Kind::Failed,
-                (Verdict::Deferred { .. }, Some(delayed), _) => delayed,
-                (Verdict::Delivered, _, Some(kind)) => {
-                    for confirmed in &address.confirms {
-                        let kind = if confirmed.is_expanded { Kind::Expanded } else { kind };
-                        let number = confirmed.recipient;
-                        collected.add(kind, sender, named(message, number), number, result);
+            for confirmed in &address.confirms {
+                let kind = match (&result.verdict, result.success) {
+                    (Verdict::Delivered, Some(_)) | (Verdict::Failed, _)
+                        if confirmed.is_expanded =>
+                    {
+                        Kind::Expanded
                     }
-                    continue;
-                }
+                    (Verdict::Delivered, Some(kind)) => kind,
+                    _ => continue,
+                };
+                let number = confirmed.recipient;
+                collected.add(kind, sender, named(message, number), number, result);
+            }
+            let kind = match (&result.verdict, delayed) {
+                (Verdict::Failed, _) => Kind::Failed,
+                (Verdict::Deferred { .. }, Some(delayed)) => delayed,
                 _ => continue,
             };
             let to = &address.return_path;
@@ -184,6 +195,9 @@ impl Attempted<'_> {
             let Some(extent) = entitlement(kind.event(), envelope, path) else { continue };
             let mut returned =
                 Returned::of(&original.start, original.is_whole, extent, return_limit(options));
+            // Mail that we have sent may have come back, and nobody else would remove our tag.
+            let untagged = self.routing.configuration().and_then(|it| it.untagged(&to));
+            let to = untagged.unwrap_or(to);
             let mut keys = keys.into_iter();
             for recipients in divide(&recipients) {
                 let id = new_id().ok_or(NoId)?;

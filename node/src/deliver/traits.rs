@@ -57,7 +57,7 @@ pub trait Queues: Send + Sync + 'static {
 pub trait Routing: Send + Sync + 'static {
     /// See [`route_recipients`]; `numbers` are the indexes of recipients.
     async fn route(&self, message: &QueuedMessage, numbers: &[u32]) -> Vec<Vec<Target>>;
-    /// Like [`Self::route`], but leaves out the final addresses whose lookups take longer than `limit`.
+    /// Like [`Self::route`], but defers the addresses whose lookups take longer than `limit`.
     async fn route_within(
         &self,
         _message: &QueuedMessage,
@@ -379,14 +379,12 @@ impl Routing for Configured {
         let recipients = recipients_of(message, numbers);
         let routes = self.configuration.routes();
         let deadline = Instant::now() + limit / 2;
-        let routed =
+        let mut routed =
             route_recipients_until(routes, &*self.dns, &context, &recipients, deadline).await;
-        match self.publications(envelope) {
-            Some(publications) => {
-                publications.secure_within(routed, requires_tls(envelope), limit / 2).await
-            }
-            None => routed,
+        if let Some(publications) = self.publications(envelope) {
+            publications.secure_within(&mut routed, requires_tls(envelope), limit / 2).await;
         }
+        routed
     }
     async fn return_path(&self, envelope: &Envelope) -> ReturnPath {
         provenance::checked_return_path(&self.dns, envelope).await

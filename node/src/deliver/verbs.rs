@@ -11,7 +11,7 @@ use ppsw_spool::{
 
 use super::{
     context::DeliveryContext,
-    notifications::sender_for,
+    notifications::{is_one_of_several, sender_for},
     plan::Address,
     result::{Early, Result as Judged},
 };
@@ -183,6 +183,7 @@ fn judged(message: &QueuedMessage, number: u32, text: &str) -> Judged {
         tagged_sender: None,
         is_blind: false,
         confirms: Vec::new(),
+        is_one_of_several: is_one_of_several(message, number, &[]),
     };
     Judged::without_host(address, Verdict::Failed, text.to_owned())
 }

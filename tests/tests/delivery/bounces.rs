@@ -32,6 +32,9 @@ fn start() -> Cluster {
         lists_domain "lists.ours.example"
         lists_hold_expiry "1s"
         delay_warning "1s"
+        domains "local" "ours.example"
+        own_domains "+local"
+        srs_domain "ours.example"
         acl "all" {{
             rcpt {{ accept domains="*ours.example"; accept hosts="127.0.0.0/24" }}
         }}
@@ -39,6 +42,7 @@ fn start() -> Cluster {
         routers {{
             lists "lists" domains="lists.ours.example"
             redirect "team" local-parts="team" to="fail-hidden1@hidden.example, hidden3@hidden.example"
+            redirect "away" local-parts="away" to="fine@example.org"
             fail "full" local-parts="full" message="5.2.2 Mailbox is full"
             fail "shut" local-parts="shut" message="5.7.1 Delivery is not authorized"
             dnslookup "nowhere" domains="nowhere.example.org" transport="smtp" no-more=#true
@@ -143,7 +147,7 @@ fn bounce_parsers_understand_every_report() {
         "quota@example.org delayed 4.2.2 mailboxfull",
         "quota@example.org failed 4.2.2 mailboxfull",
         "shut@ours.example failed 5.7.1 securityerror",
-        "team@ours.example failed 5.1.1 userunknown",
+        "team@ours.example failed 5.2.4 filtered",
     ];
     assert_eq!(sisimai, expected);
     assert_eq!(mailman, expected.map(|line| line.rsplitn(3, ' ').last().unwrap()));
@@ -182,4 +186,17 @@ fn notice_of_a_list_quotes_only_an_author_who_is_not_forged() {
         assert!(notice.contains("has expired"), "{notice}");
         assert_eq!(notice.contains("chosen"), from == INSIDE, "{notice}");
     }
+}
+
+#[test]
+fn bounce_for_our_own_srs_address_reaches_the_sender() {
+    let cluster = start();
+    // A node forwards without SRS until it has the secret.
+    let tagged = wait_for("an SRS address", PATIENCE, || {
+        send(&cluster, OUTSIDE, "a@example.org", &["<away@ours.example>"]);
+        let mut maildir = cluster.maildir();
+        maildir.messages().map(|filed| filed.sender.clone()).find(|it| it.starts_with("SRS0"))
+    });
+    send(&cluster, INSIDE, &tagged, &["<full@ours.example>"]);
+    assert!(mail_for(&cluster, "a@example.org")[0].contains("Action: failed"));
 }

@@ -63,6 +63,16 @@ impl Kind {
     }
 }
 
+/// Whether a result belongs to another address than the one that the report names. See
+/// [`Reported::concealing`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Forwarding {
+    No,
+    ToOne,
+    /// The result is that of one member.
+    ToSeveral,
+}
+
 /// One recipient of the report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reported {
@@ -70,8 +80,7 @@ pub struct Reported {
     pub recipient: String,
     /// Value of `ORCPT=`, empty if there was none.
     pub original: String,
-    /// The result belongs to another address, to which this one leads. See [`Self::concealing`].
-    pub is_forwarded: bool,
+    pub forwarding: Forwarding,
     /// Reply of the next hop, or our own reason.
     pub text: String,
     pub status: Status,
@@ -259,12 +268,14 @@ impl Report<'_> {
         });
         for reported in self.recipients {
             let _ = write!(out, "\r\n  {}\r\n", plain(&reported.recipient));
-            if reported.is_forwarded && self.kind.event() != Event::Success {
-                out.push_str(
-                    "    This address forwards mail, and the problem is with an address behind it.\r\n    \
-                     If it has several, the others may have received your message.\r\n",
-                );
-            }
+            out.push_str(match reported.forwarding {
+                Forwarding::No => "",
+                Forwarding::ToOne => "    This address forwards mail to another one, which has the problem.\r\n",
+                Forwarding::ToSeveral => {
+                    "    This address forwards mail to several others, and at least one of them\r\n    \
+                     has a problem. The rest may have received your message.\r\n"
+                }
+            });
             if let Some(remote) = &reported.remote {
                 let _ = write!(out, "    The server {} said:\r\n", plain(remote));
             }
@@ -336,6 +347,9 @@ impl Report<'_> {
         // The type `smtp` is only for the exact reply of a server (RFC 3461 §9.2).
         let text = match &reported.reply {
             Some(reply) => format!("smtp; {}", shown(reply)),
+            None if reported.forwarding == Forwarding::ToSeveral => {
+                "x-ppswitch; the message has not reached every member".to_owned()
+            }
             None => format!("x-ppswitch; {}", shown(&reported.text)),
         };
         let _ = write!(out, "Diagnostic-Code: {}", wrap(&text, "", "    "));

@@ -392,6 +392,11 @@ impl Configuration {
         self.rewrites.apply_set(set, &self.definitions, address, place)
     }
 
+    /// Returns the address for which one of our valid SRS or BATV addresses stands.
+    pub fn untagged(&self, address: &str) -> Option<String> {
+        self.definitions.restore(address)
+    }
+
     /// Whether any rule of a block applies to headers.
     pub fn rewrites_headers(&self, set: &RuleSet) -> bool {
         self.rewrites.are_for_headers(set)

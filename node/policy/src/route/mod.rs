@@ -77,8 +77,8 @@ pub async fn route_recipients(
     resolver::AddressResolver::new(routes, dns, context).expanding().route_all(recipients).await
 }
 
-/// Like [`route_recipients`], but leaves out every address that is still waiting for the DNS at
-/// `deadline`, and all that it would lead to.
+/// Like [`route_recipients`], but defers every address that is still waiting for the DNS at
+/// `deadline`. No other router or host is tried for it, as might happen after an error.
 pub async fn route_recipients_until(
     routes: Routes<'_>,
     dns: &dyn Dns,

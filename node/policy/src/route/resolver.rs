@@ -55,7 +55,7 @@ pub(super) struct AddressResolver<'a> {
     /// its status code.
     pub(super) expands: bool,
     pub(super) forwards: Forwards,
-    /// Addresses that are not routed by then have no results.
+    /// Addresses that are not routed by then are deferred.
     pub(super) deadline: Option<Instant>,
     listing: Option<&'a Listing>,
     /// Hosts that were found, by router and by domain or route.
@@ -86,6 +86,18 @@ struct Part {
     product: Product,
     /// Status code of the reason, if the address cannot be delivered.
     status: Status,
+}
+
+impl Part {
+    fn unanswered(address: &Address) -> Self {
+        let product = Product::Final(RouteResult::Defer("the DNS has not answered yet".to_owned()));
+        Self {
+            copy: None,
+            errors_to: address.errors_to.clone(),
+            product,
+            status: Status::DIRECTORY,
+        }
+    }
 }
 
 impl<'a> AddressResolver<'a> {
@@ -245,7 +257,7 @@ impl<'a> AddressResolver<'a> {
                     Some(deadline) => {
                         // Boxed, so that the future of every address does not grow.
                         let step = Box::pin(timeout_at(deadline, self.step(&address, None)));
-                        step.await.unwrap_or_default()
+                        step.await.unwrap_or_else(|_| vec![Part::unanswered(&address)])
                     }
                 };
                 (address, parts, tried)

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use ppsw_base::{Expansion, MessageId, SenderKind};
-use ppsw_mail::message::Status;
+use ppsw_mail::{AddrSpec, message::Status};
 
 use super::destination::{Destination, Protocol};
 use crate::language::diagnostic::Place;
@@ -57,6 +57,12 @@ impl Target {
     #[must_use]
     pub fn is_misconfigured(&self) -> bool {
         matches!(self.status, Some(Status::CONFIGURATION | Status::LOOP | Status::LIST))
+    }
+
+    /// Whether [`Self::key`] has made this key for a copy.
+    #[must_use]
+    pub fn is_key_of_copy(key: &str) -> bool {
+        key[AddrSpec::leading(key).len()..].starts_with(" via ")
     }
 
     /// Returns a key that is unique among the targets of a recipient. It also distinguishes a copy

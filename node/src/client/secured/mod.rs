@@ -83,36 +83,37 @@ impl Publications<'_> {
         judge.failures
     }
 
-    /// Like [`Self::secure`], but leaves out the addresses whose domains do not answer within `limit`.
+    /// Like [`Self::secure`], but defers the addresses whose domains do not answer within `limit`.
     pub(crate) async fn secure_within(
         self,
-        routed: Vec<Vec<Target>>,
+        routed: &mut [Vec<Target>],
         required: bool,
         limit: Duration,
-    ) -> Vec<Vec<Target>> {
+    ) {
         let deadline = Instant::now() + limit;
-        let mut secured = vec![Vec::new(); routed.len()];
-        // By domain: its targets, and the indexes of their recipients.
-        let mut domains: BTreeMap<String, (Vec<Target>, Vec<usize>)> = BTreeMap::new();
-        for (index, targets) in routed.into_iter().enumerate() {
+        let mut domains: BTreeMap<String, Vec<&mut Target>> = BTreeMap::new();
+        for target in routed.iter_mut().flatten() {
+            let domain = AddrSpec::new(&target.address).domain().to_owned();
+            domains.entry(domain).or_default().push(target);
+        }
+        let domains = Vec::from_iter(domains.into_values());
+        let copies: Vec<Vec<Target>> = domains
+            .iter()
+            .map(|targets| targets.iter().map(|it| (**it).clone()).collect())
+            .collect();
+        let secured = concurrently(copies, AT_ONCE, |targets| async move {
+            let mut routed = [targets];
+            timeout_at(deadline, self.secure(&mut routed, required)).await.ok()?;
+            routed.into_iter().next()
+        });
+        for (targets, secured) in domains.into_iter().zip(secured.await) {
+            let mut secured = secured.into_iter().flatten();
             for target in targets {
-                let domain = AddrSpec::new(&target.address).domain().to_owned();
-                let (targets, indexes) = domains.entry(domain).or_default();
-                targets.push(target);
-                indexes.push(index);
+                let unanswered =
+                    || RouteResult::Defer("the domain has not answered yet".to_owned());
+                target.result = secured.next().map_or_else(unanswered, |it| it.result);
             }
         }
-        let answered =
-            concurrently(domains.into_values(), AT_ONCE, |(targets, indexes)| async move {
-                let mut routed = [targets];
-                timeout_at(deadline, self.secure(&mut routed, required)).await.ok()?;
-                let [targets] = routed;
-                Some(indexes.into_iter().zip(targets))
-            });
-        for (index, target) in answered.await.into_iter().flatten().flatten() {
-            secured[index].push(target);
-        }
-        secured
     }
 
     /// Like [`Self::secure`], for one address and a sender without demands.

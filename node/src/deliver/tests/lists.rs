@@ -301,3 +301,22 @@ async fn lost_lease_prevents_the_start_of_a_program() {
     assert_eq!(std::fs::read_to_string(&out).unwrap(), "x\nx\nx\n");
     drop(Arc::new(setting));
 }
+
+#[tokio::test]
+async fn finished_recipient_with_a_copy_is_not_delivered_again_through_an_alias() {
+    let server = Server::start(Script::default()).await;
+    let there = destination(&[&server], Protocol::Smtp);
+    let copy = Target { copy: Some("journal".into()), ..deliver_to("journal@y", &there) };
+    let later = target("team@y", RouteResult::Defer("4.4.3 later".into()));
+    let mut table =
+        table(&[("ben@y", vec![deliver_to("ben@y", &there), copy]), ("team@y", vec![later])]);
+    table.moved_routes.insert("team@y".into(), vec![deliver_to("ben@y", &there)]);
+    let moved = Arc::clone(&table.moved);
+    let setting = Setting::new(table);
+    let id = setting.put(1, "s@x", &["ben@y", "team@y"]);
+    setting.until("the first attempt", || setting.outcomes_of(id) == 1).await;
+    moved.store(true, Ordering::SeqCst);
+    setting.later(Duration::from_secs(3_600));
+    setting.until("the second attempt", || setting.queue.get(id).is_none()).await;
+    assert_eq!(server.complete().len(), 1);
+}

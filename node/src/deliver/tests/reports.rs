@@ -111,7 +111,19 @@ impl Case {
         self.asks(word).then_some(action)
     }
 
-    fn check_report(&self, report: &Created) {
+    fn has_members(&self) -> bool {
+        matches!(self.route, "alias" | "recorded")
+    }
+
+    /// Returns the actions of all reports. An alias was expanded even if its members have failed.
+    fn actions(&self) -> Vec<&'static str> {
+        let has_failed = matches!(self.outcome, "refused" | "unrouted");
+        let expanded =
+            (has_failed && self.has_members() && self.asks("SUCCESS")).then_some("expanded");
+        self.action().into_iter().chain(expanded).collect()
+    }
+
+    fn check_report(&self, report: &Created, action: &str) {
         let bytes = report.content().unwrap();
         let text = String::from_utf8(bytes.to_vec()).unwrap();
         assert!(!text.to_lowercase().contains("secret"), "{self:?}: {text}");
@@ -121,7 +133,10 @@ impl Case {
         assert!(text.ends_with(&format!("\r\n--{boundary}--\r\n")));
         assert_eq!(message.parts[0].sub_parts().unwrap().len(), 3);
         assert!(message.parts.iter().all(|part| !part.is_encoding_problem));
-        let action = self.action().unwrap();
+        if action == "failed" {
+            let status = if self.has_members() { "5.2.4" } else { "5.1.1" };
+            assert!(text.contains(&format!("Status: {status}\r\n")), "{self:?}: {text}");
+        }
         let status = format!("Final-Recipient: rfc822; {}\r\nAction: {action}\r\n", self.address());
         assert!(text.contains(&status), "{self:?}: {text}");
         assert_eq!(text.matches("Final-Recipient").count(), 1, "{self:?}");
@@ -237,9 +252,9 @@ async fn no_report_has_a_forgers_text_or_a_private_address() {
     for (number, case) in &cases {
         let own = outcomes.iter().filter(|outcome| outcome.message == id(*number));
         let reports: Vec<&Created> = own.flat_map(|outcome| &outcome.creates).collect();
-        assert_eq!(reports.len(), usize::from(case.action().is_some()), "{case:?}");
-        for report in reports {
-            case.check_report(report);
+        assert_eq!(reports.len(), case.actions().len(), "{case:?}");
+        for (report, action) in reports.into_iter().zip(case.actions()) {
+            case.check_report(report, action);
         }
         let passed = taken.iter().find(|it| it.mail.contains(&format!("case{number}.")));
         assert_eq!(passed.is_some(), case.outcome == "passed", "{case:?}");

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use ppsw_base::SystemClock;
+use ppsw_base::{Envelope, Recipient, SystemClock};
 use ppsw_policy::{
     Configuration,
     dns::{Dane, Dns, DnsError, FixedDns, Mx},
@@ -77,6 +77,8 @@ fn site(slow: &'static str) -> Site {
     let policy = r#"
         qualify_domain "own.example"
         routers {
+            bcc "journal" senders="kept@x" to="journal@own.example"
+            redirect "team" local-parts="team" to="a@slow.example, c@own.example"
             redirect "both" local-parts="both" to="a@slow.example, b@fast.example"
             manualroute "store" domains="own.example" route="192.0.2.9" transport="smtp"
             dnslookup "out" transport="smtp"
@@ -112,6 +114,40 @@ async fn slow_lookup_delays_only_its_own_address() {
             assert!(site.setting.queue.get(id(number)).is_none(), "{slow}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn recipient_who_is_also_a_member_gets_one_copy_at_once() {
+    let site = site("slow.example");
+    let asking = |address: &str| Recipient {
+        address: address.into(),
+        notify: "SUCCESS".into(),
+        ..<_>::default()
+    };
+    let envelope = Envelope {
+        sender: "kept@x".into(),
+        recipients: vec![
+            asking("team@own.example"),
+            asking("c@own.example"),
+            asking("both@own.example"),
+        ],
+        received: site.setting.clock_now(),
+        ..Envelope::default()
+    };
+    site.setting.put_envelope(1, envelope);
+    pass(2.0).await;
+    assert_eq!(arrived(&site), ["b@fast.example", "c@own.example", "journal@own.example"]);
+    pass(30.0).await;
+    assert_eq!(
+        arrived(&site),
+        ["a@slow.example", "b@fast.example", "c@own.example", "journal@own.example"]
+    );
+    let outcomes = site.setting.outcomes();
+    let reports = outcomes.iter().flat_map(|outcome| &outcome.creates);
+    let text: String =
+        reports.map(|it| String::from_utf8_lossy(it.content().unwrap()).into_owned()).collect();
+    assert_eq!(text.matches("Action: expanded").count(), 2);
+    assert_eq!(text.matches("Action: relayed").count(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,7 +7,9 @@ use ppsw_base::Recipient;
 use ppsw_mail::{
     message::{
         Status,
-        bounce::{Event, Kind, Report, Reported, ReturnPath, Returned, asks, entitlement},
+        bounce::{
+            Event, Forwarding, Kind, Report, Reported, ReturnPath, Returned, asks, entitlement,
+        },
     },
     smtp::reply::Reply,
 };
@@ -156,7 +158,7 @@ impl Session {
         let reported = |recipient: &Recipient| Reported {
             recipient: recipient.as_given().to_owned(),
             original: recipient.original.clone(),
-            is_forwarded: false,
+            forwarding: Forwarding::No,
             text: text.clone(),
             status: Status::of_reply(refusal.code(), &text, false),
             remote: None,

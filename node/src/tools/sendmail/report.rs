@@ -3,7 +3,7 @@
 use ppsw_base::{Envelope, UnixMs};
 use ppsw_mail::message::{
     Status,
-    bounce::{Event, Kind, Report, Reported, ReturnPath, Returned, asks, entitlement},
+    bounce::{Event, Forwarding, Kind, Report, Reported, ReturnPath, Returned, asks, entitlement},
     field_values, header_and_body,
 };
 
@@ -37,7 +37,7 @@ pub(super) fn bounce(
     let reported = |Refusal { address, why }: &Refusal| Reported {
         recipient: address.clone(),
         original: String::new(),
-        is_forwarded: false,
+        forwarding: Forwarding::No,
         text: why.text.clone(),
         status: why.status.unwrap_or(Status::UNDEFINED),
         remote: None,

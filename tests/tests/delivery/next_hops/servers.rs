@@ -228,7 +228,7 @@ fn servers_that_lack_something(cluster: &Cluster, client: &mut Client, hops: &Ho
     expect("Postfix with a tiny SIZE", postfix, "small", &message("small", 3));
     let large = message("large", 300);
     send(client, &["b@tiny.example.org"], &large);
-    expect_failure(cluster, "b@tiny.example.org", "5.3.4", "552 5.3.4 Message size exceeds");
+    expect_failure(cluster, "b@tiny.example.org", "5.3.4", "accepts at most 5000");
     let transaction = hops.transaction("tiny", "b@tiny.example.org");
     let size: usize = transaction[0]
         .text()

@@ -1,7 +1,9 @@
 //! Keeps the addresses behind an alias out of a report. Servers repeat them in their replies, in
 //! full or in pieces, and so do our own reasons.
 
-use super::Reported;
+use std::net::{IpAddr, SocketAddr};
+
+use super::{Forwarding, Reported};
 use crate::AddrSpec;
 
 /// Takes the place of a piece of a private address.
@@ -49,14 +51,14 @@ impl Reported {
         let text = secrets.removed_from(&self.text);
         let reply = self.reply.as_deref().map(|reply| secrets.removed_from(reply));
         let output = secrets.removed_from(&self.output);
-        Self { is_forwarded: true, remote: None, text, reply, output, ..self }
+        Self { forwarding: Forwarding::ToOne, remote: None, text, reply, output, ..self }
     }
 }
 
 impl Secrets<'_> {
     fn removed_from(&self, text: &str) -> String {
         let mut out = String::with_capacity(text.len());
-        for piece in text.split_inclusive(|c| !is_in_word(c)) {
+        for piece in without_ip_addresses(text).split_inclusive(|c| !is_in_word(c)) {
             let word = piece.trim_end_matches(|c| c == '.' || !is_in_word(c));
             out.push_str(self.replacement(word).unwrap_or(word));
             out.push_str(&piece[word.len()..]);
@@ -73,13 +75,28 @@ impl Secrets<'_> {
         let is_address = word.contains('@') || word.contains("%40");
         // Parsers need the reply code, even if a user has it as a name.
         let is_code = word.len() == 3 && word.bytes().all(|byte| byte.is_ascii_digit());
+        let has_local_part =
+            |local: &String| word == *local || word.split(['_', '\'']).any(|piece| piece == local);
         let is_secret = is_address
-            || self.local_parts.contains(&word) && !is_code
+            || self.local_parts.iter().any(has_local_part) && !is_code
             || self.domains.iter().any(|name| word.contains(name.as_str()));
         is_secret.then_some(HIDDEN)
     }
 }
 
+/// Hides IP addresses, which reveal the provider as well as a name does.
+fn without_ip_addresses(text: &str) -> String {
+    let is_in_address = |c: char| c.is_alphanumeric() || matches!(c, '.' | ':');
+    let mut out = String::with_capacity(text.len());
+    for piece in text.split_inclusive(|c| !is_in_address(c)) {
+        let word = piece.trim_end_matches(|c: char| !c.is_alphanumeric());
+        let is_address = word.parse::<IpAddr>().is_ok() || word.parse::<SocketAddr>().is_ok();
+        out.push_str(if is_address { HIDDEN } else { word });
+        out.push_str(&piece[word.len()..]);
+    }
+    out
+}
+
 fn is_in_word(c: char) -> bool {
-    c.is_alphanumeric() || matches!(c, '@' | '.' | '-' | '_' | '+' | '%')
+    c.is_alphanumeric() || matches!(c, '@' | '.' | '-' | '_' | '+' | '%' | '\'')
 }

@@ -39,7 +39,7 @@ fn reported() -> Reported {
     Reported {
         recipient: "list@ours.example".into(),
         original: "rfc822;list@ours.example".into(),
-        is_forwarded: false,
+        forwarding: Forwarding::No,
         text: "SMTP error from remote mail server after RCPT: 550 5.1.1 no such user".into(),
         status: Status::UNKNOWN_USER,
         remote: Some("mx.theirs.example".into()),
@@ -241,6 +241,9 @@ fn addresses_behind_an_alias_are_concealed() {
             "550 \"j doe\" at ours.example?",
             "550 \"[hidden] [hidden]\" at ours.example?",
         ),
+        ("o'neil@x.example", "550 <o'neil@x.example>", "550 <list@ours.example>"),
+        ("gone@x.example", "'gone' or gone_x_example", "[hidden] or [hidden]"),
+        ("a@x.example", "192.0.2.1:25: no, [2001:db8::1] 5.1.1", "[hidden]: no, [[hidden]] 5.1.1"),
         ("550@ours.example", "550 5.1.1 no", "550 5.1.1 no"),
     ] {
         let text = said.to_owned();
