@@ -14,6 +14,7 @@ pub(crate) mod filter;
 pub(crate) mod list;
 pub(crate) mod listing;
 pub(crate) mod mapping;
+pub(crate) mod masked;
 pub(crate) mod nesting;
 pub(crate) mod options;
 pub(crate) mod organisation;

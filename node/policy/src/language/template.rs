@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use super::masked;
 use crate::{
     limits,
     tables::{Found, Hit, Order, Search, Tables},
@@ -163,27 +164,55 @@ impl Template {
 
     /// Fills in the placeholders. Returns `None` if a table entry, parameter or setting is missing.
     pub(crate) fn fill(&self, facts: &dyn Facts) -> Option<String> {
+        self.filled(facts, false)
+    }
+
+    /// Like [`Self::fill`], for a list of addresses. See [`masked`].
+    pub(crate) fn fill_masked(&self, facts: &dyn Facts) -> Option<String> {
+        self.filled(facts, true)
+    }
+
+    fn filled(&self, facts: &dyn Facts, masks: bool) -> Option<String> {
+        // The value of a pattern may repeat parts of the key, so it is looked up again with a masked key.
+        let masked_key = |key: &Self, found: &Found<'_>| {
+            let may_repeat = masks && found.is_pattern();
+            may_repeat
+                .then(|| key.fill_masked(facts))
+                .flatten()
+                .filter(|key| masked::is_masked(key))
+        };
         let mut out = String::new();
         for piece in &self.pieces {
             match piece {
                 Piece::Text(text) => out.push_str(text),
+                Piece::Placeholder(placeholder) if masks => {
+                    out.push_str(&masked::value(*placeholder, facts.placeholder(*placeholder)));
+                }
                 Piece::Placeholder(placeholder) => out.push_str(&facts.placeholder(*placeholder)),
                 Piece::Variable(name) => out.push_str(facts.variable(name).unwrap_or("")),
                 Piece::Parameter(name) => out.push_str(facts.parameter(name)?),
                 Piece::Setting(name) => out.push_str(facts.setting(name)?),
                 Piece::Wildcard(number) => out.push_str(facts.wildcard(*number)),
-                Piece::Table { table, key } => {
-                    let (table, key) = (table.fill(facts)?, key.fill(facts)?);
+                Piece::Table { table, key: template } => {
+                    let table = table.fill(facts)?;
+                    let key = template.fill(facts)?;
                     let found = facts.tables().lookup(&table, &key);
                     facts.looked_up(&table, &key, found.as_ref().map(|found| &*found.value));
                     let found = found?;
-                    out.push_str(&found.value);
+                    match masked_key(template, &found) {
+                        Some(key) => out.push_str(&facts.tables().lookup(&table, &key)?.value),
+                        None => out.push_str(&found.value),
+                    }
                     if !found.is_pattern() {
                         facts.found_entry(&key);
                     }
                 }
                 Piece::Search { search: tables, key } => {
-                    out.push_str(&search(facts, tables, &key.fill(facts)?)?.found.value);
+                    let found = search(facts, tables, &key.fill(facts)?)?.found;
+                    match masked_key(key, &found) {
+                        Some(key) => out.push_str(&search(facts, tables, &key)?.found.value),
+                        None => out.push_str(&found.value),
+                    }
                 }
             }
         }

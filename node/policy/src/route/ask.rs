@@ -225,7 +225,9 @@ impl AddressResolver<'_> {
     /// Returns the texts that contain the new addresses.
     pub(super) fn redirection(&self, to: &To, view: &View<'_>) -> Option<Vec<Cow<'_, str>>> {
         match to {
-            To::Text(template) => template.fill(view).map(|text| vec![Cow::Owned(text)]),
+            To::Text(template) => {
+                redirect::filled(template, view).map(|text| vec![Cow::Owned(text)])
+            }
             To::Lines(name) => {
                 let name = name.fill(view)?;
                 let lines = self.routes.definitions.tables.lines(&name);

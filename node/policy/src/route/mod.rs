@@ -139,6 +139,8 @@ pub(crate) async fn verify_for(
 #[cfg(test)]
 mod golden;
 #[cfg(test)]
+mod quoting_tests;
+#[cfg(test)]
 mod status_tests;
 #[cfg(test)]
 mod tabled_tests;

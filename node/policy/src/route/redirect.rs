@@ -1,9 +1,19 @@
 //! Parses the data of redirect routers. It may contain only addresses, and nothing that runs a
 //! program or writes a file.
 
-use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
+use ppsw_mail::{
+    AddrSpec,
+    local_part::{quoted, unquoted},
+    smtp::mailbox_fault,
+};
 
-use crate::files;
+use crate::{
+    files,
+    language::{
+        masked::{is_masked, unmasked},
+        template::{Facts, Placeholder, Template},
+    },
+};
 
 /// One item of redirection data.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +42,31 @@ pub fn items(data: &str) -> Vec<Item<'_>> {
         }
     }
     found
+}
+
+/// Fills in a template for redirection data. Whatever the local parts in it contain, they add no items.
+/// Returns `None` if a table entry is missing, or a local part would have to be a domain.
+pub(super) fn filled(template: &Template, facts: &dyn Facts) -> Option<String> {
+    let data = template.fill_masked(facts)?;
+    if !is_masked(&data) {
+        return Some(data);
+    }
+    let qualify = facts.placeholder(Placeholder::QualifyDomain);
+    let mut written = Vec::new();
+    for item in items(&data) {
+        written.push(match item {
+            Item::Address(text) if is_masked(text) => {
+                let (local, domain) = AddrSpec::new(text).parts_or(&qualify);
+                if is_masked(domain) {
+                    return None;
+                }
+                format!("{}@{domain}", quoted(&unmasked(&unquoted(local))))
+            }
+            Item::Address(text) | Item::Forbidden(text) => text.to_owned(),
+            Item::Fail(text) => format!(":fail: {}", unmasked(text)),
+        });
+    }
+    Some(written.join(", "))
 }
 
 fn special(text: &str) -> Item<'_> {

@@ -20,6 +20,7 @@ use super::{
     hosts::Found,
     notes::Notes,
     reason::status_of,
+    redirect,
     router::{Action, Router, Routes},
     target::{
         MessageContext, QueuedRecipient, Reached, RouteResult, Target, TraceStep, TriedRouter,
@@ -425,7 +426,8 @@ impl<'a> AddressResolver<'a> {
     /// routed, else the previous one.
     async fn errors_to(&self, router: &Router, view: &View<'_>) -> Option<Arc<str>> {
         let before = view.address.errors_to.clone();
-        let Some(text) = router.errors_to.as_ref().and_then(|text| text.fill(view)) else {
+        let Some(text) = router.errors_to.as_ref().and_then(|text| redirect::filled(text, view))
+        else {
             return before;
         };
         if text.is_empty() || self.verify {
