@@ -17,7 +17,20 @@ pub(super) fn in_parameters(value: &[u8]) -> Vec<String> {
     let names = all.filter(|(key, _)| matches!(&**key, "filename" | "name" | "filenam_" | "nam_"));
     let mut names: Vec<String> = names.map(|(_, name)| name).collect();
     names.dedup();
-    names.iter().flat_map(|name| forms(&decoded(name.as_bytes()))).collect()
+    names.iter().flat_map(|name| forms(&decoded(padded(name).as_bytes()))).collect()
+}
+
+/// Adds the padding that encoded words in Base64 may lack. Mail programs decode them without it.
+fn padded(name: &str) -> String {
+    let mut pieces: Vec<String> = name.split('?').map(str::to_owned).collect();
+    for at in 2..pieces.len() {
+        let ends_word = pieces.get(at + 1).is_some_and(|next| next.starts_with('='));
+        if ends_word && pieces[at - 1].eq_ignore_ascii_case("b") {
+            let missing = pieces[at].len().next_multiple_of(4) - pieces[at].len();
+            pieces[at].push_str(&"=".repeat(missing));
+        }
+    }
+    pieces.join("?")
 }
 
 /// Returns a value in which the lenient parser finds all names.
@@ -83,6 +96,10 @@ mod tests {
             "filename*=utf-8''a.e; filename*1=xe",
             "filename=(1)b(2)a.exe",
             // Only lenient programs find these.
+            "filename=\"=?utf-8?B?YS5leGU?=\"",
+            "filename=\"<a.exe>\"",
+            "filename=a.exe,b",
+            "filename=a.exe notes.txt",
             "size=1\r\n filename=a.exe",
             "filename=a.exe\r\n size=1",
             &long,

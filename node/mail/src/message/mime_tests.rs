@@ -155,6 +155,18 @@ fn folds_and_comments_hide_no_file() {
 }
 
 #[test]
+fn malformed_boundary_is_also_read_as_python_reads_it() {
+    for (written, used) in
+        [("b (c)", "b (c)"), ("b (c)", "b"), ("\"<b>\"", "b"), ("\"<b>\"", "<b>")]
+    {
+        let text = format!(
+            "Content-Type: multipart/mixed; boundary={written}\n\n--{used}\nContent-Type: a/b; name=a.exe\n\n"
+        );
+        assert_eq!(summary(&parts(&text, 1_000)), "a/b a.exe", "{text}");
+    }
+}
+
+#[test]
 fn second_type_hides_no_file() {
     let file = "Content-Type: a/b; name=a.exe\n\n";
     for (first, body) in [("multipart/mixed; boundary=b", "--b\n"), ("message/rfc822", "")] {

@@ -37,10 +37,12 @@ pub(super) fn without_comments(value: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the plain parameters of a value, and those in the form of RFC 2231. Both may have the same
-/// name, and programs disagree about which counts then.
-pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 2] {
+/// name, and programs disagree about which counts then. The last list has the plain values that some
+/// programs read differently.
+pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 3] {
     let value = unfolded(value);
     let mut plain = Vec::new();
+    let mut variants = Vec::new();
     let mut extended: BTreeMap<String, Vec<Section>> = BTreeMap::new();
     for parameter in tokens(&value).split(|token| *token == Token::Byte(b';')) {
         let Some(at) = parameter.iter().position(|token| *token == Token::Byte(b'=')) else {
@@ -48,6 +50,9 @@ pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 2] {
         };
         let (name, text) = (name(&parameter[..at]), text(&parameter[at + 1..]));
         let Some((name, suffix)) = name.split_once('*') else {
+            if let Some(variant) = variant(&name, &parameter[at + 1..], &text) {
+                variants.push((name.clone(), String::from_utf8_lossy(&variant).into_owned()));
+            }
             plain.push((name, String::from_utf8_lossy(&text).into_owned()));
             continue;
         };
@@ -60,7 +65,25 @@ pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 2] {
         sections.sort_by_key(|section| section.number);
         joined.extend(values(&sections).map(|value| (name.clone(), value)));
     }
-    [plain, joined]
+    [plain, joined, variants]
+}
+
+/// Returns what Python's `email`, which Mailman and many filters use, may make of a malformed value.
+fn variant(name: &str, tokens: &[Token<'_>], read: &[u8]) -> Option<Vec<u8>> {
+    if let Some(inner) = read.strip_prefix(b"<").and_then(|rest| rest.strip_suffix(b">")) {
+        return Some(inner.to_vec());
+    }
+    if tokens.iter().any(|token| matches!(token, Token::Quoted(_))) {
+        return None;
+    }
+    let variant = if name == "boundary" {
+        // A comment at the end counts as text.
+        text(&[tokens, &[Token::Quoted(b"")]].concat()).trim_ascii_end().to_vec()
+    } else {
+        let is_in_token = |byte: &u8| !b" \t()<>@,:\\/[]?=".contains(byte);
+        read.iter().copied().take_while(is_in_token).collect()
+    };
+    (!variant.is_empty() && variant != read).then_some(variant)
 }
 
 /// Returns the values that the sorted sections of one name stand for.
@@ -205,7 +228,7 @@ mod tests {
             ("n*0*=utf-16be''%00a%00; n*1*=b", "ab"),
             ("n*10=%41; n*2=it's'", "it's'%41"),
         ] {
-            let found = read(format!("a; {text}").as_bytes()).concat();
+            let found = read(format!("a; {text}").as_bytes())[..2].concat();
             assert_eq!(found, [("n".to_owned(), expected.to_owned())], "{text}");
         }
     }
