@@ -248,15 +248,15 @@ fn note(answered: &Way, asked: &[&Way], begun: Instant) {
     }
 }
 
-/// Whether this is how a server without EDNS answers (RFC 6891 §7, RFC 2671 §5.3). SERVFAIL is far
-/// more often about the name, so it counts only until a server has shown that it `knows_edns`.
+/// Whether this is how a server without EDNS answers (RFC 6891 §7, RFC 2671 §5.3). SERVFAIL and
+/// REFUSED are far more often about the name or the client, so they count only until a server has shown that it `knows_edns`.
 const fn may_refuse_edns(error: &NetError, knows_edns: bool) -> bool {
     let NetError::Dns(DnsError::ResponseCode(code)) = error else { return false };
     match code {
         ResponseCode::FormErr | ResponseCode::NotImp => true,
         // These two have the same number.
         ResponseCode::BADVERS | ResponseCode::BADSIG => true,
-        ResponseCode::ServFail => !knows_edns,
+        ResponseCode::ServFail | ResponseCode::Refused => !knows_edns,
         _ => false,
     }
 }
