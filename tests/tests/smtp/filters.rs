@@ -355,8 +355,12 @@ fn rules_decide_by_header_and_files() {
     delivered(&cluster, "notes.txt");
     let changed = delivered(&cluster, "changed");
     assert!(changed.contains("X-New: X-Old: 1\r\n") && !changed.contains("\r\nX-Old"), "{changed}");
+    // `Received` may come back in a bounce, so it does not name the new recipient.
     let elsewhere = delivered(&cluster, "elsewhere");
-    assert!(elsewhere.contains("for <spqr2@hermes.cam.ac.uk>"), "{elsewhere}");
+    assert!(elsewhere.contains("for <spqr1@hermes.cam.ac.uk>"), "{elsewhere}");
+    let mut maildir = cluster.maildir();
+    let filed = maildir.messages().find(|filed| filed.content.starts_with(elsewhere.as_bytes()));
+    assert_eq!(filed.unwrap().recipients, ["spqr2@hermes.cam.ac.uk"]);
     // The nodes of a new cluster first have to learn that all of them can hold mail.
     wait_for("a message on hold", PATIENCE, || {
         (send(&with("Subject: suspicious")).code == 250).then_some(())

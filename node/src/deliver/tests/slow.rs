@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use ppsw_base::{Envelope, Recipient, SystemClock};
+use ppsw_base::{Envelope, Provenance, Recipient, SenderKind, SystemClock};
 use ppsw_policy::{
     Configuration,
     dns::{Dane, Dns, DnsError, FixedDns, Mx},
@@ -132,6 +132,7 @@ async fn recipient_who_is_also_a_member_gets_one_copy_at_once() {
             asking("both@own.example"),
         ],
         received: site.setting.clock_now(),
+        provenance: Some(Provenance { kind: SenderKind::User, ..<_>::default() }),
         ..Envelope::default()
     };
     site.setting.put_envelope(1, envelope);

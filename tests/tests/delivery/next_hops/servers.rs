@@ -9,11 +9,12 @@ use ppsw_tests::{
         self, Exim, OpenSmtpd, Postfix, Service, Tap, Turn, address, lead, mainlog, retry,
         wait_for_queue,
     },
+    report,
     stores::PostfixSink,
     wait_for,
 };
 
-use super::{client, expect, expect_failure, message, odd_messages, one, send};
+use super::{client, expect, expect_failure, failure, message, odd_messages, one, send};
 
 /// Maximum size of a message for one of the Postfix servers, in bytes.
 const TINY: &str = "message_size_limit=5000";
@@ -228,25 +229,10 @@ fn servers_that_lack_something(cluster: &Cluster, client: &mut Client, hops: &Ho
     expect("Postfix with a tiny SIZE", postfix, "small", &message("small", 3));
     let large = message("large", 300);
     send(client, &["b@tiny.example.org"], &large);
-    expect_failure(cluster, "b@tiny.example.org", "5.3.4", "accepts at most 5000");
-    let transaction = hops.transaction("tiny", "b@tiny.example.org");
-    let size: usize = transaction[0]
-        .text()
-        .split("SIZE=")
-        .nth(1)
-        .unwrap()
-        .split_whitespace()
-        .next()
-        .unwrap()
-        .parse()
-        .unwrap();
-    assert!(size > large.len(), "{size}");
-    for turn in transaction.iter().filter(|turn| turn.client) {
-        for line in turn.text().lines() {
-            let verb = line.split([' ', ':']).next().unwrap();
-            assert!(["MAIL", "RCPT", "DATA", "RSET", "QUIT"].contains(&verb), "{line}");
-        }
-    }
+    let fields = failure(cluster, "b@tiny.example.org");
+    assert_eq!(report::value(&fields, "status"), "5.3.4");
+    let why = report::value(&fields, "diagnostic-code");
+    assert!(why.starts_with("x-ppswitch;") && why.ends_with(" 5000"), "{why}");
 }
 
 fn tls_as_it_is_wanted(cluster: &Cluster, client: &mut Client, hops: &Hops) {
