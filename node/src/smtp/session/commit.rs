@@ -34,6 +34,9 @@ impl Session {
         inspection: Option<&Inspection>,
         Accepted { edits, discard }: Accepted,
     ) -> Result<(), Reply> {
+        if self.dialogue.personality.is_reinjection {
+            Box::pin(reinjection::await_level(&self.front.supports)).await;
+        }
         let original = self.original_of(receiving)?;
         let mut changes = match inspection {
             Some(inspection) => {

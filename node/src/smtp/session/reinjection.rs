@@ -1,6 +1,6 @@
 //! Mail that a content filter returns. It has the rights of its original, and none of the filter.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use ppsw_base::{Envelope, Provenance, Recipient, levels::REINJECTION_LEVEL};
 use ppsw_mail::{
@@ -9,9 +9,17 @@ use ppsw_mail::{
     smtp::reply::{self, Reply},
 };
 use ppsw_policy::{route::has_route, transaction::Driver as _};
+use tokio::time::{Instant, sleep};
 
 use super::{Session, receive::Receiving};
-use crate::shared::tickets::{Original, OtherNode};
+use crate::{
+    shared::tickets::{Original, OtherNode},
+    smtp::front_end::Supports,
+};
+
+/// How long a new cluster may need to find out that all its nodes know content filters.
+const LEVEL_WAIT: Duration = Duration::from_secs(3);
+const LEVEL_POLL: Duration = Duration::from_millis(50);
 
 const NO_RELAYING: &str = "A content filter may relay only to the recipients of a message that this \
                            node is passing to it, and must keep the field Ppswitch-Ticket";
@@ -62,6 +70,15 @@ impl Session {
     }
 }
 
+/// Waits a moment for the feature level. Otherwise the first messages of a new cluster would be deferred
+/// until their next retry.
+pub(super) async fn await_level(supports: &Supports) {
+    let deadline = Instant::now() + LEVEL_WAIT;
+    while !supports(REINJECTION_LEVEL) && Instant::now() < deadline {
+        sleep(LEVEL_POLL).await;
+    }
+}
+
 /// The filter passes the reply on, so the original waits in the queue until the fault is corrected.
 fn deferral(text: &'static str) -> Reply {
     Reply::new(451, reply::POLICY_LATER, text)
@@ -95,6 +112,16 @@ mod tests {
 
     use super::*;
     use crate::auth::provenance::first_author;
+
+    #[tokio::test(start_paused = true)]
+    async fn level_is_awaited_only_for_a_moment() {
+        for (known_after, waited) in [(0, 0), (1, 1), (60, 3)] {
+            let begun = Instant::now();
+            let supports: Supports = Arc::new(move |_| begun.elapsed().as_secs() >= known_after);
+            await_level(&supports).await;
+            assert_eq!(begun.elapsed().as_secs(), waited);
+        }
+    }
 
     #[test]
     fn recipient_keeps_the_address_that_the_sender_has_used() {
