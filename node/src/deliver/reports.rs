@@ -103,7 +103,8 @@ fn reported(kind: Kind, named: Named<'_>, result: &Result) -> Reported {
     }
     let private = address.parents.iter().chain([&address.rcpt.address]).map(String::as_str);
     let reported = reported.concealing(private);
-    if !address.is_one_of_several {
+    // A loop is a fault of the alias as a whole.
+    if !address.is_one_of_several || result.status == Status::LOOP {
         return reported;
     }
     // A program that reads "user unknown" here would stop writing to an address that works.
