@@ -96,7 +96,11 @@ pub(super) fn is_one_of_several(message: &QueuedMessage, number: u32, targets: &
     if let Some(from) = message.expansion_of(number) {
         return from.errors_to.is_none();
     }
-    // A rule or a filter may have added recipients.
+    shares_given_address(message, number)
+}
+
+/// Whether a rule or a filter has changed or added this recipient, and another has the same given address.
+fn shares_given_address(message: &QueuedMessage, number: u32) -> bool {
     let accepted = &message.envelope.recipients;
     let given = accepted.get(number as usize).map_or("", |recipient| &recipient.given);
     !given.is_empty() && accepted.iter().filter(|other| other.as_given() == given).count() > 1
@@ -146,7 +150,8 @@ impl Onward<'_> {
         let named = named(message, number);
         let is_changed = !AddrSpec::new(named.address).is_same(&address);
         let original = match named.original {
-            "" if is_changed => orcpt(named.address),
+            // An added recipient has borrowed the name of another, who may be a blind copy.
+            "" if is_changed && !shares_given_address(message, number) => orcpt(named.address),
             given => given.to_owned(),
         };
         if return_path != message.envelope.sender {

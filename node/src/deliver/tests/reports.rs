@@ -265,3 +265,23 @@ async fn no_report_has_a_forgers_text_or_a_private_address() {
         }
     }
 }
+
+#[tokio::test]
+async fn recipient_that_a_rule_has_added_does_not_learn_of_another() {
+    let server = Server::start(Script { ehlo: "250-here\r\n250 DSN", ..Script::default() }).await;
+    let setting = Setting::new(table(&server, &server));
+    let first = Recipient { address: member("passed", 0), ..<_>::default() };
+    let added =
+        Recipient { address: member("passed", 1), given: first.address.clone(), ..<_>::default() };
+    let envelope = Envelope {
+        sender: SENDER.into(),
+        recipients: vec![first, added],
+        received: setting.clock_now(),
+        ..Envelope::default()
+    };
+    let id = setting.put_envelope(1, envelope);
+    setting.until("the delivery", || setting.queue.get(id).is_none()).await;
+    let rcpts = server.complete().remove(0).rcpts;
+    assert_eq!(rcpts.len(), 2);
+    assert!(rcpts.iter().all(|rcpt| !rcpt.contains("ORCPT")), "{rcpts:?}");
+}
