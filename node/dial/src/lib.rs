@@ -122,7 +122,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn silent_family_costs_one_head_start() {
-        let (begun, limit) = (Instant::now(), Duration::from_secs(10));
+        let begun = Instant::now();
+        let limit = Duration::from_secs(10);
         assert!(dial(&DualStack, "127.0.0.1:25", limit).await.is_ok());
         assert_eq!(begun.elapsed(), Duration::from_millis(250));
         let error = dial(&DualStack, "only-six", limit).await.err().unwrap();

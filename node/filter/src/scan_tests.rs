@@ -80,7 +80,8 @@ const ALL: [Protocol; 4] = [Protocol::Clamd, Protocol::Rspamd, Protocol::Spamd, 
 
 #[tokio::test]
 async fn clamd_checks_short_and_long_messages() {
-    let (filters, address) = (Filters::new(dialler()), server(clamd).await);
+    let filters = Filters::new(dialler());
+    let address = server(clamd).await;
     let filter = filter(Protocol::Clamd, &[&address]);
     for size in [0, 10, 500_000] {
         let filter_result = check(&filters, &filter, size).await;
@@ -104,7 +105,8 @@ async fn clamd_checks_short_and_long_messages() {
 
 #[tokio::test]
 async fn spamd_gives_a_score() {
-    let (filters, address) = (Filters::new(dialler()), server(spamd).await);
+    let filters = Filters::new(dialler());
+    let address = server(spamd).await;
     for size in [10, 400_000] {
         let filter_result = check(&filters, &filter(Protocol::Spamd, &[&address]), size).await;
         assert_eq!(filter_result.why, "test: spam, 6.5 points (A B)");
@@ -114,7 +116,8 @@ async fn spamd_gives_a_score() {
 
 #[tokio::test]
 async fn rspamd_is_asked_over_one_connection() {
-    let (filters, address) = (Filters::new(dialler()), server(rspamd).await);
+    let filters = Filters::new(dialler());
+    let address = server(rspamd).await;
     for size in [10, 100_000, 2_000_000, 10] {
         let filter_result = check(&filters, &filter(Protocol::Rspamd, &[&address]), size).await;
         assert_eq!(filter_result.why, "test: add header, 7.5 points");
@@ -168,7 +171,8 @@ async fn next_server_helps_out() {
 
 #[tokio::test]
 async fn hanging_server_is_left_alone_for_a_while() {
-    let (filters, address) = (Filters::new(dialler()), server(hang).await);
+    let filters = Filters::new(dialler());
+    let address = server(hang).await;
     let filter = filter(Protocol::Clamd, &[&address]);
     for _ in 0..3 {
         assert!(check(&filters, &filter, 10).await.why.contains("in time"));

@@ -108,7 +108,8 @@ impl<'a> AddrSpec<'a> {
     /// Compares two addresses by their meaning, ignoring the case of ASCII letters.
     #[must_use]
     pub fn is_same(self, other: &str) -> bool {
-        let (own, other) = (self.meaning(), AddrSpec(other).meaning());
+        let own = self.meaning();
+        let other = AddrSpec(other).meaning();
         canonical_address(&own).eq_ignore_ascii_case(&canonical_address(&other))
     }
 

@@ -307,7 +307,8 @@ impl Provider {
         let new: ProviderMetadata =
             serde_json::from_slice(&answer).map_err(|error| format!("{url}: {error}"))?;
         if new.issuer.trim_end_matches('/') != self.issuer {
-            let (expected, found) = (&self.issuer, &new.issuer);
+            let expected = &self.issuer;
+            let found = &new.issuer;
             return Err(format!("{url}: expected the issuer {expected}, found {found}").into());
         }
         let mut known = self.metadata.write_locked();
@@ -400,7 +401,8 @@ mod tests {
         let both = vec!["client_secret_basic", "client_secret_post"];
         for methods in [None, Some(vec!["client_secret_basic"]), Some(both)] {
             let web = Arc::new(Fake { is_basic: true, methods, ..Fake::default() });
-            let (provider, request) = (provider(&web), AuthRequest::new());
+            let provider = provider(&web);
+            let request = AuthRequest::new();
             *web.claims.lock().unwrap() = json!({
                 "iss": "https://id.example/", "aud": "ppswitch", "exp": 2_000, "nonce": request.nonce, "sub": "1",
             });
@@ -416,7 +418,8 @@ mod tests {
     #[tokio::test]
     async fn signed_userinfo_counts_if_it_is_for_us() {
         let web = Arc::new(Fake { signs_userinfo: true, ..Fake::default() });
-        let (provider, request) = (provider(&web), AuthRequest::new());
+        let provider = provider(&web);
+        let request = AuthRequest::new();
         let issuer = "https://id.example/";
         *web.claims.lock().unwrap() = json!({
             "iss": issuer, "aud": "ppswitch", "exp": 2_000, "nonce": request.nonce, "sub": "1",

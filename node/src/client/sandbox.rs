@@ -75,7 +75,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("socket");
         let _socket = tokio::net::UnixListener::bind(&path).unwrap();
-        let (sandbox, limit) = (Sandbox(Sink { smtp: sink, lmtp: sink }), Duration::from_secs(9));
+        let sandbox = Sandbox(Sink { smtp: sink, lmtp: sink });
+        let limit = Duration::from_secs(9);
         assert!(sandbox.connect(None, sink, limit).await.is_ok());
         assert!(sandbox.connect(None, other, limit).await.is_err());
         for server in [&other.to_string(), path.to_str().unwrap()] {

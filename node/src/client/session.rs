@@ -291,7 +291,8 @@ impl Session {
         name: &str,
         limits: OpenLimits,
     ) -> Result<Self, SessionError> {
-        let (line, limit) = (remote.line, limits.connect);
+        let line = remote.line;
+        let limit = limits.connect;
         let own = line.identity.load_certificate(connector).await?;
         let mut tap = Tap::new(remote.tracer.clone(), Direction::Out, line.to.ip());
         if tap.is_on() {

@@ -57,7 +57,7 @@ fn ascii_original(original: &str) -> String {
     out
 }
 
-/// What a server can get.
+/// The extent to which a server can take internationalized mail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Support {
     /// Everything, because it offers `SMTPUTF8`.

@@ -97,7 +97,8 @@ fn reported(kind: Kind, named: Named<'_>, result: &Result) -> Reported {
     }
     if kind.event() == Event::Success {
         // The words of the next hop would tell the sender nothing but where the mail has gone.
-        let (text, status) = ("The message was accepted.".to_owned(), Status::SUCCESS);
+        let text = "The message was accepted.".to_owned();
+        let status = Status::SUCCESS;
         let output = String::new();
         return Reported { text, status, remote: None, reply: None, output, ..reported };
     }

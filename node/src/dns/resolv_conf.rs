@@ -95,7 +95,8 @@ mod tests {
     fn file_without_servers_changes_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("resolv.conf");
-        let (mut file, start) = (ResolvConf::new(&path), SystemClock.instant());
+        let mut file = ResolvConf::new(&path);
+        let start = SystemClock.instant();
         assert_eq!(file.poll(start), None);
         files::replace(&path, b"# B\xfcro\nnameserver 127.0.0.1\n").unwrap();
         assert_eq!(file.poll(start), None, "it was read a moment ago");

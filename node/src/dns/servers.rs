@@ -242,7 +242,9 @@ fn note(answered: &Way, asked: &[&Way], begun: Instant) {
         if std::ptr::eq(*way, answered) {
             way.with_standing(|standing| standing.note_answer(now));
         } else if way.with_standing(|standing| standing.note_replaced(begun, now)) {
-            let (server, protocol, by) = (way.server, way.protocol.name(), answered.server);
+            let server = way.server;
+            let protocol = way.protocol.name();
+            let by = answered.server;
             tracing::info!(%server, protocol, %by, "DNS server did not answer, but the next one did");
         }
     }

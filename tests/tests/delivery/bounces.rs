@@ -25,7 +25,8 @@ print(json.dumps([sorted(address.decode() for address in kind) for kind in found
 
 fn start() -> Cluster {
     let cluster = Cluster::start_with(&["--nodes", "1"]);
-    let (config, sink) = (cluster.dir().join("config"), cluster.file.sink.smtp);
+    let config = cluster.dir().join("config");
+    let sink = cluster.file.sink.smtp;
     let policy = format!(
         r#"
         qualify_domain "ours.example"
@@ -121,7 +122,8 @@ fn bounce_parsers_understand_every_report() {
         "<fine@example.org> NOTIFY=SUCCESS",
     ];
     send(&cluster, INSIDE, "anna@ours.example", &recipients);
-    let (mut sisimai, mut mailman) = (Vec::new(), Vec::new());
+    let mut sisimai = Vec::new();
+    let mut mailman = Vec::new();
     for text in mail_for(&cluster, "anna@ours.example") {
         assert!(!text.contains("hidden.example") && !text.contains("fail-hidden"), "{text}");
         report::read(text.as_bytes());

@@ -163,7 +163,8 @@ async fn strictest_author_decides() {
 
 #[tokio::test(start_paused = true)]
 async fn temporary_error_knows_the_worst_that_an_answer_could_mean() {
-    let (top, sub) = ("x.example", "real.x.example");
+    let top = "x.example";
+    let sub = "real.x.example";
     for (tags, author, identifier, has_passed, at_worst) in [
         ("p=none", top, top, false, Some(Policy::None)),
         ("p=quarantine", top, top, false, Some(Quarantine)),

@@ -25,7 +25,8 @@ pub(super) struct Delimiter {
 impl Boundaries {
     /// Also returns whether the types of the part have a boundary, and none that is too long.
     pub(super) fn of<'a>(kinds: impl Iterator<Item = &'a MediaType>) -> (Self, bool) {
-        let (mut open, mut is_complete) = (Vec::new(), true);
+        let mut open = Vec::new();
+        let mut is_complete = true;
         let readings = kinds.flat_map(|kind| kind.readings_of("boundary"));
         for boundary in readings.filter(|boundary| !boundary.is_empty()) {
             let bytes = boundary.trim_end().as_bytes().to_vec();

@@ -15,7 +15,8 @@ const SCRIPT: &str = include_str!("mime_peer.py");
 fn names_are_those_that_python_finds() {
     let setting =
         |name: &str, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
-    let (seed, count) = (setting("PPSW_MIME_SEED", "0"), setting("PPSW_MIME_MESSAGES", "1000"));
+    let seed = setting("PPSW_MIME_SEED", "0");
+    let count = setting("PPSW_MIME_MESSAGES", "1000");
     let output = Command::new("python3").args(["-c", SCRIPT, &seed, &count]).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let lines = String::from_utf8(output.stdout).unwrap();

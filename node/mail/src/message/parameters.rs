@@ -48,7 +48,8 @@ pub(super) fn read(value: &[u8]) -> [Vec<Parameter>; 3] {
         let Some(at) = parameter.iter().position(|token| *token == Token::Byte(b'=')) else {
             continue;
         };
-        let (name, text) = (name(&parameter[..at]), text(&parameter[at + 1..]));
+        let name = name(&parameter[..at]);
+        let text = text(&parameter[at + 1..]);
         let Some((name, suffix)) = name.split_once('*') else {
             if let Some(variant) = variant(&name, &parameter[at + 1..], &text) {
                 variants.push((name.clone(), String::from_utf8_lossy(&variant).into_owned()));
@@ -145,7 +146,8 @@ fn name(tokens: &[Token<'_>]) -> String {
 /// Returns a value without its quotes. Gaps within it stay, because programs that forget the quotes
 /// mean them, as in `name=setup (1).exe`.
 fn text(tokens: &[Token<'_>]) -> Vec<u8> {
-    let (mut text, mut end) = (Vec::new(), 0);
+    let mut text = Vec::new();
+    let mut end = 0;
     for token in tokens.iter().skip_while(|token| matches!(token, Token::Gap(_))) {
         match token {
             Token::Gap(gap) => {

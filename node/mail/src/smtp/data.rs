@@ -368,7 +368,8 @@ mod tests {
         let long = "x".repeat(2 * BLOCK_BYTES);
         let input = format!("\na\n.\n..b\r\n{long}\n{long}\r\n.\r\n\n");
         for size in 1..=input.len() {
-            let (mut reader, mut out) = (ContentReader::chunks(LineEnds::Refuse), Vec::new());
+            let mut reader = ContentReader::chunks(LineEnds::Refuse);
+            let mut out = Vec::new();
             input.as_bytes().chunks(size).for_each(|chunk| _ = reader.read(chunk, &mut out));
             reader.finish(&mut out);
             assert!(!reader.has_bare_line_ends());
@@ -407,7 +408,8 @@ mod tests {
             }
             // The output has no bare line end, whatever the input was.
             if !bare || normalise {
-                let (mut again, mut same) = (ContentReader::chunks(LineEnds::Refuse), Vec::new());
+                let mut again = ContentReader::chunks(LineEnds::Refuse);
+                let mut same = Vec::new();
                 again.read(&out, &mut same);
                 again.finish(&mut same);
                 prop_assert_eq!(same, out);

@@ -308,7 +308,8 @@ mod tests {
     async fn only_domains_with_a_key_sign() {
         for domain in ["y.example", "example", "xx.example", ""] {
             let (mut body, form) = (Pieces(MESSAGE, 9), Form::default());
-            let (signer, shared) = (Signer::Dkim(domain, &[]), SharedHash::default());
+            let signer = Signer::Dkim(domain, &[]);
+            let shared = SharedHash::default();
             let fields = sign(&ring(), signer, &mut body, form, &shared, UnixMs(0)).await;
             assert_eq!(fields.unwrap(), "");
         }

@@ -271,7 +271,8 @@ impl Caller {
         let rival = tries.rival(&first, |host| self.down.is_down(host.address).is_none());
         let Some(rival) = rival.filter(|_| may_race) else { return (first, None, permit) };
         let limit = question.options.connect.unwrap_or(question.options.time);
-        let (ends, rival_ends) = ((None, first.address), (None, rival.address));
+        let ends = (None, first.address);
+        let rival_ends = (None, rival.address);
         let raced = match self.pool.has(rival.address) {
             true => None,
             false => Some(race(&self.connector, ends, rival_ends, limit).await),
@@ -299,7 +300,8 @@ impl Caller {
             random: question.options.random,
             time: question.options.time,
         };
-        let (destination, sender) = (question.destination, question.reverse_path);
+        let destination = question.destination;
+        let sender = question.reverse_path;
         let line = match ConnectionKey::new(connector, destination, host, None, sender) {
             Ok(line) => line,
             Err(error) => return later(error.to_string()),

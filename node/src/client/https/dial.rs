@@ -53,7 +53,8 @@ impl HttpsFetcher {
             .map_err(|_| FetchError::Unusable(format!("{host:?} is not a valid server name")))?;
         let ways = self.ways(url, deadline).await?;
         let connect_by = deadline.min(Instant::now() + self.fetch_limits.connect);
-        let (name, work) = (&name, &work);
+        let name = &name;
+        let work = &work;
         let mut attempts = Vec::new();
         for way in &ways {
             attempts.push(async move {

@@ -253,7 +253,8 @@ impl HttpsFetcher {
         known: Option<&Validators>,
         deadline: Instant,
     ) -> Result<Fetched, FetchError> {
-        let (tls, url) = (self.trust(&source.ca_pem)?, source.url.as_url());
+        let tls = self.trust(&source.ca_pem)?;
+        let url = source.url.as_url();
         let fetch = |mut connection: Connection| async move {
             let response =
                 self.ask(&mut connection, request(url, source, known)?, deadline).await?;

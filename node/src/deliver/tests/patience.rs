@@ -196,7 +196,8 @@ async fn deliveries_are_recorded_before_the_next_transaction() {
 async fn message_goes_only_to_a_host_whose_size_limit_allows_it() {
     let start = |ehlo| Server::start(Script { ehlo, ..Script::default() });
     let small = start("250-here\r\n250 SIZE 999").await;
-    let (fence, mail) = (Switch::default(), Mail { size: 1_000, ..Mail::default() });
+    let fence = Switch::default();
+    let mail = Mail { size: 1_000, ..Mail::default() };
     let there = destination(&[&small], Protocol::Smtp);
     let sent = transmit(&transmitter(), &there, &mail, &["a@y"], BODY, &fence).await;
     let RecipientResult::Failed(why) = &sent[0].answer else { panic!("{:?}", sent[0].answer) };

@@ -36,7 +36,8 @@ fn table(routes: &[(&str, Vec<Target>)]) -> Table {
 async fn spellings_of_an_address_get_one_copy() {
     let server = good().await;
     let there = destination(&[&server], Protocol::Smtp);
-    let (quoted, plain) = ("\"a..b\"@one", "a..b@one");
+    let quoted = "\"a..b\"@one";
+    let plain = "a..b@one";
     let setting = Setting::new(table(&[
         (quoted, vec![deliver_to(quoted, &there)]),
         ("alias@one", vec![deliver_to(plain, &there), deliver_to(quoted, &there)]),

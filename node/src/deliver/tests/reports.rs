@@ -248,7 +248,8 @@ async fn no_report_has_a_forgers_text_or_a_private_address() {
         };
         setting.until("all are tried", || batch.iter().all(is_tried)).await;
     }
-    let (outcomes, taken) = (setting.outcomes(), with_dsn.complete());
+    let outcomes = setting.outcomes();
+    let taken = with_dsn.complete();
     for (number, case) in &cases {
         let own = outcomes.iter().filter(|outcome| outcome.message == id(*number));
         let reports: Vec<&Created> = own.flat_map(|outcome| &outcome.creates).collect();

@@ -124,7 +124,8 @@ async fn host_with_smtputf8_is_asked_before_mail_that_needs_it_fails() {
 #[tokio::test]
 async fn store_without_smtputf8_gets_all_mail_for_its_mailboxes() {
     let mail = Mail { sender: "pelé@x".into(), ..flagged() };
-    let (rcpts, body) = (["a@y", "b+grüße@y", "pelé+a@y"], "Subject: Grüße\r\n\r\n");
+    let rcpts = ["a@y", "b+grüße@y", "pelé+a@y"];
+    let body = "Subject: Grüße\r\n\r\n";
     for is_content_filter in [false, true] {
         let server = Server::start(Script::default()).await;
         let mut there = destination(&[&server], Protocol::Smtp);

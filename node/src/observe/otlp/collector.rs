@@ -55,7 +55,8 @@ impl Collector {
     pub(super) fn new(address: &str, dialler: Arc<dyn Dialler>) -> Result<Self, AddressError> {
         let connector = service_fn(move |uri: Uri| {
             let dialler = Arc::clone(&dialler);
-            let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or_default());
+            let host = uri.host().unwrap_or_default();
+            let port = uri.port_u16().unwrap_or_default();
             let server = format!("{host}:{port}");
             async move { dial(&*dialler, &server, REQUEST_TIMEOUT).await.map(TokioIo::new) }
         });

@@ -275,7 +275,8 @@ impl Credentials {
         } else {
             let password = self.password.as_slice();
             let request = dovecot::Request { service, client, server, user: &user, password };
-            let (dialler, realm) = (front.filters.dialler(), &options.saslauthd_realm);
+            let dialler = front.filters.dialler();
+            let realm = &options.saslauthd_realm;
             let check = || async {
                 match &options.saslauthd {
                     Some(path) => saslauthd::check(dialler, path, realm, &request).await,

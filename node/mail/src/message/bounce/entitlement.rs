@@ -6,7 +6,7 @@
 
 use ppsw_base::{AuthResult, Envelope, FilterVerdict, Ret, TlsDemand};
 
-/// What a report is about: the words of `NOTIFY` (RFC 3461 §4.1).
+/// An event that can be reported. Each has a keyword in `NOTIFY` (RFC 3461 §4.1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     Success,

@@ -357,7 +357,8 @@ impl Connector for SilentSix {}
 
 #[tokio::test]
 async fn silent_family_does_not_use_up_the_time() {
-    let (mut bench, server) = (Bench::new(), refusing().await);
+    let mut bench = Bench::new();
+    let server = refusing().await;
     bench.caller = Caller::new(Arc::new(SilentSix), bench.clock.clone(), "us.example".into());
     let mut there = at(&[&server]);
     there.hosts[0].addresses.insert(0, Ipv6Addr::LOCALHOST.into());
