@@ -21,7 +21,7 @@ use tonic::{
 
 use crate::{
     pki::{self, Peer, Role},
-    state::State,
+    state::{State, operate::Wanted},
 };
 
 /// Metadata key that marks the refusal of a removed node.
@@ -215,6 +215,14 @@ impl Guard {
         }
         Ok(())
     }
+}
+
+/// Lets only administrators send mail to another address. Whoever can do that can read it.
+pub(crate) fn may_want(role: Role, wanted: &Wanted) -> Result<(), Status> {
+    if role != Role::Admin && wanted.verb.new_address().is_some() {
+        return Err(wrong_role(&[Role::Admin], role));
+    }
+    Ok(())
 }
 
 /// The refusal of a caller with the wrong role. `ppswctl` replaces "this command" by its name.

@@ -165,3 +165,6 @@ const _: () = assert!(BLOB_CHUNK_BYTES < MESSAGE_BYTES_MAX);
 const _: () = assert!(VERSION_FILES_MAX * (PATH_BYTES_MAX + 50) < MESSAGE_BYTES_MAX);
 const _: () = assert!(PREPARE_TIMEOUT.as_secs() < PREPARED_LIFETIME.as_secs());
 const _: () = assert!(PREPARED_LIFETIME.as_secs() < BLOB_IDLE_MAX.as_secs());
+
+/// Addresses, and messages, that one node reports of its quarantine.
+pub const QUARANTINE_LISTED_MAX: usize = 2_000;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use ppsw_base::{
-    Envelope, MessageId, NodeId, Origin, PartitionId, Recipient, Ret, TlsDemand, UnixMs,
+    Envelope, MessageId, NodeId, Origin, Owner, PartitionId, Recipient, Ret, TlsDemand, UnixMs,
 };
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{read_reason, write_reason};
@@ -226,14 +226,19 @@ fn write_envelope(envelope: &Envelope) -> pb::Envelope {
         quarantine: _,
         tls,
         provenance,
+        sender_owner,
+        // An attempt creates reports and copies for lists, which have no login and no rules.
+        user_owner: _,
+        replaced: _,
     } = envelope.clone();
     let recipients = recipients
         .into_iter()
-        .map(|Recipient { address, notify, original, given }| pb::EnvelopeRecipient {
+        .map(|Recipient { address, notify, original, given, owner }| pb::EnvelopeRecipient {
             address,
             notify,
             original,
             given,
+            owner: owner.stored(),
         })
         .collect();
     pb::Envelope {
@@ -252,6 +257,7 @@ fn write_envelope(envelope: &Envelope) -> pb::Envelope {
         received_count,
         requires_tls: tls == TlsDemand::Required,
         provenance: provenance.map(|provenance| encode_provenance(provenance).into()),
+        sender_owner: sender_owner.stored(),
     }
 }
 
@@ -266,6 +272,7 @@ fn read_envelope(envelope: pb::Envelope) -> Result<Envelope, String> {
             notify: r.notify,
             original: r.original,
             given: r.given,
+            owner: Owner::read(r.owner.as_deref()),
         })
         .collect();
     Ok(Envelope {
@@ -284,6 +291,9 @@ fn read_envelope(envelope: pb::Envelope) -> Result<Envelope, String> {
         quarantine: None,
         tls: if envelope.requires_tls { TlsDemand::Required } else { TlsDemand::Published },
         provenance,
+        sender_owner: Owner::read(envelope.sender_owner.as_deref()),
+        user_owner: Owner::Unrecorded,
+        replaced: Vec::new(),
     })
 }
 
@@ -337,6 +347,7 @@ mod tests {
             sender: "x@example.org".to_owned(),
             recipients: vec![Recipient {
                 address: "y@example.org".to_owned(),
+                owner: Owner::read(Some("y@example.org/7")),
                 ..Recipient::default()
             }],
             origin: Origin { personality: "local".to_owned(), ..Origin::default() },

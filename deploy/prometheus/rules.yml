@@ -567,6 +567,14 @@ groups:
           summary: "results of attempts could be recorded nowhere at {{ $labels.instance }}"
           description: "Each of these messages will be delivered again."
           runbook_url: https://ppswitch.example/docs/runbook.md#ppswoutcomeslost
+      - alert: PpswMailWaitsForLeavers
+        expr: increase(ppsw_owner_changed_deferrals_total[6h]) > 0 or (ppsw_owner_changed_deferrals_total unless max_over_time(ppsw_owner_changed_deferrals_total[10m] offset 6h))
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has mail for people whose addresses have passed to others"
+          description: "If these people have not really left, restore them before their mail expires."
+          runbook_url: https://ppswitch.example/docs/runbook.md#ppswmailwaitsforleavers
       - alert: PpswMessageHeldForCrashes
         expr: increase(ppsw_crash_holds_total[1h]) > 0 or (ppsw_crash_holds_total unless max_over_time(ppsw_crash_holds_total[10m] offset 1h))
         labels:

@@ -514,6 +514,16 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: 'ALERTS{alertname="PpswOutcomesLost",alertstate="firing",instance="a",severity="warning"}', value: 1 }
+  - name: "PpswMailWaitsForLeavers: the first deferral counts, for six hours"
+    interval: 1m
+    input_series:
+      - { series: 'ppsw_owner_changed_deferrals_total{instance="a"}', values: _x10 1x420 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertname="PpswMailWaitsForLeavers",alertstate="firing"}', eval_time: 400m, exp_samples: [] }
+      - expr: 'ALERTS{alertname="PpswMailWaitsForLeavers",alertstate="firing"}'
+        eval_time: 15m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="PpswMailWaitsForLeavers",alertstate="firing",instance="a",severity="warning"}', value: 1 }
   - name: "PpswMessageHeldForCrashes: the first one counts, for an hour"
     interval: 1m
     input_series:

@@ -618,7 +618,7 @@ pub(crate) enum UserCommand {
     },
     /// Move a person's choices, passwords, tokens, rights and list memberships to a new name.
     ///
-    /// Add the new name to your user tables first.
+    /// Add the new name to your user tables first. To undo a rename, swap the two names.
     Rename {
         /// The name that the person has had so far.
         #[arg(value_parser = NonEmpty::new())]
@@ -626,6 +626,9 @@ pub(crate) enum UserCommand {
         /// Their new name.
         #[arg(value_parser = NonEmpty::new())]
         new: String,
+        /// Rename although the new name has had mail, or has rights, lists or a lock.
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         options: UserChange,
     },

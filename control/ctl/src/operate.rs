@@ -64,6 +64,7 @@ pub(crate) async fn operate(
         by: String::new(),
         all: selection.all,
         rejection: None,
+        only_quarantined: false,
     };
     // These commands cannot be undone.
     let needs_confirmation =

@@ -30,8 +30,8 @@ pub(crate) async fn run(
         UserCommand::Unlock { user } => unlock(admin, user, as_json).await,
         UserCommand::List => list(admin, as_json).await,
         UserCommand::Show { user } => person::show(admin, user, as_json).await,
-        UserCommand::Rename { old, new, options } => {
-            let change = Change::Rename(RenameUser { old_name: old, new_name: new });
+        UserCommand::Rename { old, new, force, options } => {
+            let change = Change::Rename(RenameUser { old_name: old, new_name: new, force });
             person::change(admin, change, options, as_json).await
         }
         UserCommand::Remove { user, options } => {

@@ -13,6 +13,7 @@ use super::{
     operate, pages, queue, search, standing, tables, users, view, watch,
 };
 use crate::{
+    access,
     context::Context,
     hooks::Recall,
     import, limits,
@@ -93,10 +94,11 @@ impl Admin for Service {
         request: Request<pb::OperateRequest>,
     ) -> Result<Response<Self::OperateStream>, Status> {
         let by = caller(&request);
+        let role = peer(&request)?.role;
         let request = pb::OperateRequest { by, ..request.into_inner() };
         // Checked here, so that a mistake causes one error instead of one for each node.
         self.0.filter(request.filter.clone())?;
-        Wanted::new(&request)?;
+        access::may_want(role, &Wanted::new(&request)?)?;
         let nodes = self.asked(request.filter.as_ref())?;
         let pages = operate::everywhere(&self.0, nodes, request);
         Ok(Response::new(pages.map(Ok).boxed()))
@@ -120,6 +122,9 @@ impl Admin for Service {
         request: Request<pb::AddStandingRequest>,
     ) -> Result<Response<pb::StandingRule>, Status> {
         let by = caller(&request);
+        if let Some(order) = &request.get_ref().order {
+            access::may_want(peer(&request)?.role, &Wanted::new(order)?)?;
+        }
         standing::add(&self.0, by, request.into_inner()).await.map(Response::new)
     }
 

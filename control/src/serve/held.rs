@@ -88,6 +88,7 @@ pub(crate) async fn apply(
         by: wanted.by.clone(),
         reason: wanted.reason.clone(),
         rejection,
+        only_quarantined: wanted.verb == Verb::ReleaseQuarantined,
         ..pb::OperateRequest::default()
     };
     Wanted::new(&request).map_err(|status| status.message().to_owned())?;

@@ -68,7 +68,7 @@ pub(super) fn here(
 ) -> impl Stream<Item = pb::OperatePage> + Send + 'static {
     let Wanted { verb, by, reason } = &wanted;
     tracing::info!(?verb, by, reason, "operator changes messages");
-    if matches!(verb, Verb::Retry | Verb::Release) {
+    if matches!(verb, Verb::Retry | Verb::Release | Verb::ReleaseQuarantined) {
         context.hooks.forget_hosts();
     }
     let led = context.led();

@@ -1,17 +1,20 @@
 //! Lists held spam by its recipients. The work does not depend on the mail of other people.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use ppsw_base::{MessageId, NodeId};
+use ppsw_base::{MessageId, NodeId, Recipient};
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{Partition, QueuedMessage, quarantine_key};
 use tokio::{task::yield_now, time::timeout};
 
-use crate::{context::Context, limits};
+use crate::{
+    context::Context,
+    limits::{self, QUARANTINE_LISTED_MAX as LISTED_MAX},
+};
 
-/// Addresses, and messages, that one node reports.
-const LISTED_MAX: usize = 2_000;
+/// Recipients without an owner that are listed of one message.
+const GROUPS_MAX: usize = 3;
 
 /// Recipients that are decoded before other tasks may run.
 const RECIPIENTS_AT_ONCE: usize = 1_000;
@@ -98,13 +101,17 @@ async fn search(partitions: &[Partition], request: &pb::QuarantineRequest) -> pb
             reply.addresses.extend(partition.spam_recipients(prefix, room));
         }
     }
+    if let Some(last) = &request.after {
+        let later = partitions.iter().flat_map(|it| it.spam_recipients_after(last, LISTED_MAX));
+        reply.addresses.extend(BTreeSet::from_iter(later).into_iter().take(LISTED_MAX));
+    }
     reply.more = found.len().max(reply.addresses.len()) >= LISTED_MAX;
     found.sort_unstable_by_key(|(id, ..)| Reverse(*id));
     found.truncate(LISTED_MAX);
     let mut decoded = 0;
     for (id, partition, address) in found {
         let Some(message) = partition.get(id) else { continue };
-        reply.messages.extend(items(&message, Some(address)).pop());
+        reply.messages.extend(items(&message, Some(address)));
         decoded += message.recipients.len();
         if decoded >= RECIPIENTS_AT_ONCE {
             decoded = 0;
@@ -114,23 +121,25 @@ async fn search(partitions: &[Partition], request: &pb::QuarantineRequest) -> pb
     reply
 }
 
-/// Describes a message for each recipient in whose quarantine it is, or `only` for one address.
+/// Describes a message for each recipient in whose quarantine it is, or for those under `only`.
 fn items(message: &QueuedMessage, only: Option<&str>) -> Vec<pb::HeldSpam> {
     let envelope = &message.envelope;
     let Some(hold) = envelope.quarantine.as_ref().filter(|_| message.is_held_as_spam()) else {
         return Vec::new();
     };
-    let item = |recipient: &String| pb::HeldSpam {
+    let item = |recipient: &Recipient| pb::HeldSpam {
         id: message.id.to_string(),
-        recipient: recipient.clone(),
+        recipient: recipient.address.clone(),
+        owner: recipient.owner.stored(),
         received_ms: envelope.received.0,
         sender: envelope.sender.clone(),
         author: envelope.provenance.as_ref().map(|it| it.author.clone()).unwrap_or_default(),
         reason: hold.reason.clone(),
     };
     let open = message.recipients.iter().filter(|attempt| attempt.is_open());
-    open.map(|attempt| &attempt.recipient.address)
-        .filter(|address| only.is_none_or(|only| quarantine_key(address) == only))
-        .map(item)
-        .collect()
+    let recipients = open.map(|attempt| &attempt.recipient);
+    let Some(only) = only else { return recipients.map(item).collect() };
+    // A person gets one copy, however many of their addresses the sender has used.
+    let most = if only.is_empty() { GROUPS_MAX } else { 1 };
+    recipients.filter(|it| quarantine_key(it) == only).take(most).map(item).collect()
 }

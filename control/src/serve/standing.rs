@@ -108,7 +108,7 @@ fn checked(order: pb::OperateRequest, context: &Context) -> Result<pb::OperateRe
     Filter::known(filter.clone(), context.now())?;
     let order = pb::OperateRequest { filter: Some(filter.clone()), ..order };
     let wanted = Wanted::new(&order)?;
-    if matches!(wanted.verb, Verb::Retry | Verb::Release) {
+    if matches!(wanted.verb, Verb::Retry | Verb::Release | Verb::ReleaseQuarantined) {
         return Err(Status::invalid_argument(
             "expected hold, bounce, drop or redirect: a standing rule cannot use other verbs",
         ));

@@ -31,6 +31,8 @@ pub enum Verb {
     Hold,
     /// Releases a held message and makes it due now.
     Release,
+    /// The same, unless an operator holds the message.
+    ReleaseQuarantined,
     /// Sends recipients a copy of a message that is held as spam. It stays held for the others.
     ReleaseCopy,
     /// Sends that copy to another address, because theirs has changed since the message arrived.
@@ -59,6 +61,7 @@ impl Wanted {
         let verb = match request.verb() {
             pb::QueueVerb::Retry => Verb::Retry,
             pb::QueueVerb::Hold => Verb::Hold,
+            pb::QueueVerb::Release if request.only_quarantined => Verb::ReleaseQuarantined,
             pb::QueueVerb::Release => Verb::Release,
             pb::QueueVerb::ReleaseCopy if to.is_empty() => Verb::ReleaseCopy,
             pb::QueueVerb::ReleaseCopy => Verb::ReleaseCopyTo { to: address(to)? },
@@ -96,7 +99,10 @@ impl Verb {
         match self {
             Self::Retry => "retried",
             Self::Hold => "held",
-            Self::Release | Self::ReleaseCopy | Self::ReleaseCopyTo { .. } => "released",
+            Self::Release
+            | Self::ReleaseQuarantined
+            | Self::ReleaseCopy
+            | Self::ReleaseCopyTo { .. } => "released",
             Self::Bounce | Self::Reject { .. } | Self::Expire => "bounced",
             Self::Drop | Self::ExpireSilently => "dropped",
             Self::Redirect { .. } => "redirected",
@@ -109,7 +115,7 @@ impl Verb {
         let verb = match self {
             Self::Retry => pb::QueueVerb::Retry,
             Self::Hold => pb::QueueVerb::Hold,
-            Self::Release => pb::QueueVerb::Release,
+            Self::Release | Self::ReleaseQuarantined => pb::QueueVerb::Release,
             Self::ReleaseCopy => pb::QueueVerb::ReleaseCopy,
             Self::ReleaseCopyTo { to } => return (pb::QueueVerb::ReleaseCopy, to.clone()),
             Self::Bounce | Self::Reject { .. } | Self::Expire => pb::QueueVerb::Bounce,
@@ -122,7 +128,16 @@ impl Verb {
     /// Whether the verb applies to single recipients instead of whole messages.
     #[must_use]
     pub const fn is_about_recipients(&self) -> bool {
-        !matches!(self, Self::Retry | Self::Hold | Self::Release)
+        !matches!(self, Self::Retry | Self::Hold | Self::Release | Self::ReleaseQuarantined)
+    }
+
+    /// Returns the address to which the verb sends mail instead of its recipients.
+    #[must_use]
+    pub fn new_address(&self) -> Option<&str> {
+        match self {
+            Self::Redirect { to } | Self::ReleaseCopyTo { to } => Some(to),
+            _ => None,
+        }
     }
 }
 

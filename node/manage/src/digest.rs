@@ -1,13 +1,19 @@
-//! Tells users once a day about the new mail in their quarantine, if they have asked for that.
+//! Tells users once a day about the new mail in their quarantine, if they or the site want that.
 
-use std::ops::Range;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use ppsw_base::{levels::QUARANTINE_LEVEL, units::counted};
-use ppsw_control::versions::NewLines;
+use ppsw_control::{limits::QUARANTINE_LISTED_MAX, versions::NewLines};
 use ppsw_policy::{
     Configuration,
+    accounts::Account,
     tables::line::{self, Kind},
 };
+use ppsw_proto::control::QuarantineRequest;
+use tokio::task::coop::consume_budget;
 
 use crate::{
     document::Document,
@@ -40,6 +46,13 @@ struct Progress {
     next: Option<String>,
 }
 
+/// Somebody who wants a digest.
+struct Reader {
+    account: Account,
+    /// The addresses under which their spam is held, if these are known already.
+    addresses: Option<BTreeSet<String>>,
+}
+
 /// Sends the digests that are due. One node should call this now and then.
 pub async fn send_digests(site: &Site) {
     if let Err(error) = send_all(site).await {
@@ -60,21 +73,21 @@ async fn send_all(site: &Site) -> Result<(), PageError> {
         Some(saved) => Progress { period: saved.period.end..due, next: None },
         None => Progress { period: due.saturating_sub(DAY_MS)..due, next: None },
     };
-    let mut accounts = configuration.accounts_with("digest=yes");
-    if accounts.is_empty() && next.is_none() {
+    let mut readers = readers(site, &configuration).await?;
+    if readers.is_empty() && next.is_none() && !configuration.options().quarantine_digest {
         return Ok(());
     }
-    accounts.retain(|account| Some(account.key()) >= next);
-    accounts.sort_by_cached_key(|account| account.key());
+    readers.retain(|key, _| Some(key) >= next.as_ref());
     // Nothing is sent unless the progress can be saved, or each call would send it again.
     let mut unsaved = BATCH;
-    for account in &accounts {
-        let progress = Progress { period: period.clone(), next: Some(account.key()) };
+    for (key, Reader { account, addresses }) in readers {
+        let progress = Progress { period: period.clone(), next: Some(key) };
         if unsaved >= BATCH {
             progress.save(site).await?;
             unsaved = 0;
         }
-        match send(&Quarantine { site, configuration: &configuration, account }, &period).await {
+        let quarantine = Quarantine { site, configuration: &configuration, account: &account };
+        match send(&quarantine, addresses, &period).await {
             Ok(is_sent) => unsaved += usize::from(is_sent),
             Err(error) => {
                 progress.save(site).await?;
@@ -83,6 +96,57 @@ async fn send_all(site: &Site) -> Result<(), PageError> {
         }
     }
     Progress { period, next: None }.save(site).await
+}
+
+/// Returns the people who want a digest, by the keys of their accounts.
+async fn readers(
+    site: &Site,
+    configuration: &Configuration,
+) -> Result<BTreeMap<String, Reader>, PageError> {
+    let mut readers = BTreeMap::new();
+    if !configuration.options().quarantine_digest {
+        for account in configuration.accounts_with("digest=yes") {
+            readers.insert(account.key(), Reader { account, addresses: None });
+        }
+        return Ok(readers);
+    }
+    // No table need list the users, so the quarantine itself says who has any spam.
+    for address in held_addresses(site).await? {
+        consume_budget().await;
+        for account in configuration.accounts_behind(&address) {
+            let record = account.record(configuration.tables()).unwrap_or_default();
+            if configuration.wants_digest(&record) {
+                let reader = Reader { account, addresses: None };
+                let reader = readers.entry(reader.account.key()).or_insert(reader);
+                reader.addresses.get_or_insert_default().insert(address.clone());
+            }
+        }
+    }
+    Ok(readers)
+}
+
+/// Returns all addresses under which spam is held.
+async fn held_addresses(site: &Site) -> Result<Vec<String>, PageError> {
+    let mut all: Vec<String> = Vec::new();
+    loop {
+        let after = Some(all.last().cloned().unwrap_or_default());
+        let request = QuarantineRequest { after, ..<_>::default() };
+        let (found, is_complete) = site.cluster.quarantine(request).await;
+        if !is_complete {
+            return Err(no_leader());
+        }
+        // Beyond the limit, the reply of one node may have gaps that another one's does not show.
+        let sorted = BTreeSet::from_iter(found.addresses);
+        let is_last = sorted.len() < QUARANTINE_LISTED_MAX;
+        all.extend(sorted.into_iter().take(QUARANTINE_LISTED_MAX));
+        if is_last {
+            return Ok(all);
+        }
+    }
+}
+
+fn no_leader() -> PageError {
+    PageError::Unavailable("a partition has no leader".to_owned())
 }
 
 /// Returns the latest time at which digests became due.
@@ -94,15 +158,22 @@ fn last_due(configuration: &Configuration, now_ms: u64) -> Option<u64> {
 }
 
 /// Returns whether there was anything to tell.
-async fn send(quarantine: &Quarantine<'_>, period: &Range<u64>) -> Result<bool, PageError> {
+async fn send(
+    quarantine: &Quarantine<'_>,
+    addresses: Option<BTreeSet<String>>,
+    period: &Range<u64>,
+) -> Result<bool, PageError> {
     let Quarantine { site, configuration, account } = quarantine;
     // The digest of a locked user might follow a thief's forwarding.
     if site.cluster.is_locked(account.name()) {
         return Ok(false);
     }
-    let mut listing = quarantine.list().await;
+    let mut listing = match addresses {
+        Some(addresses) => quarantine.list_at(addresses).await,
+        None => quarantine.list().await,
+    };
     if !listing.is_complete {
-        return Err(PageError::Unavailable("a partition has no leader".to_owned()));
+        return Err(no_leader());
     }
     listing.messages.retain(|message| period.contains(&message.received_ms));
     let Some(named) = listing.messages.chunks(NAMED_MAX).next() else { return Ok(false) };

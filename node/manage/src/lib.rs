@@ -53,6 +53,7 @@ mod subscribe;
 mod tokens;
 mod typed;
 mod undo;
+mod unrecorded;
 mod upload;
 mod users;
 mod validity;
@@ -120,6 +121,7 @@ pub fn router(site: Site) -> Router {
             "/manage/helpdesk/messages/{id}",
             get(help_desk::messages::page).post(help_desk::messages::operate),
         )
+        .route("/manage/helpdesk/spam", get(help_desk::spam::page).post(help_desk::spam::release))
         .route("/manage/helpdesk/users", get(help_desk::users::page).post(help_desk::users::change))
         .route(
             "/manage/helpdesk/create",

@@ -3,14 +3,14 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::join_all;
+use ppsw_base::Owner;
 use ppsw_control::Pattern;
 use ppsw_lists::Received;
-use ppsw_mail::AddrSpec;
 use ppsw_policy::{Configuration, accounts::Account};
 use ppsw_proto::control::{HeldSpam, QuarantineRequest};
 use tokio::time::timeout;
 
-use crate::{error::PageError, site::Site};
+use crate::{error::PageError, site::Site, unrecorded};
 
 /// Time to read the subjects of held messages. A list is useful without them.
 const SUBJECT_TIME: Duration = Duration::from_secs(2);
@@ -37,12 +37,33 @@ pub(crate) struct Listing {
     pub(crate) has_more: bool,
 }
 
-/// Returns the addresses at which a person gets mail, or did before a change of name.
-pub(crate) async fn all_addresses(configuration: &Configuration, account: &Account) -> Vec<String> {
-    let mut addresses = configuration.addresses_of(account).await;
-    addresses.extend(configuration.aliases_of(account));
-    addresses.extend(configuration.former_addresses(account));
+impl Listing {
+    /// Lists the spam that is held under some addresses. The queue files spam under the main
+    /// address of its owner, and under the empty address if it has none.
+    pub(crate) async fn at(
+        site: &Site,
+        addresses: BTreeSet<String>,
+        is_wanted: impl Fn(&HeldSpam) -> bool,
+    ) -> Self {
+        let request = QuarantineRequest { addresses: Vec::from_iter(addresses), ..<_>::default() };
+        let (found, is_complete) = site.cluster.quarantine(request).await;
+        let mut messages = found.messages;
+        messages.retain(is_wanted);
+        messages
+            .sort_by(|one, other| (other.received_ms, &other.id).cmp(&(one.received_ms, &one.id)));
+        Self { messages, is_complete, has_more: found.more }
+    }
+}
+
+/// Returns the main addresses that a person has had, which are those in their account ids.
+pub(crate) fn main_addresses(configuration: &Configuration, account: &Account) -> Vec<String> {
+    let mut addresses = configuration.former_addresses(account);
+    addresses.push(account.address().to_owned());
     addresses
+}
+
+pub(crate) fn owner(message: &HeldSpam) -> Owner {
+    Owner::read(message.owner.as_deref())
 }
 
 /// Returns the address that a mail program would show as the sender.
@@ -52,54 +73,25 @@ pub(crate) fn author(message: &HeldSpam) -> &str {
 
 impl Quarantine<'_> {
     pub(crate) async fn list(&self) -> Listing {
-        self.list_for(&all_addresses(self.configuration, self.account).await).await
+        let mut addresses = BTreeSet::from_iter(main_addresses(self.configuration, self.account));
+        let others = unrecorded::held_addresses(self).await;
+        addresses.extend(others.addresses);
+        let mut listing = self.list_at(addresses).await;
+        listing.is_complete &= others.is_complete;
+        listing.has_more |= others.has_more;
+        listing
     }
 
-    /// Asks first which spellings of the person's addresses have held mail, and then for that mail.
-    /// So the messages of namesakes in other domains are never read.
-    pub(crate) async fn list_for(&self, own: &[String]) -> Listing {
-        let request = QuarantineRequest { prefixes: self.prefixes(own), ..<_>::default() };
-        let (candidates, has_all_addresses) = self.site.cluster.quarantine(request).await;
-        let mut former = self.configuration.former_addresses(self.account);
-        let address = self.account.address();
-        former.extend(self.configuration.has_left(address).then(|| address.to_owned()));
-        let former = self.prefixes(&former);
-        let may_be_own = |address: &String| {
-            self.configuration.owner_of(address).is_some_and(|it| it.id() == self.account.id())
-                || former.iter().any(|prefix| address.starts_with(prefix))
-        };
-        let addresses =
-            BTreeSet::from_iter(candidates.addresses).into_iter().filter(may_be_own).collect();
-        let request = QuarantineRequest { addresses, ..<_>::default() };
-        let (found, is_complete) = self.site.cluster.quarantine(request).await;
-        let mut messages = found.messages;
-        messages.retain(|message| self.owns(message));
-        messages
-            .sort_by(|one, other| (other.received_ms, &other.id).cmp(&(one.received_ms, &one.id)));
-        messages.dedup_by(|one, other| one.id == other.id);
-        Listing {
-            messages,
-            is_complete: is_complete && has_all_addresses,
-            has_more: found.more || candidates.more,
-        }
-    }
-
-    /// Returns the beginnings of these addresses in any domain, with any suffix, and in quotes.
-    fn prefixes(&self, addresses: &[String]) -> Vec<String> {
-        let locals = addresses.iter().map(|it| AddrSpec::new(it).parts_or("").0.to_lowercase());
-        let locals: BTreeSet<String> = locals.collect();
-        let mut prefixes = Vec::new();
-        // Suffixes come last, because anybody can invent more of them than a reply holds.
-        for end in ['@', '"'].into_iter().chain(self.configuration.delimiters().chars()) {
-            for local in &locals {
-                prefixes.extend([format!("{local}{end}"), format!("\"{local}{end}")]);
-            }
-        }
-        prefixes
+    /// Lists only the person's spam that is held under these addresses.
+    pub(crate) async fn list_at(&self, addresses: BTreeSet<String>) -> Listing {
+        let mut listing = Listing::at(self.site, addresses, |message| self.owns(message)).await;
+        listing.messages.dedup_by(|one, other| one.id == other.id);
+        listing
     }
 
     fn owns(&self, message: &HeldSpam) -> bool {
-        self.configuration.owned_at(self.account, &message.recipient, message.received_ms)
+        let HeldSpam { recipient, received_ms, .. } = message;
+        self.configuration.is_owner(self.account, &owner(message), recipient, *received_ms)
     }
 
     /// Returns a message once for each of the person's addresses for which it is held.

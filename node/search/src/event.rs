@@ -2,7 +2,7 @@
 
 use std::{fmt, mem};
 
-use ppsw_base::MessageId;
+use ppsw_base::{MessageId, Owner};
 use serde::{Deserialize, Serialize};
 
 /// One event of a message: a line of `events.jsonl` or of the message history. It has only those
@@ -26,6 +26,19 @@ pub struct Event {
     pub sender: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub recipients: Vec<String>,
+    /// For each recipient, the address that the client has given, unless all are unchanged.
+    #[serde(skip_serializing_if = "is_default")]
+    pub given: Vec<String>,
+    /// The accepted recipients that a rule or a filter has taken away.
+    #[serde(skip_serializing_if = "is_default")]
+    pub replaced: Vec<String>,
+    /// Account ids. See [`Self::owners`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub accounts: Vec<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub sender_account: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub user_account: Option<String>,
     /// Address and port.
     #[serde(skip_serializing_if = "is_default")]
     pub client: String,
@@ -122,8 +135,25 @@ impl Event {
 
     /// Iterates over all recipients that the event names, with the addresses that they led to.
     pub fn all_addresses(&self) -> impl Iterator<Item = &String> {
-        let lists = [&self.recipients, &self.parents, &self.addresses].into_iter().flatten();
-        lists.chain([&self.address, &self.to]).chain(&self.recipient).filter(|it| !it.is_empty())
+        let lists = [&self.recipients, &self.replaced, &self.given, &self.parents, &self.addresses];
+        let single = [&self.address, &self.to].into_iter().chain(&self.recipient);
+        lists.into_iter().flatten().chain(single).filter(|it| !it.is_empty())
+    }
+
+    /// Iterates over the accepted or refused recipients whose owners were recorded.
+    pub fn owners(&self) -> impl Iterator<Item = (&String, Owner)> {
+        let addresses = self.recipients.iter().chain(&self.replaced).chain(&self.recipient);
+        addresses.zip(self.accounts.iter().map(|id| Owner::read(Some(id))))
+    }
+
+    #[must_use]
+    pub fn sender_owner(&self) -> Owner {
+        Owner::read(self.sender_account.as_deref())
+    }
+
+    #[must_use]
+    pub fn user_owner(&self) -> Owner {
+        Owner::read(self.user_account.as_deref())
     }
 
     /// Returns the part of the event that describes the client.

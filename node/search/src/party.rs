@@ -1,5 +1,6 @@
 //! Decides which mail is that of one person.
 
+use ppsw_base::Owner;
 use ppsw_mail::AddrSpec;
 
 use crate::{
@@ -29,6 +30,19 @@ impl Party {
         let mut ends = local.match_indices(|c| delimiters.contains(c));
         self.addresses.contains(&key)
             || ends.any(|(end, _)| self.addresses.contains(&format!("{}@{domain}", &local[..end])))
+    }
+
+    /// Whether an event names one of the person's addresses, or an account that has had one of them.
+    /// Only the history of that address can tell whether the account is really theirs.
+    #[must_use]
+    pub fn may_concern(&self, event: &Event) -> bool {
+        let is_known = |owner: Owner| owner.account().is_some_and(|id| self.owns(&id.address));
+        let is_from_inside = self.personalities.contains(&event.personality);
+        self.receives(event)
+            || self.has_sent(event)
+            || event.owners().any(|(_, owner)| is_known(owner))
+            || !self.users.is_empty() && is_known(event.user_owner())
+            || is_from_inside && is_known(event.sender_owner())
     }
 
     /// Whether an event names this person as a recipient.

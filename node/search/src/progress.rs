@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ppsw_base::UnixMs;
+use ppsw_base::{Owner, UnixMs};
 use ppsw_mail::{AddrSpec, message::date::rfc3339};
 
 use crate::event::{Event, Id, Kind};
@@ -51,6 +51,11 @@ pub struct Recipient {
     pub end: End,
     /// The addresses that it led to, if there are others than itself.
     pub led_to: BTreeMap<String, End>,
+    /// The address in RCPT that has led to it.
+    pub given: String,
+    pub owner: Owner,
+    /// An operator has given it another address.
+    pub is_redirected: bool,
 }
 
 /// How far the delivery to an address has come.
@@ -73,6 +78,8 @@ pub enum State {
     /// Given up, whether the sender was told or not.
     Bounced,
     Delivered,
+    /// Accepted, but then discarded, removed or replaced by a rule or a filter.
+    Replaced,
 }
 
 impl State {
@@ -83,11 +90,12 @@ impl State {
             Self::Deferred => "deferred",
             Self::Bounced => "bounced",
             Self::Delivered => "delivered",
+            Self::Replaced => "replaced",
         }
     }
 
     const fn is_final(self) -> bool {
-        matches!(self, Self::Bounced | Self::Delivered)
+        matches!(self, Self::Bounced | Self::Delivered | Self::Replaced)
     }
 }
 
@@ -104,6 +112,8 @@ impl MessageHistory {
         let mut progress = Progress::new(arrival);
         events.iter().for_each(|event| progress.add(event));
         let known = arrival.cloned().unwrap_or_default();
+        let mut recipients = progress.end();
+        add_facts_of_arrival(&mut recipients, &known);
         let sender = events.iter().find_map(|event| event.sender.clone());
         let received = match arrival {
             Some(arrival) => arrival.time.clone(),
@@ -117,7 +127,7 @@ impl MessageHistory {
             message_id: known.message_id,
             about: known.about,
             received,
-            recipients: progress.end(),
+            recipients,
             events,
         })
     }
@@ -127,6 +137,31 @@ impl MessageHistory {
         !self.recipients.is_empty()
             && self.recipients.iter().all(|recipient| recipient.end.state.is_final())
     }
+}
+
+/// Adds the owners and given addresses of the recipients, and then the replaced recipients.
+fn add_facts_of_arrival(recipients: &mut Vec<Recipient>, arrival: &Event) {
+    let mut owners = arrival.owners().map(|(_, owner)| owner);
+    for (number, recipient) in recipients.iter_mut().take(arrival.recipients.len()).enumerate() {
+        recipient.owner = owners.next().unwrap_or_default();
+        if let Some(given) = arrival.given.get(number) {
+            recipient.given.clone_from(given);
+        }
+    }
+    let end = End {
+        state: State::Replaced,
+        time: arrival.time.clone(),
+        host: String::new(),
+        reply: "accepted, and then redirected or discarded by the policy".to_owned(),
+    };
+    recipients.extend(arrival.replaced.iter().map(|address| Recipient {
+        address: address.clone(),
+        end: end.clone(),
+        led_to: BTreeMap::new(),
+        given: address.clone(),
+        owner: owners.next().unwrap_or_default(),
+        is_redirected: false,
+    }));
 }
 
 /// The time in an id.
@@ -173,6 +208,8 @@ struct Progress {
     accepted: Option<u32>,
     /// Number of the first new recipient, how many there are, and the number of the old one.
     expansions: Vec<(u32, u32, u32)>,
+    /// Indexes of the recipients that an operator has redirected.
+    redirected: BTreeSet<usize>,
     held: Option<End>,
     /// The last time that an operator gave recipients up.
     given_up: Option<End>,
@@ -310,6 +347,7 @@ impl Progress {
                         ends.retain(|_, end| end.state.is_final());
                     }
                 }
+                self.redirected.extend(&concerned);
                 self.by_address.entry(same(&event.to)).or_default().extend(concerned);
             }
             _ => {}
@@ -331,7 +369,7 @@ impl Progress {
                 ..End::default()
             })
         });
-        let recipients = self.recipients.into_iter().map(|(address, ends)| {
+        let recipients = self.recipients.into_iter().enumerate().map(|(index, (address, ends))| {
             // The latest of those with the first state.
             let end = ends
                 .values()
@@ -343,7 +381,9 @@ impl Progress {
             }
             let is_itself = ends.keys().all(|led| same(led) == same(&address));
             let led_to = if is_itself { BTreeMap::new() } else { ends };
-            Recipient { address, end, led_to }
+            let given = address.clone();
+            let is_redirected = self.redirected.contains(&index);
+            Recipient { address, end, led_to, given, owner: Owner::Unrecorded, is_redirected }
         });
         recipients.collect()
     }

@@ -77,6 +77,9 @@ fn arrival(event: &Event) -> String {
     };
     text += &origin(event);
     text += &addresses(&event.recipients);
+    if !event.replaced.is_empty() {
+        text += &format!(" (accepted{}, but changed by the policy)", addresses(&event.replaced));
+    }
     if event.discarded {
         text += ", and discarded";
     }

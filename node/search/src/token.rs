@@ -145,7 +145,8 @@ fn around(text: &[u8], at: usize) -> [Token; 2] {
     let local = &text[start.map_or(0, |start| start + 1)..at];
     let local = &local[..memchr3(b'+', b'-', b'_', local).unwrap_or(local.len())];
     let rest = &text[at + 1..];
-    let end = rest.iter().position(|byte| !is_plain(*byte) || *byte == b'@');
+    // In an account id, `/` and a time may follow the address.
+    let end = rest.iter().position(|byte| !is_plain(*byte) || matches!(byte, b'@' | b'/'));
     let domain = &rest[..end.unwrap_or(rest.len())];
     let domain = domain.strip_suffix(b".").unwrap_or(domain);
     // An international domain has two spellings, so all of them count as one.
@@ -172,6 +173,7 @@ mod tests {
         for (logged, asked) in [
             ("Anna+shop@A.example.", "anna@a.example"),
             ("anna-shop@a.example", "anna@a.example"),
+            ("anna@a.example/1700000000000", "anna@a.example"),
             ("anna@Bücher.example", "anna@xn--bcher-kva.example"),
             ("SEÁN@a.example", "seán@a.example"),
             ("\"a b@c\\\\\"@a.example", "\"a b@c\\\\\"@a.example"),

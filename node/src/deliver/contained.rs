@@ -261,6 +261,7 @@ async fn defer(
             cipher: "",
             verified: "",
             text: PANIC_TEXT,
+            discarded: false,
         };
         context.parts.log.deferred(&event, next_due);
     }

@@ -167,6 +167,7 @@ impl DeliveryContext {
                 cipher: &result.encryption.cipher,
                 verified: result.encryption.verified,
                 text: &result.text,
+                discarded: result.is_discarded,
             };
             for (host, text) in
                 result.others.iter().filter(|(host, text)| logged.insert((host.address, text)))

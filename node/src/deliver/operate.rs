@@ -52,13 +52,14 @@ impl Deliverer {
         let held = message.state == MessageState::Held;
         let lock = context.lock_of(&message.envelope.origin.authenticated).filter(|_| !held);
         if let Some((why, _)) = lock
-            && matches!(wanted.verb, Verb::Release | Verb::Retry)
+            && matches!(wanted.verb, Verb::Release | Verb::ReleaseQuarantined | Verb::Retry)
         {
             return Err(format!("{why}; unlock the user first (`ppswctl user unlock`)"));
         }
         match &wanted.verb {
             Verb::Hold if held => return Err("it is already held".to_owned()),
             Verb::Release
+            | Verb::ReleaseQuarantined
             | Verb::ReleaseCopy
             | Verb::ReleaseCopyTo { .. }
             | Verb::Reject { .. }
@@ -71,7 +72,11 @@ impl Deliverer {
             Verb::Retry if held => return Err("it is held; use `release`".to_owned()),
             Verb::Hold => done(replica.hold(id, OPERATE_TIMEOUT).await)?,
             Verb::Retry => done(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?,
-            Verb::Release => {
+            // Rules, filters and lists record why they hold a message.
+            Verb::ReleaseQuarantined if message.envelope.quarantine.is_none() => {
+                return Err("an operator holds it, so only an operator can release it".to_owned());
+            }
+            Verb::Release | Verb::ReleaseQuarantined => {
                 done(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?;
                 self.shared.containment().forgive(id);
             }

@@ -422,7 +422,7 @@ impl<'a> Expanded<'a> {
                     address,
                     notify: passed_notify(notify, success, envelope, ReturnPath::Plausible),
                     original: keeps.map(|parent| parent.original.clone()).unwrap_or_default(),
-                    given: String::new(),
+                    ..Recipient::default()
                 });
             }
         }

@@ -299,6 +299,9 @@ fn decided_results(attempted: &Attempted<'_>, plan: &Plan) -> Vec<Result> {
             }
         };
         let to = &decided.address.rcpt.address;
+        if status == Some(Status::OWNER_CHANGED) {
+            counter!("ppsw_owner_changed_deferrals_total").increment(1);
+        }
         let Some(judgement) = attempted.judge(to, answer, None, status) else { continue };
         let judgement = attempted.spare(plan, &decided.address, judgement, FoundBy::Routing);
         count(&judgement.verdict, "none");
@@ -344,6 +347,7 @@ fn sent_results(
         out.push(Result {
             router: delivery.destination.router.clone(),
             transport: delivery.destination.transport.clone(),
+            is_discarded: delivery.destination.protocol == Protocol::Discard,
             host: sent.host,
             time: sent.time,
             further: delivered && further,

@@ -64,6 +64,7 @@ pub(super) async fn release_copy(
         // The reader includes these fields.
         prepend: Bytes::new(),
         quarantine: None,
+        replaced: Vec::new(),
         ..original.clone()
     };
     if let Verb::ReleaseCopyTo { to } = &wanted.verb {

@@ -53,6 +53,8 @@ pub(crate) struct Result {
     pub(crate) reply: Option<Arc<ServerReply>>,
     pub(crate) router: String,
     pub(crate) transport: String,
+    /// Its router discards mail.
+    pub(crate) is_discarded: bool,
     pub(crate) host: Option<Candidate>,
     pub(crate) time: Duration,
     /// Whether an earlier address of the same transaction was delivered too.
@@ -80,6 +82,7 @@ impl Result {
             reply: None,
             router: String::new(),
             transport: String::new(),
+            is_discarded: false,
             host: None,
             time: Duration::ZERO,
             further: false,

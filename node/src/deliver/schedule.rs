@@ -477,6 +477,10 @@ fn describe_metrics() {
         "Connections opened to other mail servers, for deliveries and callouts."
     );
     describe_counter!(
+        "ppsw_owner_changed_deferrals_total",
+        "Deferrals of mail whose address has passed to another person since it was accepted."
+    );
+    describe_counter!(
         "ppsw_bounces_total",
         "Bounces, delay warnings and success reports that this node generated."
     );

@@ -62,7 +62,11 @@ pub(super) async fn obey(
             held
         }
         // Only a newer version can have created such a rule.
-        Verb::Retry | Verb::Release | Verb::ReleaseCopy | Verb::ReleaseCopyTo { .. } => {
+        Verb::Retry
+        | Verb::Release
+        | Verb::ReleaseQuarantined
+        | Verb::ReleaseCopy
+        | Verb::ReleaseCopyTo { .. } => {
             return None;
         }
     };

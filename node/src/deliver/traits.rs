@@ -18,7 +18,10 @@ use ppsw_policy::{
     dns::Dns,
     offline::changed_targets,
     retry::{DeliveryError, RULE_OTHERS, RULE_OURS, RetryRule},
-    route::{MessageContext, QueuedRecipient, Target, route_recipients, route_recipients_until},
+    route::{
+        Acceptance, MessageContext, QueuedRecipient, Target, route_recipients,
+        route_recipients_until,
+    },
 };
 use ppsw_proto::control as pb;
 use ppsw_spool::{
@@ -462,14 +465,14 @@ pub(crate) fn recipients_of<'a>(
     message: &'a QueuedMessage,
     numbers: &[u32],
 ) -> Vec<QueuedRecipient<'a>> {
-    numbers
-        .iter()
-        .map(|number| QueuedRecipient {
-            address: message
-                .recipients
-                .get(*number as usize)
-                .map_or("", |attempt| attempt.recipient.address.as_str()),
+    let received_ms = message.envelope.received.0;
+    let recipient_of = |number: &u32| {
+        let recipient = message.recipients.get(*number as usize).map(|attempt| &attempt.recipient);
+        QueuedRecipient {
+            address: recipient.map_or("", |it| &it.address),
             ancestors: message.ancestors(*number),
-        })
-        .collect()
+            accepted: recipient.map(|it| Acceptance { owner: &it.owner, received_ms }),
+        }
+    };
+    numbers.iter().map(recipient_of).collect()
 }

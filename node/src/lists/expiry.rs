@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use metrics::{describe_gauge, gauge};
-use ppsw_base::{Clock, FilterVerdict, MessageId, Quarantine, UnixMs};
+use ppsw_base::{Clock, FilterVerdict, MessageId, Owner, Quarantine, Recipient, UnixMs};
 use ppsw_control::{Plane, Verb, Wanted};
 use ppsw_policy::{Configuration, Options};
 use ppsw_spool::queue::{Partition, QueuedMessage};
@@ -116,7 +116,12 @@ fn is_backscatter(message: &QueuedMessage, configuration: &Configuration) -> boo
         return hold.is_spam || is_bad || hold.reason.starts_with(Quarantine::UNWANTED);
     }
     let mut open = message.recipients.iter().filter(|attempt| attempt.is_open());
-    hold.is_spam
-        && configuration.offers_quarantine()
-        && open.all(|attempt| configuration.owner_of(&attempt.recipient.address).is_some())
+    let has_owner = |recipient: &Recipient| match recipient.owner {
+        Owner::Account(_) => true,
+        Owner::Nobody => false,
+        Owner::Unrecorded | Owner::Redirected => {
+            configuration.owner_of(&recipient.address).is_some()
+        }
+    };
+    hold.is_spam && configuration.offers_quarantine() && open.all(|it| has_owner(&it.recipient))
 }

@@ -80,7 +80,7 @@ impl ListDeps {
         explanation: &str,
     ) -> Result<bool, String> {
         let (verb, done) = match decision {
-            Decision::Approve => (Verb::Release, "approved"),
+            Decision::Approve => (Verb::ReleaseQuarantined, "approved"),
             Decision::Discard => (Verb::Drop, "discarded"),
             Decision::Reject => (Verb::Reject { explanation: explanation.to_owned() }, "rejected"),
         };
@@ -115,6 +115,6 @@ impl ListDeps {
             _ if !self.may_reply_to(&AddrSpec::new(to).key()).await => return Ok(Some(Vec::new())),
             _ => Notice::expired(&list, to, subject, why),
         };
-        Ok(Some(vec![self.write(replica, &list, &notice).await?]))
+        Ok(Some(vec![self.write(replica, &list, &notice, message).await?]))
     }
 }

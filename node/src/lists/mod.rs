@@ -253,9 +253,11 @@ impl ListDeps {
         replica: &Arc<Replica>,
         list: &List<'_>,
         notice: &Notice,
+        about: &QueuedMessage,
     ) -> Result<Created, String> {
         let id = self.new_id()?;
-        let (envelope, content) = self.message(list, notice, id, self.clock.now());
+        let (mut envelope, content) = self.message(list, notice, id, self.clock.now());
+        about.envelope.address_to_sender(&mut envelope);
         derive(replica, id, envelope, &mut Whole(Some(content))).await
     }
 
@@ -325,6 +327,7 @@ impl Job<'_> {
         let old = &self.message.envelope;
         Envelope {
             sender: old.sender.clone(),
+            sender_owner: old.sender_owner.clone(),
             recipients: vec![Recipient {
                 address: self.list.other(ending),
                 ..Recipient::default()
@@ -346,7 +349,7 @@ impl Job<'_> {
     }
 
     async fn send(&mut self, notice: &Notice) -> Result<(), String> {
-        let created = self.parts().write(self.replica, &self.list, notice).await?;
+        let created = self.parts().write(self.replica, &self.list, notice, self.message).await?;
         self.made.push(created);
         Ok(())
     }

@@ -39,14 +39,24 @@ impl HistoryWriter {
         about: Option<MessageId>,
     ) {
         let time = self.time(envelope.received);
-        Line::begin(lines, &time, Kind::Arrival, &id.to_string(), entry)
-            .even_empty("sender", &envelope.sender)
+        let mut line = Line::begin(lines, &time, Kind::Arrival, &id.to_string(), entry);
+        line.even_empty("sender", &envelope.sender)
             .texts("recipients", envelope.recipients.iter().map(|to| &*to.address))
+            .texts("given", envelope.given_addresses().into_iter())
+            .texts("replaced", envelope.replaced.iter().map(|to| &*to.address))
+            .texts("accounts", envelope.logged_accounts().iter().map(String::as_str))
             .text("client", &envelope.origin.client)
             .text("client_name", &envelope.origin.client_name)
             .text("authenticated", &envelope.origin.authenticated)
             .text("message_id", &envelope.message_id_field)
             .text("about", &about.map(|id| id.to_string()).unwrap_or_default());
+        let senders =
+            [("sender_account", &envelope.sender_owner), ("user_account", &envelope.user_owner)];
+        for (name, owner) in senders {
+            if let Some(account) = owner.logged() {
+                line.even_empty(name, &account);
+            }
+        }
     }
 
     fn outcome(&self, lines: &mut Vec<u8>, entry: Entry, now: &str, outcome: &Outcome) {

@@ -205,7 +205,7 @@ impl Assessment {
                     sample.counts.partial = true;
                     return sample;
                 }
-                let recipient = QueuedRecipient { address, ancestors: Vec::new() };
+                let recipient = QueuedRecipient::new(address);
                 let case = Case { context, recipient, envelope: logged.envelope(address) };
                 self.check(&case, &mut sample).await;
             }

@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use ppsw_base::{Envelope, MutexExt as _, Origin, Provenance, Recipient, TlsDemand};
+use ppsw_base::{Envelope, MutexExt as _, Origin, Owner, Provenance, Recipient, TlsDemand};
 use ppsw_mail::{AddrSpec, message::TICKET_FIELD};
 
 /// The facts about a message that SMTP cannot carry through a filter.
@@ -18,6 +18,8 @@ pub(crate) struct Original {
     pub(crate) origin: Origin,
     pub(crate) provenance: Provenance,
     pub(crate) tls: TlsDemand,
+    pub(crate) user_owner: Owner,
+    pub(crate) sender_owner: Owner,
     sender: String,
     /// Each with the address that the sender has used for it.
     recipients: Vec<Recipient>,
@@ -30,6 +32,8 @@ impl Original {
             origin: envelope.origin.clone(),
             provenance: envelope.provenance.clone().unwrap_or_default(),
             tls: envelope.tls,
+            user_owner: envelope.user_owner.clone(),
+            sender_owner: envelope.sender_owner.clone(),
             sender: envelope.sender.clone(),
             recipients,
         }

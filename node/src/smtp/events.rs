@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use ppsw_base::{Envelope, MessageId, Recipient, SenderKind};
+use ppsw_base::{Envelope, MessageId, Owner, Recipient, SenderKind};
 use ppsw_mail::smtp::reply::Reply;
 use ppsw_policy::{Connection, Rewriting, Signing};
 
@@ -45,6 +45,20 @@ pub struct Rejection<'a> {
     pub reply: &'a Reply,
 }
 
+/// The mail that a refusal concerns.
+#[derive(Clone, Debug, Default)]
+pub struct RefusedMail<'a> {
+    /// For a message, the recipients that were accepted before.
+    pub recipients: &'a [Recipient],
+    /// Empty if the header has not arrived.
+    pub message_id: &'a str,
+    /// The account ids of `recipients`, or else of the one recipient of the refusal.
+    pub accounts: Vec<String>,
+    /// The owners of the sender and of the login.
+    pub sender_owner: Owner,
+    pub user_owner: Owner,
+}
+
 /// The decision whether an accepted message is signed.
 #[derive(Clone, Copy, Debug)]
 pub struct SigningNote<'a> {
@@ -74,14 +88,8 @@ pub trait Events: Send + Sync + 'static {
     fn arrival(&self, peer: &Peer<'_>, arrival: &Arrival<'_>);
     /// A command or message was refused with 4xx or 5xx, by a rule, a limit or an error.
     fn rejected(&self, peer: &Peer<'_>, rejection: &Rejection<'_>);
-    /// Like [`Self::rejected`], with the recipients that were accepted before, and the Message-ID if it is known.
-    fn rejected_for(
-        &self,
-        peer: &Peer<'_>,
-        rejection: &Rejection<'_>,
-        _recipients: &[Recipient],
-        _message_id: &str,
-    ) {
+    /// Like [`Self::rejected`], with the facts by which people find their mail.
+    fn rejected_for(&self, peer: &Peer<'_>, rejection: &Rejection<'_>, _mail: RefusedMail<'_>) {
         self.rejected(peer, rejection);
     }
     fn authentication_failed(&self, peer: &Peer<'_>, mechanism: &str, user: &str);

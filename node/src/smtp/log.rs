@@ -2,11 +2,12 @@
 
 use std::net::SocketAddr;
 
-use ppsw_base::Recipient;
 use ppsw_mail::smtp::reply::Reply;
 
-use super::{Arrival, Events, Peer, Rejection};
-use crate::observe::maillog::{ArrivalEvent, Client, MailLog, OperatorEvent, RejectionEvent};
+use super::{Arrival, Events, Peer, RefusedMail, Rejection};
+use crate::observe::maillog::{
+    Accounts, ArrivalEvent, Client, MailLog, OperatorEvent, RejectionEvent,
+};
 
 /// Maximum number of rewritten addresses that are logged for a message.
 const REWRITE_LOG_LINES_MAX: usize = 50;
@@ -40,23 +41,18 @@ impl Events for MailLog {
     }
 
     fn rejected(&self, peer: &Peer<'_>, rejection: &Rejection<'_>) {
-        self.rejected_for(peer, rejection, &[], "");
+        self.rejected_for(peer, rejection, RefusedMail::default());
     }
 
-    fn rejected_for(
-        &self,
-        peer: &Peer<'_>,
-        rejection: &Rejection<'_>,
-        recipients: &[Recipient],
-        message_id: &str,
-    ) {
+    fn rejected_for(&self, peer: &Peer<'_>, rejection: &Rejection<'_>, mail: RefusedMail<'_>) {
         self.rejected(RejectionEvent {
             peer: client(peer),
             stage: rejection.stage,
             sender: rejection.sender,
             recipient: rejection.recipient,
-            recipients: recipients.iter().map(|recipient| recipient.address.clone()).collect(),
-            message_id,
+            recipients: mail.recipients.iter().map(|recipient| recipient.address.clone()).collect(),
+            accounts: Accounts::new(mail.accounts, &mail.sender_owner, &mail.user_owner),
+            message_id: mail.message_id,
             reply: rejection.reply,
         });
     }

@@ -30,7 +30,7 @@ mod validity;
 mod wire;
 
 pub(crate) use auth::{Login, check_password};
-pub use events::{Arrival, Events, Peer, Rejection, SigningNote};
+pub use events::{Arrival, Events, Peer, RefusedMail, Rejection, SigningNote};
 pub use front_end::{Activity, FrontEnd, IsLocked, LockUser, Supports};
 pub use intake::{Arrived, Incoming, Intake};
 pub use listener::Listener;

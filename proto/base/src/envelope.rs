@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{Provenance, UnixMs};
+use crate::{Owner, Provenance, UnixMs};
 
 /// Origin of a message, for `Received`, logs and policy at delivery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,6 +57,41 @@ pub struct Envelope {
     pub tls: TlsDemand,
     /// `None` if a node of version 0.2.0 or older has accepted or rewritten the message.
     pub provenance: Option<Provenance>,
+    /// The owner of `sender`, for whom reports are meant.
+    pub sender_owner: Owner,
+    /// The account of the user who has logged in.
+    pub user_owner: Owner,
+    /// The recipients that were accepted, but which a rule or a filter has then discarded, removed
+    /// or replaced. They are kept only for the log.
+    pub replaced: Vec<Recipient>,
+}
+
+impl Envelope {
+    /// Records that a report or a notice about this message is meant for the person who has sent it,
+    /// and not for a later owner of their address.
+    pub fn address_to_sender(&self, notice: &mut Self) {
+        for recipient in &mut notice.recipients {
+            if recipient.address.eq_ignore_ascii_case(&self.sender) {
+                recipient.owner = self.sender_owner.clone();
+            }
+        }
+    }
+
+    /// Returns the account ids of `recipients` and `replaced` for the log, or none if one is unknown.
+    #[must_use]
+    pub fn logged_accounts(&self) -> Vec<String> {
+        let all = self.recipients.iter().chain(&self.replaced);
+        all.map(|recipient| recipient.owner.logged()).collect::<Option<_>>().unwrap_or_default()
+    }
+
+    /// Returns for each recipient the address that the sender has used, or none if all are unchanged.
+    #[must_use]
+    pub fn given_addresses(&self) -> Vec<&str> {
+        if self.recipients.iter().all(|recipient| recipient.given.is_empty()) {
+            return Vec::new();
+        }
+        self.recipients.iter().map(Recipient::as_given).collect()
+    }
 }
 
 /// The part of a message that its sender wants to get back if it fails (RFC 3461 §4.3).
@@ -126,6 +161,8 @@ pub struct Recipient {
     pub original: String,
     /// The address in RCPT, if a rule or a filter has replaced it. Otherwise empty.
     pub given: String,
+    /// The owner of `address` when it was accepted.
+    pub owner: Owner,
 }
 
 impl Recipient {

@@ -22,8 +22,12 @@ impl Status {
     pub const BAD_DOMAIN: Self = Self::new(5, 1, 2);
     /// The address is malformed.
     pub const BAD_SYNTAX: Self = Self::new(5, 1, 3);
+    /// The person for whom the message was accepted has left for good.
+    pub const OWNER_REMOVED: Self = Self::new(5, 1, 6);
     /// The sender is not a valid address.
     pub const BAD_SENDER: Self = Self::new(5, 1, 7);
+    /// The address has passed to another person since the message was accepted.
+    pub const OWNER_CHANGED: Self = Self::new(4, 2, 1);
     /// A mailing list cannot be expanded.
     pub const LIST: Self = Self::new(5, 2, 4);
     /// A failure of this system, or of a program on it, without a more specific code.

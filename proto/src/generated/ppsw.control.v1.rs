@@ -2649,6 +2649,9 @@ pub struct Envelope {
     pub provenance: ::core::option::Option<::prost::bytes::Bytes>,
     #[prost(bool, tag = "15")]
     pub return_full: bool,
+    /// As in ppsw.queue.v1.Envelope.
+    #[prost(string, optional, tag = "16")]
+    pub sender_owner: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EnvelopeRecipient {
@@ -2660,6 +2663,8 @@ pub struct EnvelopeRecipient {
     pub original: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub given: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "5")]
+    pub owner: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Origin {
@@ -3122,6 +3127,9 @@ pub struct QuarantineRequest {
     /// Asks for this message, with all recipients for which it is held as spam.
     #[prost(string, optional, tag = "3")]
     pub id: ::core::option::Option<::prost::alloc::string::String>,
+    /// Asks for the first addresses after this one for which spam is held. Releases before 0.5.0 ignore it.
+    #[prost(string, optional, tag = "4")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QuarantineReply {
@@ -3152,6 +3160,9 @@ pub struct HeldSpam {
     pub author: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub reason: ::prost::alloc::string::String,
+    /// As in ppsw.queue.v1.Recipient.
+    #[prost(string, optional, tag = "7")]
+    pub owner: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueuePage {
@@ -3318,6 +3329,9 @@ pub struct OperateRequest {
     /// older node ignores it and sends an ordinary bounce.
     #[prost(string, optional, tag = "7")]
     pub rejection: ::core::option::Option<::prost::alloc::string::String>,
+    /// With QUEUE_VERB_RELEASE: refuses a message that an operator holds. Releases before 0.5.0 ignore it.
+    #[prost(bool, tag = "8")]
+    pub only_quarantined: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OperatePage {
@@ -3455,6 +3469,9 @@ pub struct RenameUser {
     pub old_name: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub new_name: ::prost::alloc::string::String,
+    /// Renames although the new name shows signs of use.
+    #[prost(bool, tag = "3")]
+    pub force: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeUserReply {

@@ -360,6 +360,14 @@ pub struct Envelope {
     /// The sender has given RET=FULL. Releases before 0.5.0 ignore it.
     #[prost(bool, tag = "16")]
     pub return_full: bool,
+    /// The owners of the sender and of the login, as in Recipient.owner.
+    #[prost(string, optional, tag = "17")]
+    pub sender_owner: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "18")]
+    pub user_owner: ::core::option::Option<::prost::alloc::string::String>,
+    /// Accepted recipients that a rule or a filter has taken away. Releases before 0.5.0 ignore these three fields.
+    #[prost(message, repeated, tag = "19")]
+    pub replaced: ::prost::alloc::vec::Vec<Recipient>,
 }
 /// The facts about who sent a message.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -423,6 +431,9 @@ pub struct Recipient {
     /// The address in RCPT, if a rule or a filter has replaced it. Releases before 0.5.0 ignore it.
     #[prost(string, tag = "4")]
     pub given: ::prost::alloc::string::String,
+    /// An account id, empty for nobody, or "redirected". Absent if it was not recorded. Releases before 0.5.0 ignore it.
+    #[prost(string, optional, tag = "5")]
+    pub owner: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Origin {

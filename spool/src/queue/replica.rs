@@ -137,6 +137,11 @@ impl Replica {
         self.machine.lock().index.spam_recipients(prefix, limit)
     }
 
+    /// Like [`Self::spam_recipients`], for the addresses that follow `last` in alphabetical order.
+    pub fn spam_recipients_after(&self, last: &str, limit: usize) -> Vec<String> {
+        self.machine.lock().index.spam_recipients_after(last, limit)
+    }
+
     /// Returns the newest messages that are held as spam for one of these addresses.
     pub fn spam_for(&self, address: &str, limit: usize) -> Vec<MessageId> {
         self.machine.lock().index.spam_for(address, limit)

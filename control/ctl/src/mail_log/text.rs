@@ -37,7 +37,11 @@ pub(crate) fn print_end(history: &MessageHistory) {
     say!("  received   {}", history.received);
     for recipient in &history.recipients {
         let end = &recipient.end;
-        let what = if end.state == State::Delivered { "delivered to" } else { "bounced for" };
+        let what = match end.state {
+            State::Delivered => "delivered to",
+            State::Replaced => "accepted for",
+            _ => "bounced for",
+        };
         let answer = answer(&end.host, &end.reply);
         say!("  {}", clean(&format!("{what} {} at {}{answer}", recipient.address, end.time)));
     }

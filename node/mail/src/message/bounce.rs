@@ -165,7 +165,9 @@ impl Report<'_> {
         let message = OwnMessage { id, now, host_name, from, to, reply_to, subject };
         let bytes = self.render(message.header());
         // It quotes the message (RFC 8689 §5).
-        (Envelope { tls: self.envelope.tls, ..message.envelope(&bytes) }, Bytes::from(bytes))
+        let mut envelope = Envelope { tls: self.envelope.tls, ..message.envelope(&bytes) };
+        self.envelope.address_to_sender(&mut envelope);
+        (envelope, Bytes::from(bytes))
     }
 
     fn render(&self, mut header: HeaderBuilder) -> Vec<u8> {

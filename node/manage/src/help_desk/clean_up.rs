@@ -56,7 +56,7 @@ impl Part {
             Self::Spam => {
                 record.spam = SpamChoices::default();
                 record.tags_sender = None;
-                record.wants_digest = false;
+                record.wants_digest = None;
             }
             Self::Secrets => record.passwords.clear(),
         }

@@ -9,6 +9,7 @@ use axum::{
 use jiff::civil::DateTime;
 use ppsw_control::{Pattern, Verb, Wanted};
 use ppsw_mail::AddrSpec;
+use ppsw_policy::Configuration;
 use ppsw_proto::control::{MailLogQuery, Party};
 use ppsw_search::{Id, MessageHistory, Recipient};
 
@@ -26,6 +27,7 @@ use crate::{
     search::{self, Found, Mail, WEEK_MS, time_ms},
     session::SignedIn,
     site::Site,
+    unrecorded,
 };
 
 /// The fields of the search form.
@@ -61,7 +63,9 @@ pub(crate) async fn search(
     let terms: String = fields.iter().map(|(field, text)| format!(" {field}={text:?}")).collect();
     member.log(&format!("searched all mail{terms}"));
     let Found { mail, older_ms, is_complete } = find(&site, query, &senders, &recipients).await?;
-    let rows: Vec<Row> = mail.into_iter().filter_map(|mail| row(mail, &recipients)).collect();
+    let configuration = site.cluster.configuration();
+    let rows = mail.into_iter().filter_map(|mail| row(&configuration, mail, &recipients));
+    let rows: Vec<Row> = rows.collect();
     let older = older_ms.map(|ms| format!("?before={ms}&{}", pages::query(&fields)));
     Ok(page(&[], Some(Results { rows: &rows, older, is_complete })))
 }
@@ -178,8 +182,7 @@ async fn with_index(site: &Site, query: MailLogQuery) -> MailLogQuery {
     let recipient =
         query.recipient.as_ref().filter(|address| quick && !address.contains(['+', '*']));
     if let Some(account) = recipient.and_then(|address| configuration.account(address)) {
-        let mut known = configuration.addresses_of(&account).await;
-        known.extend(configuration.aliases_of(&account));
+        let known = unrecorded::addresses(&configuration, &account).await;
         let addresses = known.iter().chain(&query.recipient).map(|it| AddrSpec::new(it).key());
         let addresses: BTreeSet<String> = addresses.collect();
         query.party = Some(Party {
@@ -193,7 +196,7 @@ async fn with_index(site: &Site, query: MailLogQuery) -> MailLogQuery {
 }
 
 /// Lists the recipients that were searched for first.
-fn row(mail: Mail, wanted: &[Pattern]) -> Option<Row> {
+fn row(configuration: &Configuration, mail: Mail, wanted: &[Pattern]) -> Option<Row> {
     let history = match mail {
         Mail::Refused(event) => return Some(Row::of_refusal(&event)),
         Mail::Accepted(events) => MessageHistory::new(events)?,
@@ -205,11 +208,11 @@ fn row(mail: Mail, wanted: &[Pattern]) -> Option<Row> {
             .iter()
             .find(|(address, _)| is_wanted(address) && !is_wanted(&recipient.address));
         let (address, end) = led.unwrap_or((&recipient.address, &recipient.end));
-        Outcome {
-            address: address.clone(),
-            fate: Fate::of(&history, end),
-            detail: end.reply.clone(),
-        }
+        let fate = match led {
+            Some(_) => Fate::of(&history, end),
+            None => Fate::of_recipient(configuration, &history, recipient),
+        };
+        Outcome { address: address.clone(), fate, detail: end.reply.clone() }
     };
     let mut outcomes: Vec<Outcome> = history.recipients.iter().map(outcome).collect();
     outcomes.sort_by_key(|outcome| !is_wanted(&outcome.address));
@@ -241,7 +244,14 @@ pub(crate) async fn page(
     });
     let history = history.ok_or(PageError::NoPage)?;
     let is_done = query.has("done");
-    Ok(pages::help_desk::message(&member.visitor(), &history, is_done, found.is_complete))
+    let configuration = site.cluster.configuration();
+    Ok(pages::help_desk::message(
+        &member.visitor(),
+        &configuration,
+        &history,
+        is_done,
+        found.is_complete,
+    ))
 }
 
 pub(crate) async fn operate(
@@ -252,7 +262,7 @@ pub(crate) async fn operate(
     let member = Member::of(&site, &user)?;
     let verb = match form.get("action") {
         "retry" if is_queue_id(&id) => Verb::Retry,
-        "release" if is_queue_id(&id) => Verb::Release,
+        "release" if is_queue_id(&id) => Verb::ReleaseQuarantined,
         _ => return Err(PageError::NoPage),
     };
     let wanted = Wanted { verb, by: member.title(), reason: String::new() };

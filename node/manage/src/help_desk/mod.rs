@@ -4,5 +4,6 @@ mod clean_up;
 pub(crate) mod create;
 mod member;
 pub(crate) mod messages;
+pub(crate) mod spam;
 mod term;
 pub(crate) mod users;

@@ -1,5 +1,7 @@
 //! The lists of which a user is a member.
 
+use std::collections::BTreeSet;
+
 use axum::{
     extract::State,
     response::{IntoResponse as _, Redirect, Response},
@@ -30,10 +32,11 @@ pub(crate) async fn page(
     let (tables, domain) = (me.configuration.tables(), list_domain(&site));
     let names =
         tables.names().filter_map(|table| table.strip_prefix("lists/")?.strip_suffix("/members"));
+    let aliases = me.configuration.aliases_of(&me.account);
     let mut all = Vec::new();
     for name in names {
         let list = List { name, domain: &domain };
-        for address in addresses_in(&me, name) {
+        for address in addresses_in(&me, &aliases, name) {
             all.push(Membership {
                 list,
                 address,
@@ -47,22 +50,23 @@ pub(crate) async fn page(
 }
 
 /// Returns the addresses with which the user is a member of a list.
-fn addresses_in(me: &Me<'_>, list: &str) -> Vec<String> {
+fn addresses_in(me: &Me<'_>, aliases: &[String], list: &str) -> Vec<String> {
     let lines =
         me.configuration.tables().lines(&format!("lists/{list}/members")).unwrap_or_default();
-    let name = me.account.name();
+    let all = me.addresses.iter().chain(aliases);
+    let names: BTreeSet<&str> = all.map(|address| AddrSpec::new(address).local()).collect();
     // A site has millions of such lines, so most are ruled out without parsing them.
     let may_be_mine = |line: &&String| {
-        let start = line.as_bytes().get(..name.len());
-        start.is_some_and(|start| start.eq_ignore_ascii_case(name.as_bytes()))
-            || line.ends_with('>')
-            || line.starts_with('"')
-            || !name.is_ascii()
+        let may_begin_with = |name: &&str| {
+            let start = line.as_bytes().get(..name.len());
+            !name.is_ascii() || start.is_some_and(|it| it.eq_ignore_ascii_case(name.as_bytes()))
+        };
+        names.iter().any(may_begin_with) || line.ends_with('>') || line.starts_with('"')
     };
     let is_mine = |address: &String| {
         let is_in = |own: &String| AddrSpec::new(own).domain() == AddrSpec::new(address).domain();
         me.configuration.owner_of(address).as_ref() == Some(&me.account)
-            && me.addresses.iter().any(is_in)
+            && me.addresses.iter().chain(aliases).any(is_in)
     };
     lines
         .iter()
@@ -78,7 +82,8 @@ pub(crate) async fn leave(
 ) -> Result<Response, PageError> {
     let me = Me::of(&site, &user, &[UserPage::Lists]).await?;
     let (list, address) = (form.get("list"), form.get("address"));
-    if !addresses_in(&me, list).iter().any(|own| own == address) {
+    let aliases = me.configuration.aliases_of(&me.account);
+    if !addresses_in(&me, &aliases, list).iter().any(|own| own == address) {
         return Err(PageError::Form(
             "You are not a member of this list with this address.".to_owned(),
         ));

@@ -1,8 +1,12 @@
 //! A user's mail of the last week.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use axum::{extract::State, response::Response};
+use ppsw_base::Owner;
 use ppsw_mail::AddrSpec;
 use ppsw_policy::accounts::UserPage;
 use ppsw_proto::control::{self as pb, MailLogQuery};
@@ -10,18 +14,17 @@ use ppsw_search::Party;
 use tokio::time::timeout;
 
 use super::{
-    own_mail,
+    own_mail::{self, Reader},
     visit::{Limit, Me},
 };
 use crate::{
     error::PageError,
     form::{Form, UrlQuery},
     pages::{self, me::MailPage},
-    quarantine::all_addresses,
     search::{self, Found, Mail, WEEK_MS},
     session::SignedIn,
     site::Site,
-    typed,
+    typed, unrecorded,
 };
 
 const SEARCHES: Limit =
@@ -49,9 +52,13 @@ pub(crate) async fn page(
     let mut rows = Vec::new();
     for mail in found.mail {
         let party = party_at_arrival(&me, &party, &mail);
-        rows.extend(own_mail::rows(mail, &party, forwarding.as_deref()));
+        let is_mailbox =
+            |address: &str| me.configuration.is_same_mailbox(me.account.address(), address);
+        let reader =
+            Reader { party: &party, forwarding: forwarding.as_deref(), is_mailbox: &is_mailbox };
+        rows.extend(own_mail::rows(mail, &reader));
     }
-    let held = me.quarantine().list_for(&party.addresses).await;
+    let held = me.quarantine().list().await;
     let is_first_page = query.get("q").is_empty() && !query.has("until");
     let newest = held.messages.chunks(HELD_SHOWN).next().filter(|_| is_first_page);
     let subjects = me.quarantine().subjects(newest.unwrap_or_default()).await;
@@ -73,7 +80,10 @@ async fn find(me: &Me<'_>, party: Party, form: &Form) -> Result<Found, PageError
         ));
     };
     let week_ago = me.site.cluster.now_ms().saturating_sub(WEEK_MS);
-    let since_ms = week_ago.max(me.configuration.first_day(&me.account));
+    // The mail of a predecessor would fill the pages. But after a rename, older mail is the user's.
+    let has_one_name = me.configuration.former_addresses(&me.account).is_empty();
+    let first_day = if has_one_name { me.configuration.first_day(&me.account) } else { 0 };
+    let since_ms = week_ago.max(first_day);
     let until_ms =
         form.get("until").parse().map_or(0, |ms: u64| ms.clamp(since_ms, since_ms + 2 * WEEK_MS));
     let sender: String = typed::bare(form.get("q")).chars().take(SEARCH_CHARS_MAX).collect();
@@ -91,7 +101,7 @@ async fn find(me: &Me<'_>, party: Party, form: &Form) -> Result<Found, PageError
 
 /// Describes all mail that may be the user's.
 async fn party(me: &Me<'_>) -> Party {
-    let addresses = all_addresses(&me.configuration, &me.account).await;
+    let addresses = unrecorded::addresses(&me.configuration, &me.account).await;
     let keys = |texts: &[String]| texts.iter().map(|text| AddrSpec::new(text).key()).collect();
     Party {
         users: keys(&me.configuration.login_names(&me.account)),
@@ -109,13 +119,32 @@ fn party_at_arrival(me: &Me<'_>, party: &Party, mail: &Mail) -> Party {
         Mail::Refused(event) => std::slice::from_ref(&**event),
     };
     let arrival_ms = mail.time_ms();
-    let was_own = |address: &str| me.configuration.owned_at(&me.account, address, arrival_ms);
-    let named: BTreeSet<&String> =
-        events.iter().flat_map(|event| event.all_addresses().chain(&event.sender)).collect();
-    let own = named.into_iter().filter(|address| party.owns(address) && was_own(address));
+    let is_own = |owner: &Owner, address: &str| {
+        me.configuration.is_owner(&me.account, owner, address, arrival_ms)
+    };
+    let mut recorded = BTreeMap::new();
+    let mut users = Vec::new();
+    for event in events {
+        let sender = event.sender.iter().map(|sender| (sender, event.sender_owner()));
+        let known = sender.chain(event.owners()).filter(|(_, owner)| *owner != Owner::Unrecorded);
+        recorded.extend(known.map(|(address, owner)| (AddrSpec::new(address).key(), owner)));
+        let login = AddrSpec::new(&event.authenticated).key();
+        let owner = event.user_owner();
+        let may_be_own = owner != Owner::Unrecorded || party.users.contains(&login);
+        if may_be_own && is_own(&owner, me.account.address()) {
+            users.push(login);
+        }
+    }
+    let named = events.iter().flat_map(|event| event.all_addresses().chain(&event.sender));
+    let mut addresses: BTreeSet<String> = named.map(|it| AddrSpec::new(it).key()).collect();
+    // The members of a group are found only at delivery, so they have no recorded owner.
+    addresses.retain(|address| match recorded.get(address) {
+        Some(owner) => is_own(owner, address),
+        None => party.owns(address) && is_own(&Owner::Unrecorded, address),
+    });
     Party {
-        users: if was_own(me.account.address()) { party.users.clone() } else { Vec::new() },
-        addresses: own.map(|address| AddrSpec::new(address).key()).collect(),
+        users,
+        addresses: Vec::from_iter(addresses),
         delimiters: Some(String::new()),
         personalities: party.personalities.clone(),
     }

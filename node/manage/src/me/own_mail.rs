@@ -3,6 +3,8 @@
 //! A recipient learns nothing about the other recipients, and a sender nothing about where an
 //! address leads.
 
+use std::collections::BTreeSet;
+
 use ppsw_mail::AddrSpec;
 use ppsw_search::{End, Event, Kind, MessageHistory, Party, Recipient, State};
 
@@ -11,8 +13,18 @@ use crate::{
     search::{Mail, time_ms},
 };
 
+/// The user who looks at a message.
+pub(super) struct Reader<'a> {
+    /// Their names and addresses in this message.
+    pub(super) party: &'a Party,
+    pub(super) forwarding: Option<&'a str>,
+    /// Whether a final address is their mailbox, which may have another name on its store.
+    pub(super) is_mailbox: &'a dyn Fn(&str) -> bool,
+}
+
 /// Returns a row if the user has sent the mail, and one if it was meant for them.
-pub(super) fn rows(mail: Mail, party: &Party, forwarding: Option<&str>) -> Vec<Row> {
+pub(super) fn rows(mail: Mail, reader: &Reader<'_>) -> Vec<Row> {
+    let party = reader.party;
     match mail {
         Mail::Refused(event) => refused(&event, party),
         Mail::Accepted(mut events) => {
@@ -22,7 +34,7 @@ pub(super) fn rows(mail: Mail, party: &Party, forwarding: Option<&str>) -> Vec<R
             }
             let is_sent = events.iter().any(|event| party.has_sent(event));
             let sent = is_sent.then(|| sent(events.clone())).flatten();
-            sent.into_iter().chain(received(events, party, forwarding)).collect()
+            sent.into_iter().chain(received(events, reader)).collect()
         }
     }
 }
@@ -48,19 +60,22 @@ fn sent(events: Vec<Event>) -> Option<Row> {
         // What a recipient thinks of a sender is private.
         let fate = match Fate::of(&history, &recipient.end) {
             Fate::HeldAsSpam => Fate::Held,
+            Fate::Delivered if recipient.is_redirected => Fate::Redirected,
             fate => fate,
         };
         let detail = if fate == Fate::Held { String::new() } else { detail.to_owned() };
-        Outcome { address: recipient.address.clone(), fate, detail }
+        Outcome { address: recipient.given.clone(), fate, detail }
     };
-    Some(Row {
-        is_sent: true,
-        outcomes: history.recipients.iter().map(outcome).collect(),
-        ..row(&history)
-    })
+    // A recipient that a rule has added borrows the given address of one that was accepted.
+    let is_replaced = |recipient: &&Recipient| recipient.end.state == State::Replaced;
+    let (replaced, queued): (Vec<_>, Vec<_>) = history.recipients.iter().partition(is_replaced);
+    let mut seen = BTreeSet::new();
+    let given = replaced.into_iter().chain(queued).filter(|it| seen.insert(&it.given));
+    Some(Row { is_sent: true, outcomes: given.map(outcome).collect(), ..row(&history) })
 }
 
-fn received(mut events: Vec<Event>, party: &Party, forwarding: Option<&str>) -> Option<Row> {
+fn received(mut events: Vec<Event>, reader: &Reader<'_>) -> Option<Row> {
+    let Reader { party, forwarding, is_mailbox } = *reader;
     // Nodes answer in any order, but the page should always show the same address.
     events.sort();
     let own = |event: &Event| event.all_addresses().find(|address| party.owns(address)).cloned();
@@ -77,7 +92,9 @@ fn received(mut events: Vec<Event>, party: &Party, forwarding: Option<&str>) -> 
         party.owns(address) || forwarding.is_some_and(|to| AddrSpec::new(to).is_same(address))
     };
     let mut ends: Vec<(bool, &End)> = Vec::new();
+    let mut is_diverted = false;
     for recipient in history.recipients.iter().filter(is_mine) {
+        is_diverted |= recipient.is_redirected || !recipient.led_to.is_empty();
         ends.extend(recipient.led_to.iter().map(|(address, end)| (is_known(address), end)));
         ends.extend(recipient.led_to.is_empty().then_some((true, &recipient.end)));
     }
@@ -90,10 +107,16 @@ fn received(mut events: Vec<Event>, party: &Party, forwarding: Option<&str>) -> 
     let is_released = |event: &Event| event.verb == "released" && party.receives(event);
     let was_spam = history.events.iter().any(|event| event.held_as_spam);
     let is_dropped = |event: &Event| event.verb == "dropped" && party.receives(event);
+    let is_own_delivery = |event: &Event| {
+        event.kind == Kind::Delivery && (party.owns(&event.address) || is_mailbox(&event.address))
+    };
     let fate = match end.state {
         State::Bounced if was_spam && history.events.iter().any(is_dropped) => Fate::Deleted,
         State::Delivered if history.events.iter().any(is_forwarded) => Fate::Forwarded,
         State::Delivered if history.events.iter().any(is_released) => Fate::Released,
+        State::Delivered if is_diverted && !history.events.iter().any(is_own_delivery) => {
+            Fate::Redirected
+        }
         _ => Fate::of(&history, end),
     };
     let is_told = is_known && matches!(fate, Fate::Deferred | Fate::Bounced);
@@ -122,7 +145,8 @@ mod tests {
         let delivery = Event { address: addresses[1].clone(), ..event(Kind::Delivery) };
         let party = Party { addresses, ..Party::default() };
         for events in [vec![arrival.clone(), delivery.clone()], vec![delivery, arrival]] {
-            let row = received(events, &party, None).unwrap();
+            let reader = Reader { party: &party, forwarding: None, is_mailbox: &|_| false };
+            let row = received(events, &reader).unwrap();
             assert_eq!(row.outcomes[0].address, "anna@a.example");
         }
     }

@@ -75,7 +75,7 @@ pub(crate) async fn page(
         subjects: &subjects,
         search: query.get("q"),
         done: Action::named(query.get("done")),
-        wants_digest: me.record().wants_digest,
+        wants_digest: me.configuration.wants_digest(&me.record()),
     };
     Ok(pages::quarantine::list(&me.frame(), &page))
 }
@@ -172,7 +172,7 @@ pub(crate) async fn choose_digest(
     me.count_change().await?;
     let is_wanted = form.get("digest") == "yes";
     let choose = |record: &mut Record| {
-        record.wants_digest = is_wanted;
+        record.wants_digest = Some(is_wanted);
         Ok(())
     };
     me.change("changed their quarantine digest", choose).await?;

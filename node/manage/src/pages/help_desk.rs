@@ -3,7 +3,7 @@
 use axum::response::Response;
 use maud::{Markup, html};
 use ppsw_base::units::counted;
-use ppsw_policy::lists::TRANSPORT;
+use ppsw_policy::{Configuration, lists::TRANSPORT};
 use ppsw_search::{MessageHistory, State, story::timeline};
 
 use super::{
@@ -22,7 +22,12 @@ const MORE: [&str; 3] = ["message_id", "since", "until"];
 
 /// `here` is the name of the page.
 pub(super) fn frame(visitor: &Visitor, here: &str, content: Markup) -> Response {
-    let links = [("Find mail", ""), ("Users", "/users"), ("New list or domain", "/create")];
+    let links = [
+        ("Find mail", ""),
+        ("Held spam", "/spam"),
+        ("Users", "/users"),
+        ("New list or domain", "/create"),
+    ];
     page(
         here,
         Some(visitor),
@@ -31,7 +36,7 @@ pub(super) fn frame(visitor: &Visitor, here: &str, content: Markup) -> Response 
 }
 
 /// A rule that has held or refused a message may quote its subject in the reason.
-fn without_subject(text: &str) -> &str {
+pub(super) fn without_subject(text: &str) -> &str {
     const NAME: &str = "subject:";
     text.to_ascii_lowercase().find(NAME).map_or(text, |at| &text[..at + NAME.len() - 1])
 }
@@ -116,6 +121,7 @@ fn found(Results { rows, older, is_complete }: &Results<'_>) -> Markup {
 
 pub(crate) fn message(
     visitor: &Visitor,
+    configuration: &Configuration,
     history: &MessageHistory,
     is_done: bool,
     is_complete: bool,
@@ -139,7 +145,7 @@ pub(crate) fn message(
                 dd {
                     ul.outcomes {
                         @for recipient in history.recipients.iter().take(LINES_MAX) {
-                            li { (Fate::of(history, &recipient.end).markup()) " " bdi { (recipient.address) } }
+                            li { (Fate::of_recipient(configuration, history, recipient).markup()) " " bdi { (recipient.address) } }
                         }
                     }
                 }

@@ -6,6 +6,7 @@ pub(crate) mod dns;
 pub(crate) mod domain;
 mod fields;
 pub(crate) mod held;
+pub(crate) mod held_spam;
 pub(crate) mod help_desk;
 pub(crate) mod history;
 pub(crate) mod home;

@@ -2,8 +2,8 @@
 
 use maud::{Markup, html};
 use ppsw_base::units::counted;
-use ppsw_policy::lists::TRANSPORT;
-use ppsw_search::{End, Event, MessageHistory, State};
+use ppsw_policy::{Configuration, lists::TRANSPORT};
+use ppsw_search::{End, Event, MessageHistory, Recipient, State};
 
 use super::time;
 use crate::search::time_ms;
@@ -44,6 +44,8 @@ pub(crate) enum Fate {
     Bounced,
     Delivered,
     Forwarded,
+    /// An operator, an alias or a router has sent it to another address instead.
+    Redirected,
     /// The list may have sent it to its members, or may hold it.
     AtList,
     Rejected,
@@ -54,20 +56,33 @@ impl Fate {
     /// Describes how far a message has come on its way to one address.
     pub(crate) fn of(history: &MessageHistory, end: &End) -> Self {
         let has = |test: &dyn Fn(&Event) -> bool| history.events.iter().any(test);
+        let is_end = |event: &Event| event.time == end.time && event.text == end.reply;
         match end.state {
             State::New => Self::Queued,
             State::Held if has(&|event| event.held_as_spam) => Self::HeldAsSpam,
             State::Held => Self::Held,
             State::Deferred => Self::Deferred,
-            State::Bounced => Self::Bounced,
-            State::Delivered
-                if has(&|it| {
-                    it.transport == TRANSPORT && it.time == end.time && it.text == end.reply
-                }) =>
-            {
-                Self::AtList
-            }
+            State::Bounced | State::Replaced => Self::Bounced,
+            State::Delivered if has(&|it| it.discarded && is_end(it)) => Self::Bounced,
+            State::Delivered if has(&|it| it.transport == TRANSPORT && is_end(it)) => Self::AtList,
             State::Delivered => Self::Delivered,
+        }
+    }
+
+    /// Describes a recipient to the help desk, which must not hear "Delivered" of a person's mail
+    /// that has gone to somebody else.
+    pub(crate) fn of_recipient(
+        configuration: &Configuration,
+        history: &MessageHistory,
+        recipient: &Recipient,
+    ) -> Self {
+        let is_diverted = recipient.owner.account().is_some_and(|id| {
+            let is_own = |last: &String| configuration.is_same_mailbox(&id.address, last);
+            !recipient.led_to.is_empty() && !recipient.led_to.keys().any(is_own)
+        });
+        match Self::of(history, &recipient.end) {
+            Self::Delivered if is_diverted || recipient.is_redirected => Self::Redirected,
+            fate => fate,
         }
     }
 
@@ -82,6 +97,7 @@ impl Fate {
             Self::Bounced => ("bad", "Not delivered"),
             Self::Delivered => ("good", "Delivered"),
             Self::Forwarded => ("good", "Forwarded"),
+            Self::Redirected => ("warn", "Sent to another address"),
             Self::AtList => ("good", "Passed to the list"),
             Self::Rejected => ("bad", "Rejected"),
             Self::RejectedForNow => ("warn", "Rejected for now"),

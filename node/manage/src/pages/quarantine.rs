@@ -143,7 +143,7 @@ pub(crate) fn preview(frame: &Frame<'_>, message: &HeldSpam, content: &Received)
     frame.page("Quarantine", body)
 }
 
-fn reason(message: &HeldSpam) -> &str {
+pub(super) fn reason(message: &HeldSpam) -> &str {
     message.reason.strip_prefix(Quarantine::UNWANTED).unwrap_or(&message.reason)
 }
 

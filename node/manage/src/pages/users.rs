@@ -192,8 +192,9 @@ fn spam_choices(record: &Record) -> Vec<String> {
         let result = if is_on { "refused" } else { "accepted" };
         sentences.push(format!("Bounces of mail that the user has not sent are {result}."));
     }
-    if record.wants_digest {
-        sentences.push("The user gets a daily digest of their quarantine.".to_owned());
+    if let Some(is_on) = record.wants_digest {
+        let article = if is_on { "a" } else { "no" };
+        sentences.push(format!("The user gets {article} daily digest of their quarantine."));
     }
     sentences
 }

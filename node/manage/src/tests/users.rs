@@ -43,6 +43,14 @@ const USER_FORMS: [&str; 6] = [
     "/manage/me/passwords",
 ];
 
+/// Returns a line of the mail log about the message [`ID`].
+fn logged(kind: &str, mut fields: serde_json::Value) -> String {
+    fields["time"] = json!("2027-01-15T07:00:00.000Z");
+    fields["event"] = json!(kind);
+    fields["id"] = json!(ID);
+    format!("{fields}\n")
+}
+
 /// Somebody who is signed in.
 struct Visit<'a> {
     world: &'a World,
@@ -89,16 +97,11 @@ impl World {
 
     /// Logs a message for Uma and Vic, of which Vic's copy has bounced.
     fn log_message(&self) {
-        let event = |kind: &str, mut fields: serde_json::Value| {
-            fields["time"] = json!("2027-01-15T07:00:00.000Z");
-            (fields["event"], fields["id"]) = (json!(kind), json!(ID));
-            format!("{fields}\n")
-        };
         let recipients = ["uma@u.example", "vic@u.example"];
         let lines = [
-            event("arrival", json!({ "sender": "writer@x.example", "recipients": recipients })),
-            event("delivery", json!({ "address": recipients[0] })),
-            event("failure", json!({ "address": recipients[1], "text": "552 Mailbox full" })),
+            logged("arrival", json!({ "sender": "writer@x.example", "recipients": recipients })),
+            logged("delivery", json!({ "address": recipients[0] })),
+            logged("failure", json!({ "address": recipients[1], "text": "552 Mailbox full" })),
         ];
         self.services().mail_log = lines.concat();
     }
@@ -127,7 +130,8 @@ async fn every_route_admits_only_those_it_is_for() {
     ];
     let query = Serializer::new(String::new()).extend_pairs(fields).finish();
     let message = format!("/manage/helpdesk/messages/{ID}");
-    let desk_forms = [&message, "/manage/helpdesk/users", "/manage/helpdesk/create"];
+    let desk_forms =
+        [&message, "/manage/helpdesk/spam", "/manage/helpdesk/users", "/manage/helpdesk/create"];
     let desk_pages = [&desk_forms[..], &["/manage/helpdesk"]].concat();
     for path in &desk_pages {
         assert_eq!(hal.get(&format!("{path}?{query}")).await.status, StatusCode::OK, "{path}");
@@ -290,5 +294,44 @@ async fn digest_names_each_message_once_to_those_who_want_it() {
         assert_eq!(notice.to, "uma@u.example");
         assert_eq!(notice.subject, "1 new message in your quarantine");
         assert!(notice.text.contains(author) && notice.text.contains("/manage/me/quarantine\n"));
+    }
+}
+
+#[tokio::test]
+async fn site_can_send_digests_to_everybody_who_does_not_refuse_them() {
+    let world = World::with_users();
+    world.memory.set("policy.kdl", &format!("{POLICY}\nquarantine_digest #true"));
+    world.visit("vic").await.post("/manage/me/digest", &[]).await;
+    for name in ["uma", "vic"] {
+        world.hold_spam(name, &format!("{name}@u.example"), 5);
+    }
+    send_digests(&world.site).await;
+    let told: Vec<_> = world.services().notices.iter().map(|it| it.to.clone()).collect();
+    assert_eq!(told, ["uma@u.example"]);
+}
+
+#[tokio::test]
+async fn list_that_was_joined_with_a_personal_alias_is_shown() {
+    let world = World::with_users();
+    let router = "routers {\nredirect \"aliases\" to=\"{table:users/aliases:{local_part}}\"";
+    world.memory.set("users/aliases", "ms.lee uma@u.example\n");
+    world.memory.set("policy.kdl", &POLICY.replace("routers {", router));
+    world.memory.set("lists/punting/members", "ms.lee@u.example\n");
+    assert!(world.visit("uma").await.get("/manage/me/lists").await.text.contains("punting"));
+}
+
+#[tokio::test]
+async fn only_mail_that_has_reached_a_person_is_called_delivered() {
+    let world = World::with_users();
+    let uma = world.visit("uma").await;
+    for (delivery, fate) in [
+        (json!({ "address": "uma@store.example", "parents": ["uma@u.example"] }), "Delivered"),
+        (json!({ "address": "vic@u.example", "parents": ["uma@u.example"] }), "Sent to another"),
+        (json!({ "address": "uma@u.example", "discarded": true }), "Not delivered"),
+    ] {
+        let arrival = json!({ "recipients": ["uma@u.example"], "accounts": ["uma@u.example"] });
+        world.services().mail_log = logged("arrival", arrival) + &logged("delivery", delivery);
+        let page = uma.get("/manage/me/mail").await.text;
+        assert!(page.contains(&format!("\">{fate}")), "{page}");
     }
 }

@@ -6,10 +6,17 @@ use ppsw_base::{
 };
 use ppsw_control::{HookError, limits::REASON_BYTES_MAX};
 use ppsw_mail::{AddrSpec, canonical_user};
-use ppsw_policy::{Configuration, accounts::Account, files::control};
-use ppsw_proto::control::{ChangeUserReply, ChangeUserRequest, change_user_request::Change};
+use ppsw_policy::{
+    Configuration,
+    accounts::{Account, PriorUse},
+    files::control,
+};
+use ppsw_proto::control::{
+    ChangeUserReply, ChangeUserRequest, RenameUser, change_user_request::Change,
+};
 
 use super::{
+    in_use::{self, Signs},
     mentions::{self, Mention, PASSWORDS},
     named::{Named, is_erased},
     places::{self, Role},
@@ -51,7 +58,7 @@ pub async fn change_user(
     let mut job =
         Job { site, by, reason, is_dry_run: dry_run, changed: Vec::new(), remaining: Vec::new() };
     let result = match change {
-        Some(Change::Rename(names)) => job.rename(&names.old_name, &names.new_name).await,
+        Some(Change::Rename(names)) => job.rename(&names).await,
         Some(Change::Remove(name)) => job.remove(&name).await,
         Some(Change::Restore(name)) => job.restore(vec![canonical_user(&name)]).await,
         Some(Change::RestoreSinceMs(since_ms)) => job.restore_since(since_ms).await,
@@ -96,6 +103,16 @@ fn check_owner(configuration: &Configuration, account: &Account) -> Result<(), S
     }
 }
 
+fn renaming(from: &Account, to: &Account, prior_use: PriorUse) -> Operation {
+    let from = from.clone();
+    let to = to.clone();
+    Box::new(move |configuration, moment| {
+        check_owner(configuration, &from)?;
+        check_owner(configuration, &to)?;
+        configuration.rename_account(&from, &to, &prior_use, moment)
+    })
+}
+
 struct Job<'a> {
     site: &'a Site,
     by: &'a str,
@@ -106,7 +123,8 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
-    async fn rename(&mut self, old: &str, new: &str) -> Result<(), PageError> {
+    async fn rename(&mut self, names: &RenameUser) -> Result<(), PageError> {
+        let RenameUser { old_name: old, new_name: new, force } = names;
         let named = by_own_name(self.site, old)?;
         let from = named.account.clone().ok_or_else(|| {
             PageError::Refused(format!("there is no user {old}: check the spelling"))
@@ -116,7 +134,14 @@ impl Job<'_> {
                 "there is no user {new}: add the name to your user tables first"
             ))
         })?;
-        // A mistyped name may be that of a colleague, and nothing else would show it.
+        // Other objections come first, because `--force` does not overrule them.
+        self.check(&renaming(&from, &to, PriorUse::default()))?;
+        let undone = named.configuration.rename_to_undo(&from, &to);
+        let prior_use = match undone.clone() {
+            Some(prior_use) => prior_use,
+            None => self.prior_use(&to, *force).await?,
+        };
+        // A colleague who has been quiet shows no signs of use, and nothing else would show a typo.
         let record = from.record(named.configuration.tables());
         if let Some(forwarding) = record.and_then(|it| it.forwarding) {
             self.changed.push(format!(
@@ -125,19 +150,20 @@ impl Job<'_> {
                 forwarding.address
             ));
         }
-        let target = to.clone();
-        let operation: Operation = Box::new(move |configuration, moment| {
-            check_owner(configuration, &from)?;
-            check_owner(configuration, &target)?;
-            configuration.rename_account(&from, &target, moment)
-        });
-        self.check(&operation)?;
         // The person moves last, because the old name no longer finds their entries after that.
         if !is_unclaimed(&named) {
             self.copy_lock(&named, &to).await?;
-            self.edit_tables(&named, Some(&to)).await?;
-            self.list_remains(&named);
+            self.edit_tables(&named, Some(&to), &prior_use.tables).await?;
         }
+        if undone.is_some() {
+            self.changed.push(format!("The rename is undone, and {old} is who they were before."));
+        } else if !is_unclaimed(&named) {
+            self.list_remains(&named);
+            self.remaining.push(format!(
+                "Before you give the name {old} to somebody else, run `ppswctl user remove {old}`."
+            ));
+        }
+        let operation = renaming(&from, &to, prior_use);
         self.store("renamed a user", operation).await?;
         self.log(&named.name, &format!("renamed to {}", to.name()));
         self.changed.push(format!(
@@ -145,6 +171,25 @@ impl Job<'_> {
             to.address()
         ));
         Ok(())
+    }
+
+    /// Refuses a new name that seems to be a colleague's, unless the administrator insists.
+    async fn prior_use(&mut self, to: &Account, force: bool) -> Result<PriorUse, PageError> {
+        let Signs { found, prior_use, is_complete } = in_use::signs(self.site, to).await?;
+        let name = to.name();
+        if !found.is_empty() && !force {
+            return Err(PageError::Refused(format!(
+                "expected an unused name, but {name} {}: check `ppswctl user show {name}`, and add \
+                 --force if that is the same person",
+                found.join(" and ")
+            )));
+        }
+        if !is_complete {
+            self.remaining.push(format!(
+                "Check that {name} was unused, because a part of the mail log could not be searched."
+            ));
+        }
+        Ok(prior_use)
     }
 
     async fn copy_lock(&mut self, named: &Named, to: &Account) -> Result<(), PageError> {
@@ -174,7 +219,7 @@ impl Job<'_> {
                 "Only a record of an older version is erased. Check `ppswctl user show {name}`."
             ));
         } else {
-            self.edit_tables(&named, None).await?;
+            self.edit_tables(&named, None, &[]).await?;
             self.list_remains(&named);
         }
         if named.account.is_none() && self.changed.is_empty() && self.remaining.is_empty() {
@@ -186,7 +231,8 @@ impl Job<'_> {
         if has_sign_on || named.configuration.options().has_login_server() {
             self.remaining.push(format!("Disable {name} in your directory or single sign-on."));
         }
-        let kept = "Logs, queued and held mail, histories, earlier versions and backups stay until they expire.";
+        let kept = "Logs, held mail, histories, earlier versions and backups stay until they expire. \
+                    Queued mail is returned if the address has another owner.";
         self.remaining.push(kept.to_owned());
         Ok(())
     }
@@ -241,9 +287,18 @@ impl Job<'_> {
         }
     }
 
-    async fn edit_tables(&mut self, named: &Named, new: Option<&Account>) -> Result<(), PageError> {
+    /// Leaves the tables in `kept` as they are.
+    async fn edit_tables(
+        &mut self,
+        named: &Named,
+        new: Option<&Account>,
+        kept: &[String],
+    ) -> Result<(), PageError> {
         let author = User::program(format!("{} (administrator)", self.by));
-        let places = places::find(self.site, named).await?;
+        let mut places = places::find(self.site, named).await?;
+        for place in places.extract_if(.., |place| kept.contains(&place.path())) {
+            self.remaining.push(format!("{} still names {}.", place.path(), named.name));
+        }
         for place in &places {
             let mut draft = place.draft(self.site, named, new).await?;
             if draft.table(Role::Manager.table()).is_some_and(|it| it.entries().is_empty()) {

@@ -1,6 +1,7 @@
 //! Everything that belongs to one person, for `ppswctl user` and for the help desk.
 
 mod change;
+mod in_use;
 mod mentions;
 pub(crate) mod named;
 mod places;

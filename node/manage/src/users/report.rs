@@ -71,7 +71,7 @@ pub async fn show_user(site: &Site, name: &str) -> Result<String, HookError> {
         "api_tokens": Value::from_iter(tokens),
         "application_passwords": Value::from_iter(passwords),
         "changes": Value::from_iter(changes.iter().map(change)),
-        "choices": choices(&record),
+        "choices": choices(&record, named.configuration.wants_digest(&record)),
         "forwarded_from": mentions::forwarders(&named),
         "lists": tables(&[Role::Member]),
         "locks": Value::from_iter(locks),
@@ -107,12 +107,12 @@ fn identity(named: &Named) -> Value {
     })
 }
 
-fn choices(record: &Record) -> Value {
+fn choices(record: &Record, wants_digest: bool) -> Value {
     let forwarding =
         |it: &Forwarding| json!({ "address": it.address, "keeps_copy": it.keeps_copy });
     json!({
         "accepted_senders": record.spam.accepted,
-        "digest": record.wants_digest,
+        "digest": wants_digest,
         "forwarding": record.forwarding.as_ref().map(forwarding),
         "hold_above": record.spam.hold,
         "mark_above": record.spam.junk,
@@ -147,9 +147,8 @@ async fn quarantine(site: &Site, named: &Named, missing: &mut Missing) -> Vec<Va
     let Some(account) = named.account.as_ref().filter(|it| !is_erased(it)) else {
         return Vec::new();
     };
-    let addresses = Vec::from_iter(named.names.iter().cloned());
     let quarantine = Quarantine { site, configuration: &named.configuration, account };
-    let listing = quarantine.list_for(&addresses).await;
+    let listing = quarantine.list().await;
     if !listing.is_complete || listing.has_more {
         missing.0.push("a part of the quarantine: see `ppswctl queue list`".to_owned());
     }

@@ -5,7 +5,10 @@
 
 use ppsw_base::people::Entry;
 
-use super::words::{escaped, unescaped};
+use super::{
+    Account,
+    words::{escaped, unescaped},
+};
 use crate::tables::Tables;
 
 /// The table with a line for each address that has a history.
@@ -54,6 +57,29 @@ pub struct Period {
     pub(crate) is_firm: bool,
     /// A rollback is replacing one owner by another, and meanwhile neither counts.
     pub(crate) is_pending: bool,
+    /// The address that the person took instead, if a rename has ended this period.
+    pub(crate) moved_to: Option<String>,
+    /// The rename that has given this period to its person.
+    pub(crate) rename: Option<Rename>,
+}
+
+/// The facts that are needed to undo a rename.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Rename {
+    /// The address that the person had before.
+    pub(crate) from: String,
+    /// The id of whoever held the new address.
+    pub(crate) displaced: String,
+    pub(crate) prior_use: PriorUse,
+}
+
+/// The use that a name has had before somebody was renamed to it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PriorUse {
+    /// There were signs of use, so the rename was forced.
+    pub is_in_use: bool,
+    /// The tables that named it. Neither the rename nor its reversal changes them.
+    pub tables: Vec<String>,
 }
 
 impl Period {
@@ -110,6 +136,28 @@ impl History {
             (Some(period), _) => Some(&period.id),
             (None, handover) => handover.map(|it| it.id.as_str()),
         }
+    }
+
+    /// Returns the earliest time from which the address has had its present owner.
+    pub(crate) fn held_since(&self) -> u64 {
+        let period = self.periods.last().map_or(0, |period| period.since_ms);
+        let handover = self.handovers.last().map_or(0, |handover| handover.at_ms);
+        period.max(handover)
+    }
+
+    /// Returns the period that a rename has ended, if nobody has been given the address since. While
+    /// the routers still accept the address, the rename leaves a period of a nominal owner after it.
+    pub(crate) fn vacated(&self, tables: &Tables) -> Option<&Period> {
+        let (last, earlier) = self.periods.split_last()?;
+        if last.moved_to.is_some() {
+            return Some(last);
+        }
+        let renamed = earlier.last().filter(|period| period.moved_to.is_some())?;
+        let is_nominal = last.is_firm
+            && last.since_ms == renamed.until_ms
+            && last.is_of_new_person()
+            && !Account::of_record(&last.id).has_record(tables);
+        is_nominal.then_some(renamed)
     }
 
     /// Ends the last period, and adds one. Without an id, it is that of a new person.
@@ -175,6 +223,14 @@ impl History {
             }
             "void" => self.periods.last_mut()?.void.extend(values),
             "held" => self.periods.last_mut()?.held.extend(values),
+            "moved" => self.periods.last_mut()?.moved_to = Some(values.next()?),
+            "renamed" => {
+                let from = values.next()?;
+                let displaced = values.next()?;
+                let is_in_use = values.next()? == IN_USE;
+                let prior_use = PriorUse { is_in_use, tables: values.collect() };
+                self.periods.last_mut()?.rename = Some(Rename { from, displaced, prior_use });
+            }
             "alias" => {
                 let id = values.next()?;
                 self.handovers.push(Handover { id, at_ms: values.next()?.parse().ok()? });
@@ -205,6 +261,12 @@ impl History {
             add("owner", &values);
             add("void", &period.void);
             add("held", &period.held);
+            add("moved", period.moved_to.as_slice());
+            if let Some(Rename { from, displaced, prior_use }) = &period.rename {
+                let state = if prior_use.is_in_use { IN_USE } else { "unused" };
+                let fixed = [from.clone(), displaced.clone(), state.to_owned()];
+                add("renamed", &[&fixed[..], &prior_use.tables].concat());
+            }
         }
         for handover in &self.handovers {
             add("alias", &[handover.id.clone(), handover.at_ms.to_string()]);
@@ -214,6 +276,8 @@ impl History {
     }
 }
 
+const IN_USE: &str = "used";
+
 const FLAGS: [&str; 5] = ["login", "address", "mailbox", "firm", "pending"];
 
 #[cfg(test)]
@@ -222,7 +286,8 @@ mod tests {
 
     #[test]
     fn stored_form_stays() {
-        let value = "owner=kim,0,5,ab,login,address held=users%2fhelpdesk \
+        let value = "owner=kim,0,5,ab,login,address held=users%2fhelpdesk moved=jo@a.example \
+                     renamed=al@a.example,al,used,lists%2fa%2fmembers \
                      owner=kim@a.example%2f9,9,0,,mailbox,firm void=users%2fhelpdesk alias=lee,8";
         let history = History::read(value);
         assert_eq!(history.entry("kim@a.example").value.unwrap(), value);

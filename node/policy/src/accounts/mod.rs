@@ -14,7 +14,7 @@ mod words;
 use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 
-pub use history::Period;
+pub use history::{Period, PriorUse};
 pub use password::ApplicationPassword;
 pub use record::{Forwarding, Pending, Record};
 pub use spam::SpamChoices;

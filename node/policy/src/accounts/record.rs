@@ -15,8 +15,9 @@ pub struct Record {
     pub deputy: Option<String>,
     pub pending: Option<Pending>,
     pub spam: SpamChoices,
-    /// The user gets a daily list of the new mail in their quarantine.
-    pub wants_digest: bool,
+    /// Whether the user gets a daily list of the new mail in their quarantine. `None`: the option
+    /// `quarantine_digest` decides.
+    pub wants_digest: Option<bool>,
     /// Whether the user's mail gets tagged return paths. `None`: `users/settings` decides.
     pub tags_sender: Option<bool>,
     pub passwords: Vec<ApplicationPassword>,
@@ -73,7 +74,7 @@ impl Record {
             "reject" => self.spam.reject = Some(next()?.parse().ok()?),
             "accept" => self.spam.accepted.extend(values),
             "refuse" => self.spam.refused.extend(values),
-            "digest" => self.wants_digest = next()? == YES,
+            "digest" => self.wants_digest = Some(next()? == YES),
             "tag-sender" => self.tags_sender = Some(next()? == YES),
             "password" | LIMITED_PASSWORD => self.passwords.push(ApplicationPassword {
                 validity: match name {
@@ -113,7 +114,7 @@ impl Record {
         }
         add("accept", &self.spam.accepted);
         add("refuse", &self.spam.refused);
-        add("digest", self.wants_digest.then(|| flag(true)).as_slice());
+        add("digest", self.wants_digest.map(flag).as_slice());
         add("tag-sender", self.tags_sender.map(flag).as_slice());
         for password in &self.passwords {
             let fixed = [

@@ -15,6 +15,7 @@ use crate::{
         list::{Kind, List},
         nesting::{BLOCKS_MAX, shallow},
         options::{self, OptionLists, Options},
+        people_tables::RouterReferences,
         server::{self, Server},
         source::Setting,
     },
@@ -160,11 +161,15 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
     }
     let server = Server::compile(&of_server, &lists, options.message_size_limit, compiler);
     compiler.filters = filter::compile(filters, compiler);
-    let rewrites = rewrite::compile(rewrites, &named_rewrites, compiler);
+    let rewrites = for_routing(&mut options, &lists, compiler, |compiler| {
+        rewrite::compile(rewrites, &named_rewrites, compiler)
+    });
     let mut acls: Vec<Acl> = acls.iter().map(|node| rule::compile_acl(node, compiler)).collect();
     let retry = rules::compile(retry, compiler);
     options.destinations = super::destinations::compile(&destinations, transports, compiler);
-    let routing = route::compile::compile(routers, transports, compiler);
+    let routing = for_routing(&mut options, &lists, compiler, |compiler| {
+        route::compile::compile(routers, transports, compiler)
+    });
     if !defines_local {
         // Compile this last: from here on, positions refer to the built-in text.
         compiler.errors.enter_built_in(LOCAL);
@@ -185,6 +190,20 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
         table_uses: std::mem::take(&mut compiler.table_uses),
         uses_dns_text: compiler.uses_dns_text,
     }
+}
+
+/// Compiles statements that decide where mail goes, and notes the tables that may list people.
+fn for_routing<T>(
+    options: &mut Options,
+    lists: &[List],
+    compiler: &mut Compiler<'_>,
+    compile: impl FnOnce(&mut Compiler<'_>) -> T,
+) -> T {
+    compiler.of_routers = Some(RouterReferences::default());
+    let compiled = compile(compiler);
+    let references = compiler.of_routers.take().unwrap_or_default();
+    options.people_tables.add_references(references, lists);
+    compiled
 }
 
 fn once<'a>(slot: &mut Option<&'a KdlNode>, node: &'a KdlNode, errors: &mut Errors) {

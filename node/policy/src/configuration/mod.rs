@@ -15,6 +15,7 @@ mod grants;
 mod identity;
 pub(crate) mod open_relay;
 pub(crate) mod outgoing;
+mod ownership;
 mod people;
 mod personalities;
 mod published;
@@ -242,6 +243,7 @@ impl Configuration {
                 let doubts =
                     doubts.chain(configuration.table_uses.problems(configuration.tables()));
                 let doubts = doubts.chain(configuration.ignored_actions());
+                let doubts = doubts.chain(configuration.options().people_tables.problems());
                 let open = configuration.open_relays().await;
                 doubts.chain(open.iter().map(|relay| Problem::plain(relay.to_string()))).collect()
             }

@@ -7,8 +7,8 @@ use ppsw_mail::canonical_user;
 
 use super::Configuration;
 use crate::accounts::{
-    Account,
-    history::{History, NOBODY, Period},
+    Account, PriorUse,
+    history::{History, NOBODY, Period, Rename},
 };
 
 impl Configuration {
@@ -102,7 +102,22 @@ impl Configuration {
         self.routes().history(&account.address).periods
     }
 
-    /// Gives the address of `new` to the person of `old`.
+    /// Returns what was known of the name of `old` when its person came from that of `new`, if
+    /// renaming them back undoes that. It does if the rename was forced, or if nothing has happened
+    /// to the first name since.
+    #[must_use]
+    pub fn rename_to_undo(&self, old: &Account, new: &Account) -> Option<PriorUse> {
+        let routes = self.routes();
+        let periods = routes.history(&old.address).periods.into_iter();
+        let mut renames = periods.filter(|it| it.id == old.id).filter_map(|it| it.rename);
+        let rename = renames.rfind(|rename| rename.from == new.address)?;
+        let first = routes.history(&new.address);
+        let is_untouched = first.vacated(self.tables()).is_some_and(|it| it.id == old.id);
+        (rename.prior_use.is_in_use || is_untouched).then_some(rename.prior_use)
+    }
+
+    /// Gives the address of `new` to the person of `old`. If that undoes a rename, the address of
+    /// `old` returns to whoever had it before.
     ///
     /// # Errors
     /// They are the same, or somebody has made choices under the new name.
@@ -110,6 +125,7 @@ impl Configuration {
         &self,
         old: &Account,
         new: &Account,
+        prior_use: &PriorUse,
         moment: Moment,
     ) -> Result<Vec<Entry>, String> {
         if old.id == NOBODY {
@@ -124,10 +140,19 @@ impl Configuration {
                 new.address
             ));
         }
-        let mut history = self.history_of(new);
-        relabel(&mut history, &new.id, &old.id);
-        let mut entries = vec![history.entry(&new.address)];
-        entries.extend(self.vacated(old, moment).map(|history| history.entry(&old.address)));
+        let mut target = self.history_of(new);
+        let source = if self.rename_to_undo(old, new).is_some() {
+            return_to(&mut target, &old.id);
+            Some(given_back(self.history_of(old), &old.id))
+        } else {
+            let from = old.address.clone();
+            let rename = Rename { from, displaced: new.id.clone(), prior_use: prior_use.clone() };
+            note_rename(&mut target, rename);
+            self.vacated(old, moment).map(|history| with_move(history, old, new))
+        };
+        relabel(&mut target, &new.id, &old.id);
+        let mut entries = vec![target.entry(&new.address)];
+        entries.extend(source.map(|history| history.entry(&old.address)));
         Ok(entries)
     }
 
@@ -147,6 +172,10 @@ impl Configuration {
                 let named = Account { address: address.clone(), ..account.clone() };
                 let Some(vacated) = self.vacated(&named, moment) else { continue };
                 history = vacated;
+            }
+            for period in history.periods.iter_mut().filter(|it| it.id == account.id) {
+                period.moved_to = None;
+                period.rename = None;
             }
             if relabel(&mut history, &account.id, NOBODY) {
                 entries.push(history.entry(&address));
@@ -170,6 +199,11 @@ impl Configuration {
         let present = routes.holder(&mailbox);
         let earlier = predecessor(&history, present.as_deref()).cloned();
         let earlier = earlier.ok_or_else(|| format!("{name} has no earlier choices to restore"))?;
+        if let Some(new) = self.renamed_to(&earlier) {
+            return Err(format!(
+                "{name} was renamed to {new}: undo that with `ppswctl user rename {new} {name}`"
+            ));
+        }
         let mut entries = Vec::new();
         if let Some(id) = &present {
             relabel(&mut history, id, &earlier.id);
@@ -178,7 +212,8 @@ impl Configuration {
             let standing = routes.standing(&mailbox);
             let period =
                 Period { since_ms: moment.now_ms, until_ms: 0, standing, ..earlier.clone() };
-            history.begin(&address, Period { is_pending: false, is_firm: false, ..period });
+            let period = Period { is_pending: false, is_firm: false, ..period };
+            history.begin(&address, Period { moved_to: None, rename: None, ..period });
         }
         if let Some(last) = history.periods.last_mut() {
             last.is_firm = false;
@@ -193,9 +228,15 @@ impl Configuration {
     pub fn restorable(&self, since_ms: u64) -> Vec<Account> {
         let accounts = History::all(self.tables()).filter_map(|(address, history)| {
             let account = self.owner_of(&address).filter(|it| it.address == address)?;
-            (predecessor(&history, Some(&account.id))?.until_ms >= since_ms).then_some(account)
+            let earlier = predecessor(&history, Some(&account.id))?;
+            (earlier.until_ms >= since_ms && self.renamed_to(earlier).is_none()).then_some(account)
         });
         accounts.collect()
+    }
+
+    /// Returns the present address of somebody whose period has ended with a rename.
+    fn renamed_to(&self, period: &Period) -> Option<String> {
+        self.routes().present_address(&period.id, period.moved_to.as_ref()?)
     }
 
     /// Returns the history of an account's address, with a period for the account.
@@ -244,6 +285,46 @@ fn predecessor<'h>(history: &'h History, present: Option<&str>) -> Option<&'h Pe
         }
     };
     earlier.filter(|period| period.id != NOBODY)
+}
+
+/// Records in the history of a new name how the rename can be undone.
+fn note_rename(history: &mut History, rename: Rename) {
+    for period in &mut history.periods {
+        period.rename = None;
+    }
+    if let Some(first) = history.periods.iter_mut().find(|it| it.id == rename.displaced) {
+        first.rename = Some(rename);
+    }
+}
+
+/// Records in the history of an old name where its person has gone.
+fn with_move(mut history: History, old: &Account, new: &Account) -> History {
+    if let Some(period) = history.periods.iter_mut().rfind(|it| it.id == old.id) {
+        period.moved_to = Some(new.address.clone());
+    }
+    history
+}
+
+/// Returns the periods that a person has got by a rename to whoever was displaced.
+fn given_back(mut history: History, person: &str) -> History {
+    let mut displaced = None;
+    for period in history.periods.iter_mut().filter(|it| it.id == person) {
+        displaced = period.rename.take().map(|rename| rename.displaced).or(displaced);
+        if let Some(id) = &displaced {
+            period.id.clone_from(id);
+        }
+    }
+    history
+}
+
+/// Prepares the history of an old name for the return of its person, who keeps their grants.
+fn return_to(history: &mut History, person: &str) {
+    let Some(own) = history.periods.iter_mut().rfind(|it| it.id == person) else { return };
+    own.moved_to = None;
+    let void = own.void.clone();
+    if let Some(last) = history.periods.last_mut() {
+        last.void = void;
+    }
 }
 
 /// Replaces a person by another. Returns whether the history mentions them.

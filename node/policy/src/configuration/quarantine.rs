@@ -5,7 +5,7 @@ use std::time::Duration;
 use ppsw_base::Quarantine;
 
 use super::Configuration;
-use crate::accounts::UserPage;
+use crate::accounts::{Record, UserPage};
 
 /// Mail that its recipients refuse must not fill the spool of a site without `hold_expiry`.
 const UNWANTED_EXPIRY: Duration = Duration::from_secs(30 * 24 * 3_600);
@@ -15,6 +15,12 @@ impl Configuration {
     #[must_use]
     pub fn offers_quarantine(&self) -> bool {
         self.offers(UserPage::Mail) || self.offers(UserPage::Spam)
+    }
+
+    /// Whether a user with these choices gets a daily digest of their quarantine.
+    #[must_use]
+    pub fn wants_digest(&self, record: &Record) -> bool {
+        record.wants_digest.unwrap_or_else(|| self.options().quarantine_digest)
     }
 
     /// Returns the age at which a message expires that is held for this reason.

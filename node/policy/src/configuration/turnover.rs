@@ -28,9 +28,6 @@ use crate::{
 /// such keys, only those with a past are examined.
 const ADDED_KEYS_MAX: usize = 20_000;
 
-/// Keys by which a large table is judged to be about people or about something else.
-const SAMPLE_KEYS: usize = 100;
-
 /// Handovers of aliases are forgotten when no log or hold is that old.
 const HANDOVER_MS: u64 = 400 * 86_400_000;
 
@@ -39,9 +36,6 @@ impl Configuration {
     /// `edited` names tables, no others differ.
     #[must_use]
     pub fn turnover(&self, after: &Self, edited: &[String], moment: Moment) -> Vec<Entry> {
-        if !self.has_people() {
-            return Vec::new();
-        }
         let turnover = Turnover {
             before: self,
             after,
@@ -65,13 +59,6 @@ impl Configuration {
             (new != old).then(|| new.entry(address))
         });
         changes.collect()
-    }
-
-    /// Whether there is anything that a person could inherit.
-    fn has_people(&self) -> bool {
-        UserPage::ALL.into_iter().any(|page| self.offers(page))
-            || self.definitions.has_records()
-            || self.tables().names().any(|table| !grants_in(self.tables(), table).is_empty())
     }
 }
 
@@ -125,21 +112,10 @@ impl Turnover<'_> {
 
     /// Whether a table may list users. Routing every key of a large blocklist would delay its push.
     fn is_about_people(&self, table: &str) -> bool {
-        let both = [self.before, self.after];
-        let is_small = both.iter().all(|side| side.tables().len(table) <= 10 * SAMPLE_KEYS);
-        is_small
-            || both.iter().any(|side| {
-                let routes = side.routes();
-                let keys = || side.tables().entries(table).map(|(key, ..)| key);
-                let sample = keys().step_by(side.tables().len(table) / SAMPLE_KEYS + 1);
-                let is_known = |address: String| {
-                    routes
-                        .mailbox(&address)
-                        .is_some_and(|it| it.is_listed() || it.address != address)
-                };
-                keys().any(|key| routes.is_user_domain(AddrSpec::new(key).domain()))
-                    || sample.flat_map(|key| self.addresses_of(key, None)).any(is_known)
-            })
+        [self.before, self.after].iter().any(|side| {
+            let is_named = side.table_uses.has(table);
+            side.tables().has(table) && side.options().people_tables.contains(table, is_named)
+        })
     }
 
     /// Returns the address of a key, and its namesakes, whose ids may depend on it.

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use ppsw_base::Review;
+use ppsw_base::{Owner, Review};
 use proptest::{
     prelude::*,
     test_runner::{Config, RngAlgorithm, TestRng, TestRunner},
@@ -15,7 +15,7 @@ use super::*;
 use crate::{
     POLICY,
     configuration::simulated::Good,
-    route::{self, MessageContext},
+    route::{self, Acceptance, MessageContext, QueuedRecipient, RouteResult},
 };
 
 const SITE: &str = r#"
@@ -57,6 +57,17 @@ struct Site {
     running: Arc<Configuration>,
     now_ms: u64,
 }
+
+/// A recipient in the queue or in the quarantine.
+#[derive(Clone, Debug)]
+struct Queued {
+    address: String,
+    owner: Owner,
+    received_ms: u64,
+}
+
+const WAITS: &str = "waits";
+const FAILS: &str = "fails";
 
 fn compiled(pushed: &Lines, stored: &Lines) -> Arc<Configuration> {
     // Parsing the policy takes much longer than all else.
@@ -148,7 +159,9 @@ impl Site {
     fn rename(&mut self, old: &str, new: &str) {
         let old = self.running.account_on_file(old).unwrap();
         let moment = self.moment(Cause::Change);
-        self.store(self.running.rename_account(&old, &self.account(new), moment).unwrap());
+        self.store(
+            self.running.rename_account(&old, &self.account(new), &<_>::default(), moment).unwrap(),
+        );
     }
 
     fn restore(&mut self, name: &str) {
@@ -162,6 +175,32 @@ impl Site {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         let targets: Vec<_> = runtime.block_on(routing).into_iter().map(|it| it.address).collect();
         targets.join(" ")
+    }
+
+    /// Accepts a message now.
+    fn accept(&mut self, address: &str) -> Queued {
+        self.now_ms += 1;
+        let owner = self.running.owner(address);
+        Queued { address: address.to_owned(), owner, received_ms: self.now_ms }
+    }
+
+    /// Returns the final addresses of a queued message, with a word for those that do not get it.
+    fn delivers(&self, mail: &Queued) -> String {
+        let accepted = Some(Acceptance { owner: &mail.owner, received_ms: mail.received_ms });
+        let recipients = [QueuedRecipient { accepted, ..QueuedRecipient::new(&mail.address) }];
+        let context = MessageContext::default();
+        let routing = route::route_recipients(self.running.routes(), &Good, &context, &recipients);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        let ends = runtime.block_on(routing).concat().into_iter().map(|it| match it.result {
+            RouteResult::Defer(_) => WAITS.to_owned(),
+            RouteResult::Fail(_) => FAILS.to_owned(),
+            _ => it.address,
+        });
+        ends.collect::<Vec<_>>().join(" ")
+    }
+
+    fn sees(&self, account: &Account, mail: &Queued) -> bool {
+        self.running.is_owner(account, &mail.owner, &mail.address, mail.received_ms)
     }
 
     fn manages(&self, user: &str, table: &str) -> bool {
@@ -300,7 +339,129 @@ fn former_name_does_not_bring_the_rights_of_its_earlier_owner() {
     assert!(!site.manages(LEE, CHOIR));
 }
 
+#[test]
+fn newcomer_gets_no_queued_mail_of_a_leaver() {
+    let mut site = Site::with(&[KIM, LEE]);
+    site.set(ALIASES, "team@east.example", "kim@east.example, lee@east.example");
+    site.set(ALIASES, "k.park@east.example", KIM).push();
+    let [own, alias, group] = ["kim-x@east.example", "k.park@east.example", "team@east.example"]
+        .map(|it| site.accept(it));
+    let old = Queued { owner: Owner::Unrecorded, ..own.clone() };
+    let redirected = Queued { owner: Owner::Redirected, ..own.clone() };
+    site.unset(BOXES, KIM).push();
+    site.set(BOXES, KIM, "ok").push();
+    // A bounce is younger than the newcomer.
+    let bounce = Queued { received_ms: site.now_ms + 1, ..own.clone() };
+    for mail in [&own, &alias, &old, &bounce] {
+        assert_eq!(site.delivers(mail), WAITS, "{mail:?}");
+        assert!(!site.sees(&site.account(KIM), mail));
+    }
+    assert_eq!(site.delivers(&group), format!("{WAITS} {LEE}"));
+    assert_eq!(site.delivers(&redirected), "kim-x@east.example");
+    site.restore(KIM);
+    assert_eq!(site.delivers(&alias), KIM);
+    assert_eq!(site.delivers(&group), format!("{KIM} {LEE}"));
+    let moment = site.moment(Cause::Change);
+    site.store(site.running.remove_account(&site.account(KIM), moment).unwrap());
+    assert_eq!(site.delivers(&own), FAILS);
+}
+
+#[test]
+fn queued_mail_follows_the_corrections_of_the_administrator() {
+    const INFO: &str = "info@north.example";
+    const SALES: &str = "sales@east.example";
+    let mut site = Site::with(&[KIM, LEE]);
+    site.set(ALIASES, INFO, KIM).set(ALIASES, SALES, "agent@x.example").push();
+    let [info, sales, own] = [INFO, SALES, KIM].map(|it| site.accept(it));
+    site.set(ALIASES, INFO, LEE).set(ALIASES, SALES, LEE).push();
+    for mail in [&info, &sales] {
+        assert_eq!(site.delivers(mail), LEE);
+        assert!(!site.sees(&site.account(LEE), mail));
+    }
+    site.unset(BOXES, KIM).set(ALIASES, "@east.example", LEE).set(ALIASES, LEE, LEE).push();
+    assert_eq!(site.delivers(&own), WAITS, "a catch-all appoints no successor");
+    site.set(ALIASES, KIM, LEE).push();
+    assert_eq!(site.delivers(&own), LEE);
+}
+
+#[test]
+fn mail_for_both_names_of_a_rename_stays_with_the_person() {
+    let mut site = Site::with(&[KIM]);
+    let before = site.accept(KIM);
+    site.set(BOXES, LEE, "ok").push();
+    let early = site.accept(LEE);
+    site.rename(KIM, LEE);
+    let late = site.accept(KIM);
+    let moment = site.moment(Cause::Change);
+    assert!(site.running.restore_account(KIM, moment).is_err());
+    site.unset(BOXES, KIM).set(ALIASES, KIM, LEE).push();
+    for mail in [&before, &early, &late] {
+        assert_eq!(site.delivers(mail), LEE, "{mail:?}");
+        assert!(site.sees(&site.account(LEE), mail), "{mail:?}");
+    }
+}
+
+fn policy_of(text: &str, tables: &[(&str, &str)]) -> Arc<Configuration> {
+    let files = [&[(POLICY, text)], tables].concat().into_iter();
+    let files = files.map(|(path, text)| (path.to_owned(), Vec::from(text)));
+    Configuration::from_files(&files.collect()).unwrap()
+}
+
+#[test]
+fn former_address_behind_a_gateway_has_the_choices_of_its_person() {
+    let gateway = SITE.replace("fail \"unknown\"", "/- fail \"unknown\"");
+    let mut running = policy_of(&gateway, &[(ALIASES, "")]);
+    let mut stored = Lines::new();
+    let mut store = |running: &mut Arc<Configuration>, entries: Vec<Entry>| {
+        for Entry { table, key, value } in entries {
+            stored.insert((table.clone(), key), value.unwrap_or_default());
+            let lines = stored.iter().filter(|((name, _), it)| *name == table && !it.is_empty());
+            let text: String = lines.map(|((_, key), value)| format!("{key} {value}\n")).collect();
+            *running = running.with_table(&table, text.as_bytes(), &Review::Done).unwrap();
+        }
+    };
+    let [kim, lee] = [KIM, LEE].map(|name| running.account(name).unwrap());
+    let value = Some("refuse=bank.example".to_owned());
+    store(&mut running, vec![Entry { table: kim.table(), key: kim.key(), value }]);
+    let moment = Moment { now_ms: 10, cause: Cause::Change };
+    let entries = running.rename_account(&kim, &lee, &<_>::default(), moment).unwrap();
+    store(&mut running, entries);
+    assert!(running.routes().record_at(KIM).is_some());
+    assert_eq!(running.owner(KIM), running.owner(LEE));
+    let vacant = running.account_on_file(KIM).unwrap();
+    let entries = running.remove_account(&vacant, Moment { now_ms: 20, ..moment }).unwrap();
+    store(&mut running, entries);
+    assert!(running.routes().record_at(KIM).is_none() && running.routes().record_at(LEE).is_some());
+}
+
+#[test]
+fn departures_are_noticed_in_the_tables_that_the_policy_names() {
+    // One user among many other keys, and no pages.
+    let others: String = (0..2_000).map(|n| format!("list-{n}@x.example ok\n")).collect();
+    let with_kim = format!("{others}kim ok\n");
+    let site = SITE.replace("user_pages \"spam mail passwords\"", "");
+    for (option, is_noticed, warnings) in [
+        ("", true, 0),
+        ("people_tables \"boxes virtual\"", true, 0),
+        ("people_tables \"virtual\"", false, 1),
+        ("people_tables \"virtual !boxes\"", false, 0),
+    ] {
+        let policy = site.replace("{address}}\"", "{local_part}}\"") + option;
+        let before = policy_of(&policy, &[(BOXES, &with_kim), (ALIASES, "")]);
+        let after = policy_of(&policy, &[(BOXES, &others), (ALIASES, "")]);
+        let entries = before.turnover(&after, &[], Moment { now_ms: 10, cause: Cause::Push });
+        assert_eq!(!entries.is_empty(), is_noticed, "{option}");
+        let problems = before.options().people_tables.problems();
+        assert_eq!(problems.len(), warnings, "{option}");
+    }
+}
+
 const ADDRESSES: [&str; 4] = [KIM, LEE, NAMESAKE, "max@west.example"];
+
+/// Returns the alias that leads to whoever has an address.
+fn role_of(address: &str) -> String {
+    format!("{}@north.example", address.replace('@', "."))
+}
 
 /// The numbers of people, by their addresses.
 type Staff = BTreeMap<&'static str, usize>;
@@ -313,6 +474,8 @@ struct Organisation {
     versions: Vec<((Lines, u64), Staff)>,
     /// The address, the time and the recipient of each message.
     mail: Vec<(&'static str, u64, usize)>,
+    /// The queued, held and bounced messages, each with its person.
+    queue: Vec<(Queued, usize)>,
     /// The login, its mark and the person of each session.
     sessions: BTreeSet<(&'static str, String, usize)>,
 }
@@ -368,6 +531,37 @@ impl Organisation {
         }
     }
 
+    /// Sends mail to each address of the staff, to its alias in another domain, and to the catch-all.
+    fn write_mail(&mut self) {
+        for (address, person) in &self.staff {
+            let mut names = vec![(*address).to_owned(), role_of(address)];
+            names.extend((*address == LEE).then(|| "anybody@north.example".to_owned()));
+            self.queue.extend(names.iter().map(|name| (self.site.accept(name), *person)));
+        }
+    }
+
+    fn check_queue(&self) {
+        let site = &self.site;
+        let accounts: Vec<_> = self.staff.iter().map(|(it, n)| (site.account(it), *n)).collect();
+        for (mail, owner) in &self.queue {
+            for (account, person) in &accounts {
+                assert_eq!(site.sees(account, mail), person == owner, "{account:?}: {mail:?}");
+            }
+            let own = format!("p{owner}@x.example");
+            let main = &mail.owner.account().unwrap().address;
+            let is_passed_on = site.active.contains_key(&(ALIASES.to_owned(), main.clone()));
+            // A bounce is accepted now, for the owner that its original has recorded.
+            for mail in [mail.clone(), Queued { received_ms: site.now_ms, ..mail.clone() }] {
+                let end = site.delivers(&mail);
+                if self.staff.values().any(|person| person == owner) {
+                    assert_eq!(end, own, "{mail:?}");
+                } else {
+                    assert!([WAITS, FAILS].contains(&&*end) || is_passed_on, "{end}: {mail:?}");
+                }
+            }
+        }
+    }
+
     fn check(&mut self) {
         let site = &self.site;
         for address in ADDRESSES {
@@ -415,10 +609,17 @@ fn random_careers_give_nobody_the_mail_or_the_rights_of_another() {
             hired: 0,
             versions: Vec::new(),
             mail: Vec::new(),
+            queue: Vec::new(),
             sessions: BTreeSet::new(),
         };
+        for address in ADDRESSES {
+            organisation.site.set(ALIASES, &role_of(address), address);
+        }
+        organisation.site.set(ALIASES, "@north.example", LEE).push();
         for (action, address, choice) in steps {
             organisation.act(action, ADDRESSES[address], choice);
+            organisation.check_queue();
+            organisation.write_mail();
             organisation.check();
         }
         Ok(())

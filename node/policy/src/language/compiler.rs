@@ -14,6 +14,7 @@ use super::{
     diagnostic::Errors,
     filter::Filter,
     list::{Item, Kind, List, Matcher, NamePattern},
+    people_tables::RouterReferences,
     source::{Setting, flag, text},
     template::{Key, Placeholder, Scope, Template},
 };
@@ -28,6 +29,8 @@ pub(crate) struct Compiler<'t> {
     pub(crate) rewrite_names: Vec<String>,
     pub(crate) filters: Vec<Arc<Filter>>,
     pub(crate) table_uses: Uses,
+    /// Set while routers or rewriting rules are compiled.
+    pub(crate) of_routers: Option<RouterReferences>,
     /// Some template contains `{text}`.
     pub(crate) uses_dns_text: bool,
     list_names: HashMap<(Kind, String), usize>,
@@ -50,6 +53,7 @@ impl<'t> Compiler<'t> {
             rewrite_names: Vec::new(),
             filters: Vec::new(),
             table_uses: Uses::default(),
+            of_routers: None,
             uses_dns_text: false,
             list_names: HashMap::new(),
         }
@@ -207,8 +211,15 @@ impl<'t> Compiler<'t> {
 
     /// Notes the use of a table, which must exist.
     fn table_for(&mut self, usage: Use, name: &str, span: SourceSpan) -> Option<()> {
-        self.table_uses.add(name, usage);
+        self.note_use(name, usage);
         self.table(name, span)
+    }
+
+    fn note_use(&mut self, table: &str, usage: Use) {
+        self.table_uses.add(table, usage);
+        if let Some(references) = self.of_routers.as_mut().filter(|_| usage.finds_recipients()) {
+            references.tables.insert(table.into());
+        }
     }
 
     /// Reports a table that does not exist.
@@ -258,6 +269,9 @@ impl<'t> Compiler<'t> {
 
     fn reference(&mut self, kind: Kind, name: &str, span: SourceSpan) -> Option<Matcher> {
         if let Some(index) = self.list_names.get(&(kind, name.to_owned())) {
+            if let Some(references) = &mut self.of_routers {
+                references.add_list(kind, *index);
+            }
             return Some(Matcher::Named(*index));
         }
         let known: Vec<&str> = self
@@ -331,7 +345,7 @@ impl<'t> Compiler<'t> {
                         Key::Search(order) => Use::Search(order),
                         Key::Other => Use::Unknown,
                     };
-                    self.table_uses.add(name, usage);
+                    self.note_use(name, usage);
                 }
                 self.uses_dns_text |= template.uses(Placeholder::DnsText);
                 Some(template)

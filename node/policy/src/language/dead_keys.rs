@@ -93,6 +93,15 @@ pub(crate) enum Use {
 }
 
 impl Use {
+    /// Whether a router that uses a table in this way may find recipients in it.
+    pub(super) fn finds_recipients(self) -> bool {
+        match self {
+            Self::Key(Placeholder::Sender) => false,
+            Self::Key(Placeholder::LocalPart) | Self::List { kind: Kind::LocalParts, .. } => true,
+            _ => self.finds(Form::Address),
+        }
+    }
+
     fn finds(self, form: Form) -> bool {
         use Form::{Address, CatchAll, Dotted, Ip, Net, NullSender, Star, User, Wildcard, Word};
         use Placeholder as P;
@@ -136,6 +145,10 @@ impl Uses {
         if !uses.contains(&usage) {
             uses.push(usage);
         }
+    }
+
+    pub(crate) fn has(&self, table: &str) -> bool {
+        self.0.contains_key(table)
     }
 
     /// Reports the keys `*.DOMAIN` that add the domain itself to a list.

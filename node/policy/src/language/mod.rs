@@ -18,6 +18,7 @@ pub(crate) mod masked;
 pub(crate) mod nesting;
 pub(crate) mod options;
 pub(crate) mod organisation;
+pub(crate) mod people_tables;
 pub(crate) mod personality;
 pub(crate) mod rule_set;
 pub(crate) mod selector;

@@ -11,6 +11,7 @@ use super::{
     filter::check_server,
     list::{Kind, List},
     organisation::Organisation,
+    people_tables::PeopleTables,
     personality::{Personality, Role},
     selector::words,
     source::{Setting, duration, flag, load, number, size, text},
@@ -92,6 +93,9 @@ pub struct Options {
     pub allow_domain_literals: bool,
     /// The web pages that are offered to every user.
     pub user_pages: Vec<UserPage>,
+    /// Whether users get a daily digest of their quarantine unless they turn it off.
+    pub quarantine_digest: bool,
+    pub people_tables: PeopleTables,
     /// The longest lifetime of an application password, if there is a limit.
     pub application_password_expiry: Option<Duration>,
     /// The same for an API token.
@@ -132,7 +136,7 @@ pub(crate) struct OptionLists {
 }
 
 /// The names of all options.
-pub(crate) const NAMES: [&str; 58] = [
+pub(crate) const NAMES: [&str; 60] = [
     "qualify_domain",
     "arc_trusted_sealers",
     "dkim_domains",
@@ -149,6 +153,8 @@ pub(crate) const NAMES: [&str; 58] = [
     "lists_staff",
     "user_domains",
     "user_pages",
+    "people_tables",
+    "quarantine_digest",
     "application_password_expiry",
     "api_token_expiry",
     "organisation",
@@ -253,6 +259,8 @@ impl Default for Options {
             report_recipients: ["postmaster", "dmarc*", "tls*"].map(str::to_owned).into(),
             allow_domain_literals: false,
             user_pages: Vec::new(),
+            quarantine_digest: false,
+            people_tables: PeopleTables::default(),
             application_password_expiry: None,
             api_token_expiry: None,
             own_user_domains: Vec::new(),
@@ -384,6 +392,10 @@ pub(crate) fn compile(
             options.user_pages = words(setting, expected, &mut compiler.errors, page);
             return;
         }
+        "people_tables" => {
+            options.people_tables.state(setting, compiler);
+            return;
+        }
         "auth_plaintext_hosts" => {
             lists.plaintext_hosts = compiler.list_of(Kind::Hosts, setting);
             return;
@@ -415,6 +427,7 @@ pub(crate) fn compile(
         "smtp_accept_reserve" => count(&mut options.smtp_accept_reserve),
         "smtp_accept_max_per_host" => count(&mut options.smtp_accept_max_per_host),
         "smtp_accept_max_per_relay_host" => count(&mut options.smtp_accept_max_per_relay_host),
+        "quarantine_digest" => options.quarantine_digest = flag(entry, errors),
         "received_hide_users" => options.received_hide_users = flag(entry, errors),
         "drop_headers" => options.drop_headers = field_names(setting, entry, errors),
         "submission_drop_headers" => {

@@ -159,7 +159,7 @@ transports { smtp "smtp" }
         let comparison = Comparison::new(&old, &new);
         for name in ["kept", "lost", "moved", "added", "unknown"] {
             let address = format!("{name}@x.example");
-            let recipient = QueuedRecipient { address: &address, ancestors: Vec::new() };
+            let recipient = QueuedRecipient::new(&address);
             let found = comparison.route(&MessageContext::default(), &recipient).await;
             assert_eq!(matches!(found, Some(Difference::Refused(_))), name == "lost", "{name}");
             assert_eq!(found == Some(Difference::Rerouted), name == "moved", "{name}");

@@ -1,7 +1,6 @@
 //! The router `forwarding`, which follows the choice that a user has made on their web page.
 
 use ppsw_base::SenderKind;
-use ppsw_mail::AddrSpec;
 
 use super::{
     address::{Address, View},
@@ -25,11 +24,11 @@ pub(crate) async fn leads_to(
 ) -> bool {
     let mut resolver = AddressResolver::new(routes, dns, context);
     resolver.forwards = Forwards::Always;
-    let targets = resolver.route(&QueuedRecipient { address, ancestors: Vec::new() }).await;
+    let targets = resolver.route(&QueuedRecipient::new(address)).await;
     let originals = targets.iter().filter(|target| target.copy.is_none());
-    originals
-        .flat_map(|target| target.parents.iter().chain([&target.address]))
-        .any(|address| routes.mailbox(address).is_some_and(|it| it.address == account.address))
+    originals.flat_map(|target| target.parents.iter().chain([&target.address])).any(|address| {
+        routes.mailbox_for_mail(address).is_some_and(|it| it.address == account.address)
+    })
 }
 
 impl AddressResolver<'_> {
@@ -47,9 +46,9 @@ impl AddressResolver<'_> {
         let address = view.address.text();
         let record = routes.record_at(&address)?;
         let forwarding = record.forwarding?;
-        let account = routes.owner_of(&address)?;
+        let account = routes.owner_of(&routes.mailbox_for_mail(&address)?.address)?;
         // An alias comes here again as the address to which it leads.
-        let is_own = view.local.to_lowercase().starts_with(AddrSpec::new(&account.address).local());
+        let is_own = view.local.to_lowercase().starts_with(routes.mailbox(&address)?.local());
         let is_lost = routes.has_lost_deputy(&forwarding.address, record.deputy.as_deref());
         (is_own && !is_lost).then_some((account, forwarding))
     }

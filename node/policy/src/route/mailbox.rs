@@ -110,6 +110,20 @@ impl Routes<'_> {
         self.mailbox(address).filter(|it| it.address == address)
     }
 
+    /// Whether a final address is a mailbox itself, or its place on a mail store.
+    pub(crate) fn is_same_mailbox(&self, main: &str, last: &str) -> bool {
+        let name = |address: &str| {
+            let local = AddrSpec::new(address).local();
+            local.split('+').next().unwrap_or_default().to_lowercase()
+        };
+        if self.is_user_domain(&AddrSpec::new(last).canonical_domain()) {
+            let mailbox = self.mailbox_for_mail(last);
+            return name(last) == name(main) || mailbox.is_some_and(|it| it.address == main);
+        }
+        let hops = self.trail(main).hops;
+        hops.iter().any(|hop| name(&hop.address.key()) == name(last))
+    }
+
     /// Returns the first person on a trail, or else its last address in a user domain.
     fn mailbox_on(&self, trail: &Trail) -> Option<Mailbox> {
         let hops = trail.hops.iter().map(|hop| &hop.address).enumerate();

@@ -1,7 +1,9 @@
 //! Routing leads a recipient to its final addresses and finds the hosts or the program for each. It
 //! is pure logic over [`Routes`] and [`Dns`].
 
+pub(crate) mod account_id;
 mod address;
+mod addressee;
 mod aliases;
 mod ask;
 mod certificate_names;
@@ -33,7 +35,8 @@ pub use destination::{
 pub(crate) use onward::{Onward, onward};
 pub use router::Routes;
 pub use target::{
-    MessageContext, QueuedRecipient, Reached, RouteResult, Target, TraceStep, TriedRouter, Verified,
+    Acceptance, MessageContext, QueuedRecipient, Reached, RouteResult, Target, TraceStep,
+    TriedRouter, Verified,
 };
 
 use crate::dns::Dns;
@@ -47,7 +50,7 @@ pub async fn route(
     context: &MessageContext<'_>,
     address: &str,
 ) -> Vec<Target> {
-    let asked = QueuedRecipient { address, ancestors: Vec::new() };
+    let asked = QueuedRecipient::new(address);
     resolver::AddressResolver::new(routes, dns, context).route(&asked).await
 }
 
@@ -61,7 +64,7 @@ pub async fn route_to_mailboxes(
 ) -> Vec<Target> {
     let mut resolver = resolver::AddressResolver::new(routes, dns, context);
     resolver.forwards = resolver::Forwards::Never;
-    resolver.route(&QueuedRecipient { address, ancestors: Vec::new() }).await
+    resolver.route(&QueuedRecipient::new(address)).await
 }
 
 /// Routes the recipients of a queued message. Stops at a mailing list that is expanded only once,

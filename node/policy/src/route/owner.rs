@@ -33,7 +33,7 @@ impl Routes<'_> {
         if !self.definitions.has_records() {
             return None;
         }
-        let id = self.holder(&self.mailbox(name)?)?;
+        let id = self.recipient_id(name)?;
         Account::of_record(&id).record(&self.definitions.tables)
     }
 

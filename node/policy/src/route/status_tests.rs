@@ -31,7 +31,7 @@ async fn reason(configuration: &Configuration, address: &str) -> String {
         .with_mx("null.example", 0, "")
         .with_mx("void.example", 10, "gone.example")
         .broken("broken.example");
-    let asked = [QueuedRecipient { address, ancestors: Vec::new() }];
+    let asked = [QueuedRecipient::new(address)];
     let context = MessageContext::default();
     let targets = route_recipients(configuration.routes(), &dns, &context, &asked).await.remove(0);
     let [target] = targets.as_slice() else { panic!("{targets:?}") };

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use ppsw_base::{Expansion, MessageId, SenderKind};
+use ppsw_base::{Expansion, MessageId, Owner, SenderKind};
 use ppsw_mail::{AddrSpec, message::Status};
 
 use super::destination::{Destination, Protocol};
@@ -104,6 +104,23 @@ pub struct QueuedRecipient<'a> {
     pub address: &'a str,
     /// The addresses from which recorded expansions made this one, oldest first.
     pub ancestors: Vec<&'a str>,
+    /// `None` if the address is routed as for new mail.
+    pub accepted: Option<Acceptance<'a>>,
+}
+
+impl<'a> QueuedRecipient<'a> {
+    /// Returns an address without a past.
+    #[must_use]
+    pub const fn new(address: &'a str) -> Self {
+        Self { address, ancestors: Vec::new(), accepted: None }
+    }
+}
+
+/// For whom a recipient was accepted, and when.
+#[derive(Clone, Copy, Debug)]
+pub struct Acceptance<'a> {
+    pub owner: &'a Owner,
+    pub received_ms: u64,
 }
 
 /// The result of verifying an address during an SMTP session.

@@ -459,7 +459,11 @@ async fn unseen_router_copies_once() {
     assert_eq!(targets.iter().filter(|target| target.copy.is_some()).count(), 3);
     // A recorded expansion was copied before it was recorded.
     let tapped = routers(&format!("{tap}\n{DNS}"), "");
-    let asked = [QueuedRecipient { address: "x@w.example", ancestors: vec!["list@d.example"] }];
+    let asked = [QueuedRecipient {
+        address: "x@w.example",
+        ancestors: vec!["list@d.example"],
+        accepted: None,
+    }];
     let targets = route_recipients(tapped.routes(), &names, &MessageContext::default(), &asked)
         .await
         .remove(0);
@@ -561,7 +565,7 @@ async fn routing_stops_at_an_expansion_that_must_be_recorded() {
         "x@c.example dns c.example:26; a@w.example dns a.example:26 b.example:26 F=l-owner@d.example; \
          b@w.example dns a.example:26 b.example:26 F=l-owner@d.example; l-out@d.example ** Unrouteable address F=l-owner@d.example"
     );
-    let asked = |address, ancestors| [QueuedRecipient { address, ancestors }];
+    let asked = |address, ancestors| [QueuedRecipient { address, ancestors, accepted: None }];
     let go = async |asked: &[QueuedRecipient<'_>]| {
         route_recipients(c.routes(), &names(), &MessageContext::default(), asked).await.remove(0)
     };
@@ -595,7 +599,7 @@ async fn stored_verdict_keeps_spam_inside() {
     );
     for is_spam in [false, true] {
         let context = MessageContext { is_spam, ..MessageContext::default() };
-        let asked = [QueuedRecipient { address: "a@w.example", ancestors: Vec::new() }];
+        let asked = [QueuedRecipient::new("a@w.example")];
         let result = shown(&route_recipients(c.routes(), &names(), &context, &asked).await[0]);
         assert_eq!(result.contains("kept"), is_spam, "{result}");
     }
@@ -616,7 +620,7 @@ async fn approval_is_for_one_list_and_one_copy_for_each_member() {
         (SenderKind::Notice, vec![], "Unrouteable address"),
     ] {
         let context = MessageContext { kind: Some(kind), ..MessageContext::default() };
-        let asked = [QueuedRecipient { address: "l-out@d.example", ancestors }];
+        let asked = [QueuedRecipient { address: "l-out@d.example", ancestors, accepted: None }];
         let result = shown(&route_recipients(c.routes(), &names(), &context, &asked).await[0]);
         assert!(result.ends_with(expected), "{kind:?}: {result}");
     }
@@ -667,7 +671,7 @@ async fn recipients_share_the_limit_of_parallel_lookups() {
     let c = routers(DNS, "");
     let addresses: Vec<String> = (0..320).map(|n| format!("m@w{n}.example")).collect();
     let asked: Vec<QueuedRecipient<'_>> =
-        addresses.iter().map(|address| QueuedRecipient { address, ancestors: vec![] }).collect();
+        addresses.iter().map(|address| QueuedRecipient::new(address)).collect();
     let busy = Busy { now: AtomicUsize::new(0), most: AtomicUsize::new(0) };
     let routing =
         async { route_recipients(c.routes(), &busy, &MessageContext::default(), &asked).await };

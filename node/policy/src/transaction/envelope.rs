@@ -68,6 +68,7 @@ impl MailTransaction {
             },
             parameters,
             recipients: Vec::new(),
+            discarded: Vec::new(),
             groups: Groups::default(),
             kind: SenderKind::Stranger,
             rewritten: Vec::new(),
@@ -134,15 +135,17 @@ impl MailTransaction {
         }
         if decision.verdict == Verdict::Discard {
             self.groups.add_discarded();
+            let owner = driver.policy().owner(&address);
+            self.discarded.push(Recipient { address, owner, ..Recipient::default() });
         } else {
             if refusal.is_none() {
                 self.check_fit(driver, &address, &decision.settings)?;
             }
-            let recipient = Recipient {
+            let mut recipient = Recipient {
                 address,
                 notify: parameters.notify.unwrap_or_default(),
                 original: parameters.original.unwrap_or_default(),
-                given: String::new(),
+                ..Recipient::default()
             };
             // The driver comes last, because milters cannot be told that a recipient does not
             // count.
@@ -152,6 +155,7 @@ impl MailTransaction {
                 driver.rejected(Stage::Rcpt, Some(&self.facts.sender), checked.as_deref(), &reply);
                 return Err(Refusal::Policy(reply));
             }
+            recipient.owner = driver.policy().owner(&recipient.address);
             self.groups.add(decision.settings);
             self.recipients.push(recipient);
         }

@@ -101,6 +101,8 @@ pub struct MailTransaction {
     pub parameters: MailParameters,
     /// The accepted recipients, except those that are discarded.
     pub recipients: Vec<Recipient>,
+    /// The accepted recipients that a rule has discarded at RCPT.
+    pub discarded: Vec<Recipient>,
     pub groups: Groups,
     /// Known when the content begins.
     pub kind: SenderKind,

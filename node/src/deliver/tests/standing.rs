@@ -46,8 +46,7 @@ fn order(id: u64, verb: QueueVerb, domain: &str) -> StandingRule {
         reason: "it floods".to_owned(),
         to: "c@new".to_owned(),
         by: "anna".to_owned(),
-        all: false,
-        rejection: None,
+        ..OperateRequest::default()
     };
     StandingRule { order: Some(order), ..rule(id) }
 }

@@ -1,6 +1,6 @@
 //! All events that the mail log can contain. `docs/reference/logs.md` explains each event and field.
 
-use ppsw_base::{Envelope, UnixMs};
+use ppsw_base::{Envelope, Owner, UnixMs};
 use serde::Serialize;
 
 /// An event with its time, as it is passed to the writer.
@@ -89,11 +89,38 @@ pub struct Client {
     pub authenticated: String,
 }
 
+/// The account ids of the people whom a message or a refusal concerns. An empty id means nobody.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Accounts {
+    /// One for each recipient, and then one for each that was replaced.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    accounts: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sender_account: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user_account: Option<String>,
+}
+
+impl Accounts {
+    #[must_use]
+    pub fn new(accounts: Vec<String>, sender: &Owner, user: &Owner) -> Self {
+        Self { accounts, sender_account: sender.logged(), user_account: user.logged() }
+    }
+}
+
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Arrival {
     pub(super) id: String,
     pub(super) sender: String,
     pub(super) recipients: Vec<String>,
+    /// For each recipient, the address that the client has given, unless all are unchanged.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) given: Vec<String>,
+    /// The accepted recipients that a rule or a filter has taken away.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) replaced: Vec<String>,
+    #[serde(flatten)]
+    pub(super) accounts: Accounts,
     pub(super) size: u64,
     #[serde(flatten)]
     pub(super) peer: Client,
@@ -157,6 +184,9 @@ pub(super) struct Attempt {
     pub(super) text: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) next_due: Option<String>,
+    /// A router has discarded the message for this address.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) discarded: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -187,6 +217,8 @@ pub(super) struct Rejection {
     pub(super) recipient: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) recipients: Vec<String>,
+    #[serde(flatten)]
+    pub(super) accounts: Accounts,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) message_id: String,
     /// Our reply.

@@ -106,6 +106,10 @@ fn arrival_line(line: &mut String, arrival: &Arrival) {
         let id = arrival.message_id.trim().trim_start_matches('<').trim_end_matches('>');
         push(line, &[" id=", &clean(id)]);
     }
+    if !arrival.replaced.is_empty() {
+        let replaced = clean(&arrival.replaced.join(" ")).replace('"', "\\\"");
+        push(line, &[" replaced=\"", &replaced, "\""]);
+    }
     push(line, &[" for ", &clean(&arrival.recipients.join(" "))]);
     if arrival.discarded {
         line.push_str(" (discarded)");
@@ -296,6 +300,7 @@ mod tests {
             tls_verified: "no".to_owned(),
             text: "250 \"ok\"".into(),
             next_due: None,
+            discarded: false,
         }
     }
 
@@ -348,6 +353,9 @@ mod tests {
             id: "1abcDE-000001-02".into(),
             sender: String::new(),
             recipients: vec!["x@y".into(), "z@y".into()],
+            given: Vec::new(),
+            replaced: Vec::new(),
+            accounts: <_>::default(),
             size: 99,
             peer: peer.clone(),
             mechanism: String::new(),
@@ -395,6 +403,9 @@ mod tests {
                 id: "1abcDE-000001-02".into(),
                 sender: "a@b".into(),
                 recipients: vec!["x@y".into()],
+                given: Vec::new(),
+                replaced: Vec::new(),
+                accounts: <_>::default(),
                 size: 99,
                 peer: peer.clone(),
                 mechanism: "PLAIN".into(),

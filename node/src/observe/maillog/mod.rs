@@ -30,7 +30,7 @@ use tokio::sync::mpsc;
 use event::{Arrival, Attempt, Delivery, Event, Operator, Record, Rejection};
 use writer::{Entry, LogFile, Signals, Writer};
 
-pub use event::Client;
+pub use event::{Accounts, Client};
 
 use crate::observe::otlp::{self, Spans};
 
@@ -80,6 +80,8 @@ pub struct AddressEvent<'a> {
     pub verified: &'a str,
     /// Reply of the host, or our own reason.
     pub text: &'a str,
+    /// A router has discarded the message for this address.
+    pub discarded: bool,
 }
 
 /// A message that was accepted, or created by this node.
@@ -128,6 +130,7 @@ pub struct RejectionEvent<'a> {
     pub recipient: Option<&'a str>,
     /// For a message, the recipients that were accepted before.
     pub recipients: Vec<String>,
+    pub accounts: Accounts,
     /// Empty if the header has not arrived.
     pub message_id: &'a str,
     pub reply: &'a ppsw_mail::smtp::reply::Reply,
@@ -299,6 +302,7 @@ impl MailLog {
             sender: event.sender.map(str::to_owned),
             recipient: event.recipient.map(str::to_owned),
             recipients: event.recipients,
+            accounts: event.accounts,
             message_id: event.message_id.to_owned(),
             text: event.reply.summary(),
             permanent: event.reply.code() >= 500,
@@ -380,6 +384,13 @@ fn arrival_of(arrival: &ArrivalEvent<'_>) -> Arrival {
         id: arrival.id.to_string(),
         sender: envelope.sender.clone(),
         recipients: envelope.recipients.iter().map(|r| r.address.clone()).collect(),
+        given: envelope.given_addresses().into_iter().map(str::to_owned).collect(),
+        replaced: envelope.replaced.iter().map(|r| r.address.clone()).collect(),
+        accounts: Accounts::new(
+            envelope.logged_accounts(),
+            &envelope.sender_owner,
+            &envelope.user_owner,
+        ),
         size: arrival.size,
         peer: Client::of(envelope),
         mechanism: arrival.mechanism.unwrap_or_default().to_owned(),
@@ -410,6 +421,7 @@ fn attempt(event: &AddressEvent<'_>, next_due: Option<UnixMs>) -> Attempt {
         tls_verified: event.verified.to_owned(),
         text: event.text.to_owned(),
         next_due: next_due.map(date::rfc3339),
+        discarded: event.discarded,
     }
 }
 

@@ -120,7 +120,7 @@ fn for_web_page(request: &pb::MailLogQuery, all: Arc<Conditions>) -> Query {
         (!event.id.is_empty() || event.kind == Kind::Rejection)
             && all.match_origin(event)
             && all.match_addresses(event)
-            && party.as_ref().is_none_or(|party| party.receives(event) || party.has_sent(event))
+            && party.as_ref().is_none_or(|party| party.may_concern(event))
     });
     Query { finds_refusals: request.rejected, tokens, limit: query.limit.min(HITS_MAX), ..query }
 }

@@ -89,6 +89,7 @@ async fn mail_log_can_be_searched() {
         cipher: "",
         verified: "",
         text: ODD,
+        discarded: false,
     };
     log.deferred(&attempt, UnixMs(1_795_464_900_000));
     log.delivered(&attempt, false, 10, Duration::ZERO, Duration::ZERO);

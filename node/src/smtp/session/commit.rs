@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ppsw_base::{
-    Envelope, FilterVerdict, MessageId, Origin, Provenance, Ret, SenderKind, TlsDemand, UnixMs,
-    levels::HOLD_LEVEL,
+    Envelope, FilterVerdict, MessageId, Origin, Owner, Provenance, Ret, SenderKind, TlsDemand,
+    UnixMs, levels::HOLD_LEVEL,
 };
 use ppsw_mail::{canonical, smtp::reply::Reply};
 use ppsw_policy::{
@@ -17,6 +17,7 @@ use ppsw_policy::{
 use super::{
     Session,
     inspection::{Changes, Inspection},
+    owners,
     receive::Receiving,
     reinjection, srs_reply,
 };
@@ -38,6 +39,7 @@ impl Session {
             Box::pin(reinjection::await_level(&self.front.supports)).await;
         }
         let original = self.original_of(receiving)?;
+        let before_edits = (!edits.is_empty()).then(|| receiving.mail.recipients.clone());
         let mut changes = match inspection {
             Some(inspection) => {
                 let policy = self.policy();
@@ -60,6 +62,8 @@ impl Session {
         let (provenance, decision) = self.provenance(receiving, &mut changes).await;
         let kind = provenance.kind;
         let mut envelope = self.envelope(receiving, changes, Some(provenance));
+        envelope.replaced = std::mem::take(&mut receiving.mail.discarded);
+        owners::record(&mut envelope, before_edits.unwrap_or_default(), &self.policy());
         if let Some(original) = &original {
             reinjection::restore(&mut envelope, original, &receiving.mail.facts.authors);
         }
@@ -169,6 +173,8 @@ impl Session {
         let mut prepend = changes.trace.unwrap_or_else(trace);
         prepend.extend_from_slice(content.edited.added.as_bytes());
         prepend.extend_from_slice(changes.header.as_bytes());
+        let policy = self.policy();
+        let user = self.dialogue.connection.authenticated.as_ref();
         Envelope {
             sender: mail.facts.sender.clone(),
             recipients: mail.recipients.clone(),
@@ -194,6 +200,9 @@ impl Session {
             } else {
                 TlsDemand::Published
             },
+            sender_owner: policy.owner(&mail.facts.sender),
+            user_owner: user.map_or(Owner::Unrecorded, |user| policy.owner_of_login(user)),
+            replaced: Vec::new(),
             origin,
             provenance,
         }

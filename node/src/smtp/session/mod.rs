@@ -16,6 +16,7 @@ mod facts;
 mod greeting;
 mod inspection;
 mod milters;
+mod owners;
 mod receive;
 mod refusal;
 mod reinjection;

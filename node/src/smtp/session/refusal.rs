@@ -1,14 +1,15 @@
 //! Refusals: their replies, their log, and soft bounce, which makes all of them temporary.
 
-use ppsw_base::Recipient;
+use ppsw_base::{Owner, Recipient};
 use ppsw_mail::smtp::reply::Reply;
 use ppsw_policy::{
     Connection,
     offline::{Client, Comparison, Envelope},
+    transaction::Driver as _,
 };
 
 use super::Session;
-use crate::smtp::events::Rejection;
+use crate::smtp::events::{RefusedMail, Rejection};
 
 /// Describes a transaction for an offline evaluation.
 fn envelope_of(connection: &Connection, sender: &str, recipient: Option<&str>) -> Envelope {
@@ -77,6 +78,19 @@ impl Session {
         metrics::counter!("ppsw_smtp_rejects_total", "stage" => rejection.stage).increment(1);
         let reply = self.soften(rejection.reply.clone());
         let rejection = Rejection { reply: &reply, ..*rejection };
-        self.front.events.rejected_for(&self.peer(), &rejection, recipients, message_id);
+        let policy = self.policy();
+        let accounts = match (recipients, rejection.recipient) {
+            ([], Some(address)) => Vec::from_iter(policy.owner(address).logged()),
+            _ => recipients.iter().map(|it| it.owner.logged().unwrap_or_default()).collect(),
+        };
+        let user = self.dialogue.connection.authenticated.as_ref();
+        let mail = RefusedMail {
+            recipients,
+            message_id,
+            accounts,
+            sender_owner: rejection.sender.map_or(Owner::Unrecorded, |it| policy.owner(it)),
+            user_owner: user.map_or(Owner::Unrecorded, |user| policy.owner_of_login(user)),
+        };
+        self.front.events.rejected_for(&self.peer(), &rejection, mail);
     }
 }

@@ -97,6 +97,10 @@ pub(super) fn restore(envelope: &mut Envelope, original: &Original, authors: &Au
         ..new
     });
     envelope.origin.clone_from(&original.origin);
+    envelope.user_owner = original.user_owner.clone();
+    if original.is_from(&envelope.sender) {
+        envelope.sender_owner = original.sender_owner.clone();
+    }
     envelope.tls = original.tls;
     for recipient in &mut envelope.recipients {
         let sent = original.recipient(&recipient.address).map_or("", Recipient::as_given);

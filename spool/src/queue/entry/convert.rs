@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use ppsw_base::{
-    Envelope, Expansion, MessageId, Origin, Quarantine, Reason, Recipient, Ret, TlsDemand, UnixMs,
+    Envelope, Expansion, MessageId, Origin, Owner, Quarantine, Reason, Recipient, Ret, TlsDemand,
+    UnixMs,
 };
 use ppsw_proto::queue as pb;
 
@@ -37,12 +38,13 @@ pub(in crate::queue) fn write_recipient(recipient: Recipient) -> pb::Recipient {
         notify: recipient.notify,
         original: recipient.original,
         given: recipient.given,
+        owner: recipient.owner.stored(),
     }
 }
 
 pub(super) fn read_recipient(recipient: pb::Recipient) -> Recipient {
-    let pb::Recipient { address, notify, original, given } = recipient;
-    Recipient { address, notify, original, given }
+    let pb::Recipient { address, notify, original, given, owner } = recipient;
+    Recipient { address, notify, original, given, owner: Owner::read(owner.as_deref()) }
 }
 
 pub(in crate::queue) fn write_envelope(envelope: Envelope) -> pb::Envelope {
@@ -79,6 +81,9 @@ pub(in crate::queue) fn write_envelope(envelope: Envelope) -> pb::Envelope {
         }
         .into(),
         provenance: envelope.provenance.map(write_provenance),
+        sender_owner: envelope.sender_owner.stored(),
+        user_owner: envelope.user_owner.stored(),
+        replaced: envelope.replaced.into_iter().map(write_recipient).collect(),
     }
 }
 
@@ -117,6 +122,9 @@ pub(in crate::queue) fn read_envelope(envelope: Option<pb::Envelope>) -> Result<
         quarantine: envelope.quarantine.map(read_quarantine),
         tls,
         provenance: envelope.provenance.map(read_provenance),
+        sender_owner: Owner::read(envelope.sender_owner.as_deref()),
+        user_owner: Owner::read(envelope.user_owner.as_deref()),
+        replaced: envelope.replaced.into_iter().map(read_recipient).collect(),
     })
 }
 

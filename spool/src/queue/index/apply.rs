@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use ppsw_base::{Envelope, Expansion, MessageId, Reason, Recipient, UnixMs};
+use ppsw_base::{Envelope, Expansion, MessageId, Owner, Reason, Recipient, UnixMs};
 
 use super::{Effects, Handover, Index, Key, Partial, Refusal};
 use crate::{
@@ -284,6 +284,7 @@ impl Index {
             Change::Edit { recipient, address, due, .. } => {
                 if let Some(attempt) = message.recipients.get_mut(recipient as usize) {
                     attempt.recipient.address = address;
+                    attempt.recipient.owner = Owner::Redirected;
                     attempt.state = RecipientState::New;
                     attempt.next_due = due;
                     attempt.done.clear();

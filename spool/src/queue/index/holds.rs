@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use ppsw_base::{MessageId, UnixMs};
+use ppsw_base::{MessageId, Owner, Recipient, UnixMs};
 
 use super::{
     Index, Key,
@@ -23,10 +23,15 @@ pub(super) struct Holds {
     pub(super) for_review: BTreeSet<Key>,
 }
 
-/// Returns the form of an address under which its held spam is found.
+/// Returns the address under which the held spam of a recipient is found: the main address of its
+/// owner, whichever alias the sender has used. Spam without an owner is under the empty address.
 #[must_use]
-pub fn quarantine_key(address: &str) -> String {
-    address.to_lowercase()
+pub fn quarantine_key(recipient: &Recipient) -> String {
+    match &recipient.owner {
+        Owner::Account(id) => id.address.to_lowercase(),
+        Owner::Nobody => String::new(),
+        Owner::Unrecorded | Owner::Redirected => recipient.address.to_lowercase(),
+    }
 }
 
 /// Decodes a message only if it is held, so that other mail costs nothing.
@@ -36,7 +41,7 @@ fn held(key: Key, head: &Head, slot: &Slot) -> Option<QueuedMessage> {
 
 fn addresses(message: &QueuedMessage) -> impl Iterator<Item = String> {
     let open = message.recipients.iter().filter(|it| it.is_open() && message.is_held_as_spam());
-    open.map(|attempt| quarantine_key(&attempt.recipient.address))
+    open.map(|attempt| quarantine_key(&attempt.recipient))
 }
 
 impl Holds {
@@ -78,6 +83,11 @@ impl Index {
     pub(in crate::queue) fn spam_recipients(&self, prefix: &str, limit: usize) -> Vec<String> {
         let found = self.holds.spam.range(prefix.to_owned()..).map(|(address, _)| address);
         found.take_while(|address| address.starts_with(prefix)).take(limit).cloned().collect()
+    }
+
+    pub(in crate::queue) fn spam_recipients_after(&self, last: &str, limit: usize) -> Vec<String> {
+        let later = self.holds.spam.range::<str, _>((Bound::Excluded(last), Bound::Unbounded));
+        later.map(|(address, _)| address).take(limit).cloned().collect()
     }
 
     pub(in crate::queue) fn spam_for(&self, address: &str, limit: usize) -> Vec<MessageId> {

@@ -26,7 +26,7 @@ fn full_envelope() -> Envelope {
         address: format!("{local}@example.org"),
         notify: text("SUCCESS,FAILURE"),
         original: text("rfc822;o@example.org"),
-        given: String::new(),
+        ..Recipient::default()
     };
     Envelope {
         sender: text("s@example.net"),
@@ -53,7 +53,7 @@ fn full_envelope() -> Envelope {
         received_count: 7,
         quarantine: None,
         tls: TlsDemand::Published,
-        provenance: None,
+        ..Envelope::default()
     }
 }
 

@@ -89,7 +89,9 @@ fn viewers_look_only(stage: &Stage) {
         let (code, text) = (output.status.code(), said(&output));
         match trial.may {
             May::Operator | May::Administrator => {
-                let role = if trial.may == May::Operator { "operator or admin" } else { "admin" };
+                // A viewer is refused before the node reads which queue verb it is.
+                let is_for_operators = trial.may == May::Operator || name == "queue-redirect";
+                let role = if is_for_operators { "operator or admin" } else { "admin" };
                 let clear =
                     text.contains(&format!("` needs {role} credentials; these are a viewer's"));
                 assert!(code == Some(1) && clear, "{name} as a viewer: {code:?} {text}");

@@ -96,7 +96,7 @@ pub(crate) const TRIALS: &[Trial] = {
         trial("queue release", "{id}", Operator, NOT_DONE),
         trial("queue bounce", "{id} --reason x", Operator, NOT_DONE),
         trial("queue drop", "{id} --reason x", Operator, NOT_DONE),
-        trial("queue redirect", "{id} --to b@example.org --reason x", Operator, NOT_DONE),
+        trial("queue redirect", "{id} --to b@example.org --reason x", Administrator, NOT_DONE),
         trial("suspend", "other.example --reason x", Operator, NO_MAJORITY),
         trial("resume", "suspended.example", Operator, NO_MAJORITY),
         trial("soft-bounce", "--for 1h", Operator, NO_MAJORITY),

@@ -123,8 +123,11 @@ async fn rename_and_removal_change_only_the_entries_of_one_person() {
     let anna = world.visit("anna").await;
     let token = new_token(&anna, "").await;
     anna.post("/manage/me/spam", &[("refuse", "private.example")]).await;
-    let rename =
-        Change::Rename(RenameUser { old_name: "anna".to_owned(), new_name: "vic".to_owned() });
+    let rename = Change::Rename(RenameUser {
+        old_name: "anna".to_owned(),
+        new_name: "vic".to_owned(),
+        force: false,
+    });
     let files = || world.memory.files.lock().unwrap().clone();
     let before = files();
     apply(&world, rename.clone(), true).await.unwrap();

@@ -1,0 +1,71 @@
+//! The help desk's list of held spam. It shows envelopes, but no subjects.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use ppsw_proto::control::HeldSpam;
+
+use super::{
+    Visitor,
+    help_desk::{frame, without_subject},
+    outcome::{gaps, sender},
+    paging::{self, Paging},
+    quarantine::reason,
+    success, time,
+};
+use crate::quarantine::Listing;
+
+pub(crate) const PATH: &str = "/manage/helpdesk/spam";
+
+pub(crate) struct HeldSpamPage<'a> {
+    pub(crate) listing: &'a Listing,
+    pub(crate) paging: Paging,
+    pub(crate) search: &'a str,
+    pub(crate) is_done: bool,
+}
+
+pub(crate) fn list(visitor: &Visitor, page: &HeldSpamPage<'_>) -> Response {
+    let shown = page.paging.of(&page.listing.messages);
+    let body = html! {
+        (success(page.is_done.then_some("The message has been released.")))
+        (gaps(page.listing.is_complete))
+        section {
+            h2 { "Held as spam" }
+            p.soft { "This is the spam for groups and for people who have left, which no user can see. Search for an address to see its spam." }
+            (paging::search(PATH, page.search, "Recipient"))
+            @if shown.is_empty() {
+                p { "No held mail was found." }
+            } @else {
+                table {
+                    caption { (page.paging.caption("message")) }
+                    thead { tr { @for name in ["Time", "Sender", "Recipient", "Action"] { th scope="col" { (name) } } } }
+                    tbody { @for message in shown { (row(visitor, message, page.search)) } }
+                }
+                (page.paging.links(PATH, page.search))
+            }
+            @if page.listing.has_more { p.soft { "Only the newest messages are listed. Use Find mail for older ones." } }
+        }
+    };
+    frame(visitor, "Held spam", body)
+}
+
+fn row(visitor: &Visitor, message: &HeldSpam, search: &str) -> Markup {
+    html! {
+        tr {
+            td.when { a href={ "/manage/helpdesk/messages/" (message.id) } { (time(message.received_ms)) } }
+            td data-label="Sender" { (sender(&message.sender)) }
+            td data-label="Recipient" {
+                div { bdi { (message.recipient) } }
+                span.soft { bdi { (without_subject(reason(message))) } }
+            }
+            td {
+                form method="post" action=(PATH) {
+                    (visitor.key_field())
+                    input type="hidden" name="id" value=(message.id);
+                    input type="hidden" name="recipient" value=(message.recipient);
+                    input type="hidden" name="q" value=(search);
+                    button.quiet { "Release" }
+                }
+            }
+        }
+    }
+}
