@@ -16,12 +16,13 @@ use crate::{
     visitor::{PATIENCE, arrived},
 };
 
-const PAGE: &str = "/manage/me/quarantine";
+pub(crate) const PAGE: &str = "/manage/me/quarantine";
 const SENDER: &str = "shop@example.org";
-const LAST_LINE: &str = "Buy <b>now</b>";
+pub(crate) const LAST_LINE: &str = "Buy <b>now</b>";
 
-/// Starts a cluster whose spam filter gives every message four points.
-fn start(nodes: &str) -> Cluster {
+/// Starts a spam filter that gives four points to every message that ends with [`LAST_LINE`].
+/// Returns its address.
+pub(crate) fn start_spamd() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     thread::spawn(move || {
@@ -35,7 +36,11 @@ fn start(nodes: &str) -> Cluster {
             });
         }
     });
-    Cluster::start_with(&["--nodes", nodes, "--spamd", &address])
+    address
+}
+
+fn start(nodes: &str) -> Cluster {
+    Cluster::start_with(&["--nodes", nodes, "--spamd", &start_spamd()])
 }
 
 fn append(cluster: &Cluster, table: &str, line: &str) {
@@ -56,12 +61,12 @@ fn send(client: &mut Client, to: &[&str], subject: &str) -> u16 {
     client.send(SENDER, to, content.as_bytes()).unwrap().code
 }
 
-fn hidden(page: &str, name: &str) -> Option<String> {
+pub(crate) fn hidden(page: &str, name: &str) -> Option<String> {
     let (_, rest) = page.split_once(&format!("name=\"{name}\" value=\""))?;
     Some(rest.split_once('"')?.0.to_owned())
 }
 
-struct User<'a> {
+pub(crate) struct User<'a> {
     cluster: &'a Cluster,
     name: &'a str,
     key: String,
@@ -69,25 +74,29 @@ struct User<'a> {
 
 impl<'a> User<'a> {
     fn sign_in(cluster: &'a Cluster, name: &'a str) -> Self {
-        let form = format!("user={name}&password={}", cluster.password(name));
+        Self::with_password(cluster, name, cluster.password(name))
+    }
+
+    pub(crate) fn with_password(cluster: &'a Cluster, name: &'a str, password: &str) -> Self {
+        let form = format!("user={name}&password={password}");
         let key = wait_for("a session", PATIENCE, || {
             hidden(&curl(cluster, name, "/manage/sign-in", &["-L", "-d", &form]), "key")
         });
         Self { cluster, name, key }
     }
 
-    fn get(&self, path: &str) -> String {
+    pub(crate) fn get(&self, path: &str) -> String {
         curl(self.cluster, self.name, path, &[])
     }
 
     #[track_caller]
-    fn post(&self, path: &str, form: &str, expected: &str) {
+    pub(crate) fn post(&self, path: &str, form: &str, expected: &str) {
         let form = format!("key={}&{form}", self.key);
         let page = curl(self.cluster, self.name, path, &["-L", "-d", &form]);
         assert!(page.contains(expected), "{page}");
     }
 
-    fn newest_id(&self) -> String {
+    pub(crate) fn newest_id(&self) -> String {
         wait_for("held mail", PATIENCE, || hidden(&self.get(PAGE), "id"))
     }
 }
@@ -139,7 +148,7 @@ fn released_mail_follows_its_owner_to_a_new_name() {
     cluster.apply_config();
     User::sign_in(&cluster, "spqr1").post("/manage/me/spam", "hold=3", "Your spam settings apply");
     assert_eq!(send(&mut connect(&cluster, 1), &["spqr1@hermes.cam.ac.uk"], "Offer"), 250);
-    let (code, said) = cluster.ctl(&["user", "rename", "spqr1", "spqr2", "--reason", "married"]);
+    let (code, said) = cluster.ctl(&["user", "rename", "spqr1", "spqr2", "--force"]);
     assert_eq!(code, 0, "{said}");
 
     let renamed = User::sign_in(&cluster, "spqr2");

@@ -1,96 +1,43 @@
 //! The same tour of the pages, in a real browser, on each policy that a new site begins with.
 
-use std::{
-    fs,
-    net::Ipv4Addr,
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{fs, ops::Deref};
 
 use ppsw_tests::{
     client::Client,
-    cluster::Cluster,
     ledger::ARRIVAL,
     sink::{Filed, field},
     wait_for,
 };
 
-use crate::visitor::{Visitor, arrived};
+use crate::{
+    site::{HOST, STRANGER, Site},
+    visitor::{Visitor, arrived},
+};
 
-/// `doveadm pw -s SSHA -p secret`.
-const HASH: &str = "{SSHA}VsaKD7+4jp6oIsGglETLAoDQo7twb/lS";
-
-/// A name for which the development cluster has a certificate.
-const HOST: &str = "smtp.hermes.cam.ac.uk";
-
-const STRANGER: Ipv4Addr = Ipv4Addr::new(127, 200, 0, 9);
 const ANNA: &str = "anna@example.edu";
 const SHOP: &str = "offers@example.org";
 const HOME: &str = "anna.home@example.org";
 
 const FORWARDING: &str = "forwarding \"forwarding\" spam=#false\n";
-const OPTIONS: &str = r#"
-organisation "University of Example"
-time_zone "Asia/Tokyo"
-user_pages "spam mail lists passwords"
-hold_expiry "30d"
-"#;
 
-struct Site {
+/// A site with somebody at a browser.
+struct Tour {
     name: &'static str,
-    cluster: Cluster,
-    config: PathBuf,
+    site: Site,
     visitor: Visitor,
 }
 
-impl Site {
-    fn start(name: &'static str) -> Self {
-        let cluster = Cluster::start_with(&["--nodes", "1"]);
-        let config = cluster.dir().join("config");
-        fs::remove_dir_all(&config).unwrap();
-        Self { name, cluster, config, visitor: Visitor::start() }
-    }
+impl Deref for Tour {
+    type Target = Site;
 
-    fn from_example(name: &'static str) -> Self {
-        let site = Self::start(name);
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy").join(name);
-        let copied = Command::new("cp").arg("-r").arg(source).arg(&site.config).status();
-        assert!(copied.unwrap().success());
-        site
+    fn deref(&self) -> &Site {
+        &self.site
     }
+}
 
-    fn write(&self, path: &str, text: &str) {
-        let path = self.config.join(path);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, text).unwrap();
-    }
-
-    fn policy(&self) -> String {
-        fs::read_to_string(self.config.join("policy.kdl")).unwrap()
-    }
-
-    fn edit(&self, old: &str, new: &str) {
-        let policy = self.policy();
-        assert!(policy.contains(old), "the policy lacks {old:?}:\n{policy}");
-        self.write("policy.kdl", &policy.replace(old, new));
-    }
-
-    /// Replaces the transports, which end the example, with ones that reach the sink.
-    fn deliver_to_sink(&self, store: &str) {
-        let port = self.cluster.file.sink.smtp.port();
-        let policy = self.policy();
-        let (rest, _) = policy.split_once("\ntransports {").unwrap();
-        let transports = format!("smtp {store:?} port={port}; smtp \"smtp\" port={port}");
-        self.write("policy.kdl", &format!("{rest}\ntransports {{ {transports} }}\n"));
-    }
-
-    /// Turns the pages on, as the guide says, for a user and a member of the help desk.
-    fn offer_pages(&self, domains: &str, user: &str, desk: &str) {
-        self.write("policy.kdl", &format!("{}{OPTIONS}user_domains {domains:?}\n", self.policy()));
-        self.write("users/passwd", &format!("{user} {HASH}\n{desk} {HASH}\n"));
-        self.write("users/helpdesk", &format!("{desk}\n"));
-        self.cluster.apply_config();
-        self.cluster.wait_ready(1);
+impl Tour {
+    fn of(name: &'static str, site: Site) -> Self {
+        Self { name, site, visitor: Visitor::start() }
     }
 
     /// Sends a message from the Internet. Only its header names the shop.
@@ -110,7 +57,7 @@ impl Site {
 
     /// Anna uses her pages, and then her colleague at the help desk does.
     fn tour(&self, anna: &str, desk: &str, colleague: &str) {
-        let Self { cluster, visitor, .. } = self;
+        let Self { site: Site { cluster, .. }, visitor, .. } = self;
         visitor.opens(cluster, "/manage/me");
         visitor.sees("University of Example");
         visitor.signs_in(anna, "secret");
@@ -131,7 +78,7 @@ impl Site {
 
     /// A message that Anna refuses and her colleague accepts waits in her quarantine.
     fn use_quarantine(&self, colleague: &str) {
-        let Self { cluster, visitor, .. } = self;
+        let Self { site: Site { cluster, .. }, visitor, .. } = self;
         visitor.types("refuse", &format!("The Shop <{SHOP}>"));
         visitor.presses("Save spam settings");
         visitor.sees("Your spam settings apply");
@@ -151,7 +98,7 @@ impl Site {
     }
 
     fn forward(&self, colleague: &str) {
-        let Self { cluster, visitor, .. } = self;
+        let Self { site: Site { cluster, .. }, visitor, .. } = self;
         visitor.opens(cluster, "/manage/me");
         visitor.types("address", HOME);
         visitor.presses("Save forwarding");
@@ -165,7 +112,7 @@ impl Site {
     }
 
     fn search(&self) {
-        let Self { cluster, visitor, .. } = self;
+        let Self { site: Site { cluster, .. }, visitor, .. } = self;
         for (field, text) in [
             ("recipient", "anna"),
             ("recipient", "Anna Smith <anna@example.edu>"),
@@ -197,7 +144,7 @@ impl Site {
 #[test]
 #[ignore = "needs Chromium"]
 fn pages_work_on_the_starter() {
-    let site = Site::from_example("starter");
+    let site = Tour::of("starter", Site::from_example("starter"));
     site.edit("mx.example.edu", HOST);
     site.edit("/- forwarding", "forwarding");
     site.edit("table \"domainlist\"", "table \"domainlist\"; helpdesk \"*.example.edu\"");
@@ -221,7 +168,7 @@ fn pages_work_on_the_starter() {
 #[test]
 #[ignore = "needs Chromium"]
 fn pages_work_in_front_of_microsoft_365() {
-    let site = Site::from_example("microsoft365");
+    let site = Tour::of("microsoft365", Site::from_example("microsoft365"));
     let sink = site.cluster.file.sink.smtp.ip();
     site.edit("mail.example.edu", HOST);
     site.edit("example-edu.mail.protection.outlook.com", &sink.to_string());
@@ -235,7 +182,7 @@ fn pages_work_in_front_of_microsoft_365() {
 #[ignore = "needs Chromium"]
 fn pages_work_on_an_imported_postfix_with_two_domains() {
     const NAMESAKE: &str = "anna@college.example";
-    let site = Site::start("postfix");
+    let site = Tour::of("postfix", Site::start());
     let sink = site.cluster.file.sink.smtp;
     let hop = format!("[{}]:{}", sink.ip(), sink.port());
     let main = format!(
