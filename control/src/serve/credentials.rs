@@ -134,6 +134,7 @@ pub(super) async fn retire_ca(context: &Context, by: &str, force: bool) -> Resul
     tracing::warn!(authority, by, force, "retirement of the old CA requested");
     let retire =
         pb::RetireAuthority { authority: authority.clone(), at_ms: context.now().0, force };
+    state.check_retirement(&retire).map_err(Status::failed_precondition)?;
     context.command_and_wait(Change::RetireAuthority(retire)).await?;
     Ok(authority)
 }

@@ -110,6 +110,33 @@ impl State {
             .collect()
     }
 
+    /// Refuses a command that `ends` all valid credentials of administrators.
+    fn check_admin_remains(
+        &self,
+        now_ms: u64,
+        ends: impl Fn(&pb::Credential) -> bool,
+    ) -> Result<(), String> {
+        let mut admins = self.list_credentials(now_ms);
+        admins.retain(|known| known.role == "admin" && known.state == "valid");
+        let Some(last) = admins.last().filter(|_| admins.iter().all(ends)) else { return Ok(()) };
+        Err(format!(
+            "this would end {}, the last valid admin credential: create another one first (`ppswctl credentials create NAME \
+             --role admin`), or use --force. After that, only root on a node can make one (`ppswd credentials`)",
+            last.name
+        ))
+    }
+
+    /// Refuses to retire a CA if no administrator would be left. The state machine cannot do that, because older nodes
+    /// would apply a command that newer ones refuse.
+    pub(crate) fn check_retirement(&self, retire: &pb::RetireAuthority) -> Result<(), String> {
+        let (Some(new), false) = (self.authorities.last(), retire.force) else { return Ok(()) };
+        let remains = self.check_admin_remains(retire.at_ms, |known| known.authority != new.name);
+        remains.map_err(|why| match self.clone().retire_authority(retire) {
+            Ok(()) => why,
+            Err(other) => format!("{other}. Besides, {why}"),
+        })
+    }
+
     pub(super) fn add_credential(&mut self, add: pb::AddCredential) -> Result<(), String> {
         let Some(credential) = add.credential else {
             return Err("a command to add a credential without a credential".to_owned());
@@ -146,9 +173,8 @@ impl State {
     ) -> Result<(), String> {
         let pb::RevokeCredential { name, by, at_ms, force } = revoke;
         check_text("name", by)?;
-        let all = self.list_credentials(*at_ms);
-        let (mut revoked, others): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|known| known.name == *name);
+        let mut revoked = self.list_credentials(*at_ms);
+        revoked.retain(|known| known.name == *name);
         if revoked.is_empty() && !force {
             return Err(format!(
                 "there is no credential {name:?} that was made or used here: `ppswctl credentials list` shows all. To revoke one \
@@ -166,12 +192,8 @@ impl State {
             let unused = pb::Credential { name: name.clone(), by, ..pb::Credential::default() };
             revoked.push(pb::Credential { created_ms: *at_ms, ..unused });
         }
-        let is_admin = |known: &pb::Credential| known.role == "admin" && known.state == "valid";
-        if revoked.iter().any(is_admin) && !others.iter().any(is_admin) && !force {
-            return Err(format!(
-                "{name} is the last valid admin credential: create another one first, or use --force. After that, only root on a \
-                 node can make one (`ppswd credentials`)"
-            ));
+        if !force {
+            self.check_admin_remains(*at_ms, |known| known.name == *name)?;
         }
         let credentials = Arc::make_mut(&mut self.credentials);
         for mut known in revoked {
@@ -392,6 +414,29 @@ mod tests {
     fn retire(authority: &str, force: bool) -> Change {
         let authority = authority.to_owned();
         Change::RetireAuthority(pb::RetireAuthority { authority, at_ms: 50, force })
+    }
+
+    #[test]
+    fn retirement_keeps_an_admin_without_force() {
+        let mut state = cluster(1);
+        let check = |state: &State, force| {
+            let authority = "one".to_owned();
+            state.check_retirement(&pb::RetireAuthority { authority, at_ms: 50, force })
+        };
+        apply(&mut state, add("admin", "admin", 10, "one")).unwrap();
+        apply(&mut state, replace("one", "two")).unwrap();
+        apply(&mut state, adopt(1, "two")).unwrap();
+        apply(&mut state, add("admin", "viewer", 30, "two")).unwrap();
+        // The advice to give up the viewer with --force must not hide the greater loss.
+        let both = check(&state, false).unwrap_err();
+        assert!(both.contains("old CA: viewer.") && both.contains("last valid admin"), "{both}");
+        apply(&mut state, add("viewer", "viewer", 30, "two")).unwrap();
+        apply(&mut state, add("gone", "admin", 30, "two")).unwrap();
+        apply(&mut state, revoke("gone", 40, false)).unwrap();
+        assert!(check(&state, false).unwrap_err().contains("last valid admin"));
+        assert_eq!(check(&state, true), Ok(()));
+        apply(&mut state, add("anna", "admin", 30, "two")).unwrap();
+        assert_eq!(check(&state, false), Ok(()));
     }
 
     #[test]

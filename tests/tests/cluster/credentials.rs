@@ -207,6 +207,13 @@ fn certificates_and_the_ca_are_replaced_while_mail_flows() {
         restart(&mut cluster, 3);
         wait_for("the new CA", PATIENCE, || (cas(&cluster, 3) == 3).then_some(()));
 
+        // A namesake with another role is no substitute for the administrator.
+        let out = dir.path().join("namesake").display().to_string();
+        let create = ["credentials", "create", "admin", "--role", "viewer", "--out", &out];
+        assert_eq!(run(&cluster, &admin, &create).0, Some(0));
+        let (code, text) = run(&cluster, &admin, &["ca", "retire"]);
+        assert!(code == Some(1) && text.contains("the last valid admin credential"), "{text}");
+
         // The old administrator makes a new credential, and the rest may end.
         let new = dir.path().join("admin");
         let out = new.display().to_string();

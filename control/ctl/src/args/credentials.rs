@@ -41,7 +41,7 @@ pub(crate) enum CaCommand {
     Rotate,
     /// Stop trusting the old CA. Refused while a node or credential needs it.
     Retire {
-        /// End the credentials that the old CA has signed.
+        /// End the credentials that the old CA has signed, even if no admin credential is left.
         #[arg(long)]
         force: bool,
     },
