@@ -6,7 +6,7 @@ use std::{
 };
 
 use ppsw_base::UnixMs;
-use ppsw_mail::canonical_user;
+use ppsw_mail::{canonical_user, login_key};
 use ppsw_proto::control as pb;
 
 use super::{State, check_text};
@@ -38,7 +38,14 @@ impl Locks {
         if self.0.is_empty() || user.is_empty() {
             return None;
         }
-        self.0.get(&canonical_user(user)).filter(|lock| stands(lock, now))
+        let named = |name: &str| self.0.get(name).filter(|lock| stands(lock, now));
+        named(&canonical_user(user)).or_else(|| {
+            // The lock may have another spelling too. The keys must stay those that older nodes use.
+            let key = login_key(user);
+            let mut others = self.0.keys().filter(|name| !name.is_ascii());
+            named(&key)
+                .or_else(|| others.find_map(|name| named(name).filter(|_| login_key(name) == key)))
+        })
     }
 
     /// Like [`Self::of`], but also tries the other names of the same person.
@@ -155,6 +162,15 @@ mod tests {
         assert!(locked("BO", u64::MAX) && !locked("", 9) && !locked("b", 9));
         assert_eq!(locks.users(UnixMs(10)), ["bo".to_owned()].into());
         assert_eq!(locks.all(UnixMs(9)).count(), 2);
+    }
+
+    #[test]
+    fn lock_covers_all_spellings() {
+        let lock = |user: &str| pb::UserLock { user: user.to_owned(), ..pb::UserLock::default() };
+        let locks = Locks::new(vec![lock("carl"), lock("jo\u{308}rg")]);
+        let locked = |user: &str| locks.of(user, UnixMs(1)).is_some();
+        assert!(locked("C\u{ff41}rl") && locked("Jörg"));
+        assert!(!locked("cárl") && !locked("jorg"));
     }
 
     #[test]

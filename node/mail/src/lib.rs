@@ -10,4 +10,4 @@ pub mod smtp;
 
 pub use address::{AddrSpec, canonical, canonical_address};
 pub use ascii::{ascii_address, escaped_address, percent_escaped, preferably_ascii};
-pub use names::{canonical_path, canonical_user};
+pub use names::{canonical_login, canonical_path, canonical_user, login_key};

@@ -59,7 +59,7 @@ pub(crate) async fn by_password(
     }
     let form = Form::parse(&body);
     let (to, user) = (own_path(form.get("to")), form.get("user").trim());
-    let user = account_of(&site, user);
+    let user = account_of(&site, &site.cluster.configuration().canonical_login(user));
     let client = client_of(&site, &headers, client);
     let password = Zeroizing::new(form.get("password").to_owned());
     match site.cluster.check_password(client, &user, password).await {

@@ -453,6 +453,14 @@ impl Configuration {
         self.definitions.tables.get("users/passwd", user).filter(|hash| !hash.is_empty())
     }
 
+    /// Returns the name that all checks of a login must use. A directory takes many spellings for
+    /// the same user, whereas a name in `users/passwd` is a user of its own however it is spelt.
+    pub fn canonical_login(&self, typed: &str) -> String {
+        let canonical = ppsw_mail::canonical_login(typed);
+        let is_kept = canonical.is_empty() || self.password_hash(typed).is_some();
+        if is_kept { typed.to_owned() } else { canonical }
+    }
+
     /// Whether users can log in with SCRAM-SHA-256. Programs that know it use nothing else, so the
     /// hashes of all users must be for it, and Dovecot must have no other users.
     pub fn takes_scram(&self) -> bool {

@@ -133,8 +133,10 @@ async fn nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> Respons
     if text("auth-method") != "plain" {
         return no("Use plaintext authentication over TLS", None);
     }
-    let (user, client) = (text("auth-user"), text("client-ip").parse::<IpAddr>());
-    let Ok(client) = client else { return no("Unknown client", None) };
+    let user = stores.configuration.borrow().canonical_login(&text("auth-user"));
+    let Ok(client) = text("client-ip").parse::<IpAddr>() else {
+        return no("Unknown client", None);
+    };
     let login = check_password(
         &stores.front,
         service,

@@ -49,6 +49,8 @@ impl From<Option<String>> for Proof {
 pub(in crate::smtp) struct Login {
     front: Arc<FrontEnd>,
     number: u64,
+    /// When the application password expires.
+    expiry_ms: Option<u64>,
 }
 
 impl Login {
@@ -59,6 +61,10 @@ impl Login {
         proof: Proof,
     ) -> (Self, CancellationToken) {
         let revoked = CancellationToken::new();
+        let expiry_ms = match &proof {
+            Proof::Application(password) => password.validity.expiry.map(|expiry| expiry.at_ms),
+            Proof::Elsewhere | Proof::Password(_) => None,
+        };
         let holder = front.rules.current().holder_mark(&user);
         let account = Account { user, holder, proof, revoked: revoked.clone() };
         let mut open = front.activity.logins.0.locked();
@@ -66,7 +72,13 @@ impl Login {
         let number = open.last;
         // Also checked now, because lock or password may have changed during the authentication.
         front.end_if_revoked(open.accounts.entry(number).insert_entry(account).get());
-        (Self { front: Arc::clone(front), number }, revoked)
+        (Self { front: Arc::clone(front), number, expiry_ms }, revoked)
+    }
+
+    /// Whether the password has expired. Unlike a revocation, that is no event which could cancel
+    /// the token at once.
+    pub(in crate::smtp) fn has_expired(&self) -> bool {
+        self.expiry_ms.is_some_and(|at| at <= self.front.clock.now().0)
     }
 }
 

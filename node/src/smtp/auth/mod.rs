@@ -69,6 +69,19 @@ pub(super) enum Step {
     Failed(Reply),
 }
 
+impl Step {
+    /// Replaces the name that the client has sent, before anything checks it.
+    pub(super) fn with_canonical_login(mut self, policy: &Configuration) -> Self {
+        match &mut self {
+            Self::Credentials(Credentials { user, .. })
+            | Self::Trusted(user)
+            | Self::Scram(First { user, .. }) => *user = policy.canonical_login(user),
+            Self::Challenge(..) | Self::Proved(..) | Self::Failed(_) => {}
+        }
+        self
+    }
+}
+
 /// User name and password that the client sent.
 pub(super) struct Credentials {
     pub(super) mechanism: &'static str,
@@ -95,6 +108,7 @@ pub(crate) enum Login {
 }
 
 /// Checks a password that did not come by SMTP. Failures count with those of SMTP sessions.
+/// A name is wrong unless it comes from [`Configuration::canonical_login`].
 pub(crate) async fn check_password(
     front: &FrontEnd,
     service: &'static str,
@@ -107,7 +121,8 @@ pub(crate) async fn check_password(
     }
     if !user.is_empty() && user.len() <= USER_BYTES_MAX {
         let policy = front.rules.current();
-        let credentials = Credentials { mechanism: "PLAIN", user: user.clone(), password };
+        let login = policy.canonical_login(&user);
+        let credentials = Credentials { mechanism: "PLAIN", user: login, password };
         match credentials.verify(front, policy, service, (client, None)).await {
             // The caller goes on with the name as it was typed. If Dovecot ignores domains, a user
             // could otherwise become their namesake in another domain.

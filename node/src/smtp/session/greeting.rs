@@ -6,6 +6,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ppsw_base::UnixMs;
 use ppsw_filter::{Event, dovecot::Answer};
 use ppsw_mail::{
+    login_key,
     message::rfc5322_date,
     smtp::reply::{self, Reply},
 };
@@ -216,7 +217,7 @@ impl Session {
     /// Continues an exchange.
     pub(super) async fn auth_step(&mut self, step: Step) -> Result<State, Lost> {
         self.verb = "AUTH";
-        match step {
+        match step.with_canonical_login(&self.policy()) {
             Step::Challenge(exchange, reply) => self.say(reply, State::Auth(exchange)).await,
             Step::Failed(reply) => self.protocol_error(reply, State::Ready).await,
             Step::Credentials(credentials) => self.authenticate(credentials).await,
@@ -262,10 +263,12 @@ impl Session {
             self.front.activity.password_uses.note(password.id(), self.front.clock.now());
             self.dialogue.connection.application = Some(Arc::clone(password));
         }
-        if !matches!(proof, Proof::Password(_)) {
-            let usual = self.policy().synonyms(&user).into_iter().next();
-            self.dialogue.connection.usual_login = usual.filter(|it| *it != user).map(Into::into);
-        }
+        let synonym = match proof {
+            Proof::Password(_) => None,
+            _ => self.policy().synonyms(&user).into_iter().next(),
+        };
+        let usual = login_key(synonym.as_ref().unwrap_or(&user));
+        self.dialogue.connection.usual_login = (usual != user).then(|| usual.into());
         let (login, revoked) = Login::new(&self.front, user.clone(), proof);
         self.login = Some(login);
         self.wire.hear_until(Some(revoked));

@@ -285,6 +285,9 @@ impl Session {
     }
 
     async fn line(&mut self, line: Line, state: State) -> Result<State, Lost> {
+        if self.login.as_ref().is_some_and(Login::has_expired) {
+            return Err(Lost::Revoked);
+        }
         let line = if matches!(line, Line::BareLineEnd) { self.excuse_line().await } else { line };
         let Line::Whole(mut line) = line else { return self.bad_line(&line, state).await };
         if self.tap.is_on() {

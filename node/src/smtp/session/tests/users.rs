@@ -1,9 +1,15 @@
 //! User names with any characters, and their form in headers.
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-use ppsw_policy::{Stage, Submission, Verdict};
+use std::time::Duration;
 
-use super::super::testing::{Bench, Client, MUA, decision};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use ppsw_base::{Clock as _, SystemClock};
+use ppsw_policy::{
+    POLICY, Stage, Submission, Verdict,
+    accounts::{Account, secret_hash},
+};
+
+use super::super::testing::{Bench, Client, MUA, SECRET, decision};
 
 async fn over_tls(bench: &Bench) -> Client {
     let mut client = bench.connect();
@@ -86,4 +92,60 @@ async fn user_names_stay_text_in_headers() {
     ] {
         assert_eq!(fields_of(user).await, (sender.to_owned(), received.to_owned()), "{user}");
     }
+}
+
+fn plain(user: &str) -> String {
+    format!("AUTH PLAIN {}", STANDARD.encode(format!("\0{user}\0secret")))
+}
+
+#[tokio::test(start_paused = true)]
+async fn lock_holds_for_every_spelling() {
+    let mut bench = Bench::new("submit");
+    bench.client = MUA.parse().unwrap();
+    for user in ["\u{ff53}pqr1", "spqr1 ", "sp\u{ad}qr1"] {
+        let external = format!("AUTH EXTERNAL {}", STANDARD.encode(user));
+        for (locked, reply) in [("", "235"), ("spqr1", "535")] {
+            locked.clone_into(&mut bench.locked.lock().unwrap());
+            over_tls(&bench).await.ask(&plain(user), reply).await;
+            over_tls(&bench).await.ask(&external, reply).await;
+        }
+    }
+}
+
+const SITE: &str = r#"qualify_domain "y.org"
+    auth_plaintext_hosts "*"
+    user_pages "passwords"
+    acl "local" { rcpt { warn control="strict"; defer rate-over="1/1h" per="{user}"; accept } }
+    routers { manualroute "all" domains="y.org" route="{table:users/stores:{local_part}}" transport="smtp" }
+    transports { smtp "smtp" }"#;
+
+const STORES: (&str, &str) = ("users/stores", "anna 203.0.113.24\n");
+
+#[tokio::test]
+async fn spellings_share_a_rate() {
+    let passwords = format!("anna {SECRET}\njo\u{308}rg {SECRET}\n");
+    let bench = Bench::with_files(&[(POLICY, SITE), STORES, ("users/passwd", &passwords)]);
+    for (user, reply) in
+        [("anna", "250"), ("ANNA", "451"), ("\u{ff41}nna", "451"), ("jo\u{308}rg", "250")]
+    {
+        let mut client = bench.hello().await;
+        client.ask(&plain(user), "235").await;
+        client.ask("MAIL FROM:<a@y.org>", "250").await;
+        client.ask("RCPT TO:<b@y.org>", reply).await;
+    }
+}
+
+#[tokio::test]
+async fn session_ends_when_its_application_password_expires() {
+    let lifetime = Duration::from_secs(3);
+    let at_ms = SystemClock.now().plus(lifetime).0;
+    let hash = secret_hash(b"secret");
+    let record = format!("anna: limited-password=expiry={at_ms}/1/false,{hash},printer,1,9,no\n");
+    let table = Account::of_record("anna").table();
+    let bench = Bench::with_files(&[(POLICY, SITE), STORES, (&table, &record)]);
+    let mut client = bench.hello().await;
+    client.ask(&plain("anna"), "235").await;
+    client.ask("NOOP", "250").await;
+    tokio::time::sleep(lifetime).await;
+    client.ask("MAIL FROM:<anna@y.org>", "421 4.7.0").await;
 }
