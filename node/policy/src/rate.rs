@@ -4,9 +4,7 @@
 //! limit, which it may use without asking. When a key (a client, sender or user) needs more, the node
 //! borrows from the others in advance. An event waits for other nodes only if it would otherwise be
 //! refused. [`table`] has the counters, [`counter`] the arithmetic, and [`search`] the waiting. The
-//! node that uses this crate carries the requests.
-//!
-//! Counters are in memory, so a restart resets the share of a node.
+//! node that uses this crate carries the requests, and saves the counters.
 
 mod counter;
 mod search;
@@ -22,8 +20,9 @@ use ppsw_base::{Clock as _, MutexExt as _, NodeId, SystemClock};
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
+pub use counter::Balance;
 use table::Table;
-pub use table::{Request, Requests, Share};
+pub use table::{Request, Requests, Saved, Share};
 
 /// At most `times` events in `time`. A burst of `times` is allowed, and then one event in each
 /// `time / times`.
@@ -171,6 +170,17 @@ impl Rates {
     /// Takes the answer of another node to a request.
     pub fn borrow(&self, from: NodeId, request: &Request, answers: &[Answer]) {
         self.with(|table, now| table.borrow(from, request, answers, now));
+    }
+
+    /// Returns the counters that should outlast a restart, or only those that have changed since
+    /// the last call.
+    pub fn save(&self, only_changed: bool) -> Vec<Saved> {
+        self.with(|table, now| table.save(only_changed, now))
+    }
+
+    /// Takes over the counters of an earlier process. Of several with one id, the last one counts.
+    pub fn restore(&self, saved: impl IntoIterator<Item = Saved>) {
+        self.with(|table, now| saved.into_iter().for_each(|saved| table.restore(saved, now)));
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut Table, Instant) -> T) -> T {

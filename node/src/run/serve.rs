@@ -55,7 +55,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     let configuration = configured(&config, &plane, &hooks.live).await?;
     let (log, log_thread) = MailLog::open(&config.log, plane.node(), Arc::new(SystemClock))?;
     let log = log.traced(start::telemetry(&config, &dialler, &plane, &metrics)?);
-    let Running { front, deliverer, cache } = Node {
+    let Running { front, deliverer, cache, rate_file } = Node {
         config: &config,
         hooks: &hooks,
         plane: &plane,
@@ -77,7 +77,8 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     stop(&front, &deliverer, &plane).await;
     log.close().await;
     // Write what remains, but do not let a hanging disk keep the process alive.
-    let _ = tokio::time::timeout(STOP_TIMEOUT, cache.save()).await;
+    let saved = futures::future::join(cache.save(), rate_file.save());
+    let _ = tokio::time::timeout(STOP_TIMEOUT, saved).await;
     let written = tokio::task::spawn_blocking(|| log_thread.join());
     let _ = tokio::time::timeout(STOP_TIMEOUT, written).await;
     drop(plane);

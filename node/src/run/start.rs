@@ -53,6 +53,7 @@ use crate::{
     shared::{
         broadcast::{Broadcast, Topic},
         cache::{Persistent, StateCache},
+        rate_file::RateFile,
         rates,
         traffic::Traffic,
     },
@@ -110,6 +111,7 @@ pub(super) struct Running {
     pub(super) front: Arc<FrontEnd>,
     pub(super) deliverer: Deliverer,
     pub(super) cache: StateCache,
+    pub(super) rate_file: RateFile,
 }
 
 /// The connections to other servers, and what is known about these.
@@ -179,6 +181,7 @@ impl Node<'_> {
         let (keys, page_keys) = self.auth(tasks);
         let deliverer = self.deliverer(&outgoing, &keys, &load);
         let front = self.front_end(&outgoing, &keys, certificates, load);
+        let rate_file = self.rate_file(&front, tasks);
         let domains = self.table_updates(&outgoing.web, tasks);
         self.dns_checks(&front, &outgoing, tasks)?;
         let (configuration, log) = (self.configuration.clone(), self.log.clone());
@@ -190,7 +193,7 @@ impl Node<'_> {
         self.queue_upkeep(&front, &deliverer, &outgoing, tasks);
         let pages = self.lists_and_pages(&front, keys, page_keys, outgoing.web, tasks)?;
         self.http(pages, &front.certificates, tasks)?;
-        Ok(Running { front, deliverer, cache })
+        Ok(Running { front, deliverer, cache, rate_file })
     }
 
     fn client(
@@ -500,6 +503,13 @@ impl Node<'_> {
         });
         tasks.spawn(rates::share(front.eval_context.rates.clone(), self.plane.clone()));
         cache
+    }
+
+    fn rate_file(&self, front: &FrontEnd, tasks: &mut Tasks) -> RateFile {
+        let path = self.config.data.join(LEARNED_DIR).join("rates");
+        let file = RateFile::open(path, front.eval_context.rates.clone(), Arc::new(SystemClock));
+        tasks.spawn(file.clone().upkeep());
+        file
     }
 
     fn traffic(&self) -> Traffic {

@@ -8,6 +8,7 @@ pub(crate) mod daily;
 pub(crate) mod grace;
 pub(crate) mod leader;
 pub(crate) mod password_uses;
+pub(crate) mod rate_file;
 pub(crate) mod rates;
 pub(crate) mod received;
 pub(crate) mod reputation;

@@ -3,7 +3,7 @@
 
 use std::{
     fs,
-    io::{self, Read as _, Seek as _},
+    io::{self, Read as _, Seek as _, Write as _},
     path::Path,
     sync::atomic::{AtomicU64, Ordering},
     time::UNIX_EPOCH,
@@ -113,6 +113,11 @@ pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
 /// Creates an empty file, or empties it.
 pub(crate) fn create(path: &Path) -> io::Result<fs::File> {
     fs::File::create(path)
+}
+
+/// Adds to the end of a file that exists. Does not sync.
+pub(crate) fn append(path: &Path, content: &[u8]) -> io::Result<()> {
+    fs::File::options().append(true).open(path)?.write_all(content)
 }
 
 /// Returns when a file was last written.

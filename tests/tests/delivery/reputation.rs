@@ -65,3 +65,29 @@ fn source_and_lock_follow_the_policy() {
         cluster.ctl(&["user", "list"]).1.contains("spqr1 sends too much").then_some(())
     });
 }
+
+#[test]
+fn daily_rate_outlasts_a_restart_and_a_crash() {
+    let mut cluster = Cluster::start_with(&["--nodes", "1"]);
+    let policy = POLICY.replace("HOST", "192.0.2.1");
+    let policy = policy.replace(r#" lock-user="{user} sends too much""#, "");
+    std::fs::write(cluster.dir().join("config/policy.kdl"), policy).unwrap();
+    cluster.apply_config();
+    let send = |cluster: &Cluster| {
+        let mut client = Client::connect_tls(cluster.node(1).submissions).unwrap();
+        client.ehlo().unwrap();
+        client.auth_plain("spqr1", cluster.password("spqr1")).unwrap();
+        client.send("spqr1@cam.ac.uk", &["a@example.org"], b"\r\n").unwrap().code
+    };
+    assert_eq!(send(&cluster), 250);
+    cluster.terminate(1);
+    cluster.restart(1);
+    cluster.wait_ready(1);
+    assert_eq!(send(&cluster), 250);
+    // The counters are saved every second.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    cluster.kill(1);
+    cluster.restart(1);
+    cluster.wait_ready(1);
+    assert_eq!(send(&cluster), 451);
+}

@@ -72,12 +72,11 @@ pub(super) struct Counter {
     /// The same events, fading exponentially. Unlike `used`, this can be summed over the nodes: both
     /// a full burst and a steady stream at the rate add up to the rate's count.
     recent: f64,
-    /// Own tokens that are neither used nor lent.
+    /// The pool of tokens that this node may use or lend. It is negative after events on credit.
     tokens: f64,
-    /// Refunded tokens that had been borrowed. They dwindle as fast as their owners refill them.
-    refunded: f64,
-    /// Refunded tokens that have been lent. They go on dwindling, and may come back.
-    refunded_lent: f64,
+    /// Room in the pool beyond the node's part, for refunded tokens that had been borrowed. It
+    /// dwindles as fast as their owners refill them.
+    extra_room: f64,
     loans: Vec<Loan>,
     /// Last event here, or preparation for one.
     active: Option<Instant>,
@@ -89,6 +88,19 @@ pub(super) struct Counter {
     is_awaited: bool,
     /// Other nodes have said how much is left, or have asked themselves.
     known: bool,
+    /// It has changed since it was last saved.
+    is_unsaved: bool,
+}
+
+/// The part of a counter that outlasts a restart.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Balance {
+    /// The time since the other fields were computed.
+    pub age: Duration,
+    pub used: f64,
+    pub recent: f64,
+    pub tokens: f64,
+    pub extra_room: f64,
 }
 
 /// Tokens of another node.
@@ -107,15 +119,45 @@ impl Counter {
             used: 0.0,
             recent: 0.0,
             tokens: part.tokens,
-            refunded: 0.0,
-            refunded_lent: 0.0,
+            extra_room: 0.0,
             loans: Vec::new(),
             active: None,
             ask_at: now,
             search: None,
             is_awaited: false,
             known: false,
+            is_unsaved: false,
         }
+    }
+
+    /// Continues the counter of an earlier process. `None`: it has expired, or is damaged.
+    pub(super) fn restored(rate: Rate, part: Part, balance: Balance, now: Instant) -> Option<Self> {
+        let Balance { age, used, recent, tokens, extra_room } = balance;
+        let is_count = |number: &f64| (0.0..=f64::from(u32::MAX)).contains(number);
+        if age >= rate.time || ![used, recent, tokens.abs(), extra_room].iter().all(is_count) {
+            return None;
+        }
+        let at = now.checked_sub(age).unwrap_or(now);
+        let blank = Self::new(rate, part, at);
+        Some(Self { used, recent, tokens, extra_room, active: Some(at), known: true, ..blank })
+    }
+
+    /// Returns the balance for saving. With `only_changed`, it must have changed since the last time.
+    pub(super) fn save(&mut self, part: Part, only_changed: bool, now: Instant) -> Option<Balance> {
+        let has_changed = std::mem::take(&mut self.is_unsaved);
+        if only_changed && !has_changed {
+            return None;
+        }
+        // A restart ends the loans, so their tokens stay here, like refunded ones.
+        let borrowed: f64 = self.loans.iter().map(|loan| f64::from(loan.left)).sum();
+        let tokens = self.tokens + borrowed;
+        Some(Balance {
+            age: now.saturating_duration_since(self.at),
+            used: self.used,
+            recent: self.recent,
+            tokens,
+            extra_room: self.extra_room.max(tokens - part.tokens),
+        })
     }
 
     /// Counts an event if it is within the rate. Unless that is decided, try again a little later.
@@ -139,6 +181,7 @@ impl Counter {
     pub(super) fn count(&mut self) {
         self.used += 1.0;
         self.recent += 1.0;
+        self.is_unsaved = true;
     }
 
     /// Takes back an event, as far as it still counts.
@@ -147,26 +190,23 @@ impl Counter {
         let event = self.used.min(1.0);
         self.used -= event;
         self.recent = (self.recent - event).max(0.0);
-        self.refunded += event;
-        self.top_up(part);
+        self.tokens += event;
+        self.extra_room = self.extra_room.max(self.tokens - part.tokens);
+        self.is_unsaved = true;
     }
 
-    /// Replaces own tokens by refunded ones, which then no longer dwindle.
-    fn top_up(&mut self, part: Part) {
-        let moved = self.refunded.min(part.tokens - self.tokens);
-        self.tokens += moved;
-        self.refunded -= moved;
+    /// Returns the number of whole tokens in the pool.
+    fn whole_tokens(&self) -> u32 {
+        // Refunded tokens are rounded, because a single one begins to dwindle at once.
+        let tolerance = if self.extra_room > 0.5 { 0.5 } else { EPSILON };
+        // The cast truncates, and turns a debt into 0.
+        (self.tokens + tolerance) as u32
     }
 
     /// Takes one token, if there is any.
     fn take(&mut self, now: Instant) -> bool {
-        if self.tokens >= 1.0 - EPSILON {
+        if self.whole_tokens() > 0 {
             self.tokens -= 1.0;
-            return true;
-        }
-        // This is rounded, because a single refunded token begins to dwindle at once.
-        if self.refunded > 0.5 {
-            self.refunded = (self.refunded - 1.0).max(0.0);
             return true;
         }
         if let Some(loan) = self.loans.iter_mut().find(|loan| loan.left > 0 && now < loan.until) {
@@ -235,10 +275,8 @@ impl Counter {
     pub(super) fn lend(&mut self, part: Part, back: u32, wants: bool, now: Instant) -> Answer {
         self.advance(part, now);
         self.known = true;
-        let refunded_back = self.refunded_lent.min(f64::from(back));
-        self.refunded_lent -= refunded_back;
-        self.refunded += refunded_back;
-        self.tokens = (self.tokens + f64::from(back) - refunded_back).min(part.tokens);
+        self.refill(part, f64::from(back));
+        self.is_unsaved |= back > 0;
         if part.is_empty() {
             // Remember this for the time of the rate.
             self.active = Some(now);
@@ -246,13 +284,11 @@ impl Counter {
         if !wants {
             return Answer { lent: 0, recent: self.recent };
         }
-        // Only half of them, because the next client may come here. The cast truncates.
-        let spare = (self.tokens + self.refunded.round() + EPSILON).max(0.0) as u32;
+        // Only half of them, because the next client may come here.
+        let spare = self.whole_tokens();
         let lent = if self.is_awaited { spare / 2 } else { spare.div_ceil(2) };
-        let refunded = self.refunded.round().min(f64::from(lent));
-        self.refunded = (self.refunded - refunded).max(0.0);
-        self.refunded_lent += refunded;
-        self.tokens -= f64::from(lent) - refunded;
+        self.tokens -= f64::from(lent);
+        self.is_unsaved |= lent > 0;
         Answer { lent, recent: self.recent }
     }
 
@@ -278,6 +314,7 @@ impl Counter {
         }
         // There may be more.
         self.ask_at = now;
+        self.is_unsaved = true;
         // Events on credit are paid first.
         let debt = (-self.tokens).max(0.0).min(f64::from(lent));
         self.tokens += debt;
@@ -288,6 +325,7 @@ impl Counter {
 
     /// Returns the tokens whose time is over.
     pub(super) fn give_back(&mut self, now: Instant) -> Vec<(NodeId, u32)> {
+        self.is_unsaved = true;
         let ended = self.loans.extract_if(.., |loan| loan.until <= now);
         ended.filter(|loan| loan.left > 0).map(|loan| (loan.from, loan.left)).collect()
     }
@@ -312,14 +350,17 @@ impl Counter {
         let events = self.events_in(passed);
         self.used = (self.used - events).max(0.0);
         self.recent *= (-events / self.times()).exp();
-        self.tokens = (self.tokens + events * part.tokens / part.all).min(part.tokens);
-        let refilled_elsewhere = events * (1.0 - part.tokens / part.all);
-        self.refunded = (self.refunded - refilled_elsewhere).max(0.0);
-        self.refunded_lent = (self.refunded_lent - refilled_elsewhere).max(0.0);
-        self.top_up(part);
+        let refilled_here = events * part.tokens / part.all;
+        self.extra_room = (self.extra_room - (events - refilled_here)).max(0.0);
+        self.refill(part, refilled_here);
         // Events on credit are forgotten like all others.
         self.tokens = self.tokens.max(-self.used);
         self.known &= self.was_active(self.rate.time, now);
+    }
+
+    /// Adds tokens to the pool, as far as it has room.
+    fn refill(&mut self, part: Part, tokens: f64) {
+        self.tokens = (self.tokens + tokens).min(part.tokens + self.extra_room);
     }
 
     pub(super) fn rate(&self) -> Rate {

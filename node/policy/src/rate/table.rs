@@ -9,7 +9,7 @@ use ppsw_base::NodeId;
 
 use super::{
     Answer, CounterId, Outcome, Rate,
-    counter::{Counter, Part},
+    counter::{Balance, Counter, Part},
     search::{Peers, Progress},
 };
 use crate::sweep::sweep_before_growth;
@@ -22,6 +22,17 @@ const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 
 /// Counters in one request to each node, which takes less than a millisecond to answer.
 const REQUEST_MAX: usize = 1_000;
+
+/// Counters of shorter rates are not saved, because they would have expired after a restart.
+const SAVED_TIME_MIN: Duration = Duration::from_secs(60);
+
+/// A counter as it is kept over a restart.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Saved {
+    pub rate: Rate,
+    pub id: CounterId,
+    pub balance: Balance,
+}
 
 /// A counter about which a node asks another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,6 +183,27 @@ impl Table {
             if let Some(until) = counter.borrow(from, part, *answer, request.made, now) {
                 self.loans.push_back((until, share.id));
             }
+        }
+    }
+
+    pub(super) fn save(&mut self, only_changed: bool, now: Instant) -> Vec<Saved> {
+        let lasting =
+            self.counters.iter_mut().filter(|(_, counter)| counter.rate().time >= SAVED_TIME_MIN);
+        let saved = lasting.filter_map(|(id, counter)| {
+            let rate = counter.rate();
+            let part = part_of(rate, *id, &self.nodes, self.place);
+            Some(Saved { rate, id: *id, balance: counter.save(part, only_changed, now)? })
+        });
+        saved.collect()
+    }
+
+    pub(super) fn restore(&mut self, Saved { rate, id, balance }: Saved, now: Instant) {
+        self.counters.remove(&id);
+        let part = self.part(rate, id, self.place);
+        if self.counters.len() < COUNTERS_MAX
+            && let Some(counter) = Counter::restored(rate, part, balance, now)
+        {
+            self.counters.insert(id, counter);
         }
     }
 

@@ -83,6 +83,13 @@ impl Cluster {
         self.wire.retain(|(_, to, _)| *to != node);
     }
 
+    /// Restarts a node with the counters that it has saved.
+    fn resume(&mut self, node: usize) {
+        let saved = self.nodes[node].save(true, self.now);
+        self.restart(node);
+        saved.into_iter().for_each(|saved| self.nodes[node].restore(saved, self.now));
+    }
+
     fn send(&mut self) {
         let arrival = self.now + self.latency;
         for from in 0..self.nodes.len() {
@@ -495,4 +502,37 @@ fn refunded_tokens_are_available_at_every_node() {
             assert!(count(&more, Outcome::Within) <= times / 4, "{times} at node {first}");
         }
     }
+}
+
+#[test]
+fn restart_neither_renews_a_rate_nor_loses_its_rest() {
+    for nodes in [1, 3] {
+        for (times, before) in [(1, 0), (1, 1), (3, 1), (20, 5), (20, 20), (500, 300)] {
+            let rate = rate(&format!("{times}/1d"));
+            let mut cluster = Cluster::new(nodes, MS);
+            cluster.expect(0, rate, "a");
+            cluster.bursts(rate, "a", &[(0, before)]);
+            // The loans are still running.
+            cluster.pass(100 * MS);
+            (0..nodes).for_each(|node| cluster.resume(node));
+            cluster.pass(Duration::from_secs(10));
+            let outcomes = cluster.bursts(rate, "a", &[(nodes - 1, times)]);
+            let passed = before + count(&outcomes, Outcome::Within);
+            let expected = times..=times + times / 4;
+            assert!(expected.contains(&passed), "{passed} of {times} with {nodes} nodes");
+            assert_eq!(count(&outcomes, Outcome::Unknown), 0, "{times} with {nodes} nodes");
+        }
+    }
+}
+
+#[test]
+fn idle_connections_do_not_raise_the_limit() {
+    let rate = rate("60/1m");
+    let mut cluster = Cluster::new(3, MS);
+    for turn in 0..600 {
+        cluster.expect(turn % 3, rate, "a");
+        cluster.pass(400 * MS);
+    }
+    let outcomes = cluster.bursts(rate, "a", &[(0, 60), (1, 60), (2, 60)]);
+    assert!(count(&outcomes, Outcome::Within) <= 80, "{}", count(&outcomes, Outcome::Within));
 }
