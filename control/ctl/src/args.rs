@@ -315,7 +315,7 @@ pub(crate) struct Push {
     /// Author, if the credentials are shared.
     #[arg(long, default_value = "")]
     pub(crate) author: String,
-    /// Push even if a table shrinks by more than a quarter. Also implies --allow-open-relay, with a warning.
+    /// Push even if a table shrinks by more than a quarter and by more than four entries. Also implies --allow-open-relay, with a warning.
     #[arg(long)]
     pub(crate) force: bool,
     /// Push even if the policy is an open relay.
@@ -415,7 +415,7 @@ pub(crate) enum TablesCommand {
         /// Reason; stored with the change.
         #[arg(long)]
         reason: Option<String>,
-        /// Accept a table that shrinks by more than a quarter.
+        /// Accept a table that shrinks by more than a quarter and by more than four entries.
         #[arg(long)]
         force: bool,
     },
@@ -452,7 +452,7 @@ pub(crate) enum ListsCommand {
         /// Reason; stored with the change.
         #[arg(long)]
         reason: Option<String>,
-        /// Accept a table that shrinks by more than a quarter.
+        /// Accept a table that shrinks by more than a quarter and by more than four entries.
         #[arg(long)]
         force: bool,
     },
@@ -530,7 +530,7 @@ pub(crate) struct SetDomain {
     /// Reason; stored with the change.
     #[arg(long, conflicts_with = "url")]
     pub(crate) reason: Option<String>,
-    /// Accept a table that shrinks by more than a quarter.
+    /// Accept a table that shrinks by more than a quarter and by more than four entries.
     #[arg(long, conflicts_with = "url")]
     pub(crate) force: bool,
     /// Fetch the aliases from this https:// URL every hour.
@@ -575,7 +575,7 @@ pub(crate) enum DomainsCommand {
     Fetch {
         #[arg(value_parser = NonEmpty::new())]
         domain: String,
-        /// Accept a file that has shrunk by more than a quarter.
+        /// Accept a file that has shrunk by more than a quarter and by more than four entries.
         #[arg(long)]
         force: bool,
     },

@@ -8,15 +8,24 @@ use crate::state::BlobHash;
 /// A table that loses a larger part of its entries than this was most likely truncated by mistake.
 const SHRINK_PERCENT_MAX: u64 = 25;
 
-/// Lists tables that would lose more than a quarter of their entries.
+/// Any table may lose this many entries, or a small one could never lose any.
+const REMOVED_MAX: u64 = 4;
+
+/// Whether a change that removes so many of a table's entries must be confirmed.
+#[must_use]
+pub fn removes_much(entries: u64, removed: u64) -> bool {
+    removed > REMOVED_MAX
+        && u128::from(removed) * 100 > u128::from(entries) * u128::from(SHRINK_PERCENT_MAX)
+}
+
+/// Lists tables that would lose too many entries.
 pub(crate) fn shrunk(before: &[(String, u64)], after: &[(String, u64)]) -> Vec<String> {
     let after: BTreeMap<&str, u64> = after.iter().map(|(name, n)| (name.as_str(), *n)).collect();
     let mut lines = Vec::new();
     for (table, old) in before {
         let new = after.get(table.as_str()).copied();
         let left = new.unwrap_or(0);
-        let least = u128::from(*old) * u128::from(100 - SHRINK_PERCENT_MAX);
-        if u128::from(left) * 100 >= least {
+        if !removes_much(*old, old.saturating_sub(left)) {
             continue;
         }
         let percent = 100 - u128::from(left) * 100 / u128::from(*old);
@@ -73,11 +82,11 @@ mod tests {
     }
 
     #[test]
-    fn tables_may_shrink_by_a_quarter() {
-        let before = counts(&[("a", 100), ("b", 4), ("c", 0), ("d", 1_000_000)]);
-        let good = counts(&[("a", 75), ("b", 3), ("d", 750_000), ("new", 1)]);
+    fn tables_may_shrink_by_a_quarter_or_by_four_entries() {
+        let before = counts(&[("a", 100), ("b", 5), ("c", 0), ("d", 1_000_000)]);
+        let good = counts(&[("a", 75), ("b", 1), ("d", 750_000), ("new", 1)]);
         assert!(shrunk(&before, &good).is_empty());
-        let lines = shrunk(&before, &counts(&[("a", 74), ("b", 2), ("d", 0)]));
+        let lines = shrunk(&before, &counts(&[("a", 74), ("b", 0), ("d", 0)]));
         assert_eq!(lines.len(), 3);
         assert!(lines[0].starts_with("a shrinks by 26 %, from 100 entries to 74;"), "{lines:?}");
         let lines = shrunk(&before, &counts(&[("a", 100), ("b", 4)]));
@@ -109,7 +118,7 @@ mod tests {
         #[test]
         fn large_losses_are_reported(old in 0_u64..5_000, new in 0_u64..5_000) {
             let told = !shrunk(&counts(&[("t", old)]), &counts(&[("t", new)])).is_empty();
-            prop_assert_eq!(told, 4 * new < 3 * old);
+            prop_assert_eq!(told, 4 * new < 3 * old && new + 4 < old);
         }
     }
 }

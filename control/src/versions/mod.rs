@@ -35,6 +35,7 @@ use self::blobs::Blobs;
 use crate::state::State;
 
 pub use active::active_files;
+pub use checks::removes_much;
 pub use lines::apply_edits;
 pub use pb::{LineEdit, TableEdit};
 
@@ -80,7 +81,7 @@ pub struct NewContents {
     pub author: String,
     pub reason: String,
     pub source: pb::Source,
-    /// Allows tables to shrink by more than a quarter.
+    /// Skips the check of [`removes_much`].
     pub force: bool,
 }
 

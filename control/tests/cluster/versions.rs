@@ -58,7 +58,7 @@ fn change(text: &str, expected: Expected) -> NewContents {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn versions_are_activated_on_all_nodes() {
     let mut cluster = Cluster::start(3).await;
-    let first = [("policy.kdl", "one"), (ALIASES, "a\nb\nc\nd")];
+    let first = [("policy.kdl", "one"), (ALIASES, "a\nb\nc\nd\nf\ng\nh")];
     let done = active(push(&cluster, &first).await);
     assert_eq!((done.version, done.generation, &*done.running), (1, 1, &[1, 2, 3][..]));
     assert!((1..=3).all(|node| runs(&cluster, node)["policy.kdl"] == "one"));
@@ -70,7 +70,7 @@ async fn versions_are_activated_on_all_nodes() {
     let why = refused(push(&cluster, &[("policy.kdl", "novelty"), first[1]]).await);
     assert!(why.contains("node 3 refuses it"), "{why}");
     let why = refused(push(&cluster, &[("policy.kdl", "two"), (ALIASES, "a\nb")]).await);
-    assert!(why.contains("shrinks by 50 %, from 4 entries to 2"), "{why}");
+    assert!(why.contains("shrinks by 72 %, from 7 entries to 2"), "{why}");
     assert!((1..=3).all(|node| runs(&cluster, node)["policy.kdl"] == "one"));
 
     // A change of one table lies over the next version, too.

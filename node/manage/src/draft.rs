@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use data_encoding::HEXLOWER;
-use ppsw_control::versions::{LineEdit, NewLines, Stamp, TableEdit};
+use ppsw_control::versions::{LineEdit, NewLines, Stamp, TableEdit, removes_much};
 use ppsw_lists::membership::{self, BANS, BOUNCES, Suspended};
 use ppsw_mail::AddrSpec;
 use ppsw_policy::tables::line::Kind;
@@ -19,9 +19,6 @@ use crate::{
     site::Site,
     tokens::Token,
 };
-
-/// A change that removes more entries than this, and more than a quarter of them, needs another confirmation.
-const REMOVED_MAX: usize = 4;
 
 /// New contents of some tables, which are not saved yet.
 pub(crate) struct Draft {
@@ -74,7 +71,7 @@ impl Draft {
         self.tables.iter().any(|table| {
             let differences = table.old.differences(&table.new);
             let removed = differences.iter().filter(|changed| changed.after.is_none()).count();
-            removed > REMOVED_MAX && removed * 4 > table.old.entries().len()
+            removes_much(table.old.entries().len() as u64, removed as u64)
         })
     }
 

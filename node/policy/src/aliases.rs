@@ -182,12 +182,6 @@ impl Size {
         }
         Some(size)
     }
-
-    /// Whether less than three quarters of the aliases or of the addresses would remain.
-    pub fn would_shrink_to(self, new: Self) -> bool {
-        let less = |old: usize, new: usize| new.saturating_mul(4) < old.saturating_mul(3);
-        less(self.aliases, new.aliases) || less(self.addresses, new.addresses)
-    }
 }
 
 /// Returns the name of the table with a domain's aliases. Its file has the same path.
@@ -370,14 +364,8 @@ mod tests {
     }
 
     #[test]
-    fn shrinking_by_a_quarter_is_allowed() {
+    fn size_counts_aliases_and_addresses() {
         let size = |aliases, addresses| Size { aliases, addresses };
-        let live = size(100, 400);
-        assert!(!live.would_shrink_to(size(75, 300)));
-        assert!(live.would_shrink_to(size(74, 300)), "aliases");
-        assert!(live.would_shrink_to(size(75, 299)), "addresses");
-        assert!(!live.would_shrink_to(size(1_000, 1_000)));
-        assert!(!Size::default().would_shrink_to(Size::default()));
         let tables = tables("a: b@x.example, c@x.example\nd: e@x.example\n".to_owned());
         assert_eq!(Size::live(&tables, "d.example"), Some(size(2, 3)));
         assert_eq!(Size::live(&tables, "e.example"), None);

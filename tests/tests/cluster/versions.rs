@@ -112,7 +112,7 @@ fn push_runs_everywhere_and_can_be_rolled_back() {
     assert!(text.contains("policy.kdl:") && text.contains("require"), "{text}");
     let short = copy(&cluster, "short");
     let aliases = fs::read_to_string(short.join("users/cam_aliases")).unwrap();
-    let few: Vec<&str> = aliases.lines().take(5).collect();
+    let few: Vec<&str> = aliases.lines().take(1).collect();
     fs::write(short.join("users/cam_aliases"), few.join("\n") + "\n").unwrap();
     let (code, text) = push(&cluster, &short, &[]);
     assert_eq!(code, 1, "{text}");
@@ -190,6 +190,9 @@ fn tables_of_users_can_be_changed_separately() {
     assert_eq!(cluster.ctl(&get).0, 0);
 
     // If a list loses most of its members, it is probably a mistake.
+    let many: Vec<String> = (1..=6).map(|n| format!("spqr{n}@hermes.cam.ac.uk\n")).collect();
+    fs::write(&members, many.concat()).unwrap();
+    assert_eq!(cluster.ctl(&set).0, 0);
     fs::write(&members, "spqr3@hermes.cam.ac.uk\n").unwrap();
     let (code, text) = cluster.ctl(&set);
     assert!(code == 1 && text.contains("--force"), "{code} {text}");

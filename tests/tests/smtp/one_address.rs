@@ -167,7 +167,11 @@ fn open_relay_needs_a_flag(site: &Site) {
         let (_, text) = site.cluster.session(&["--client", "192.0.2.7", "--port", port], commands);
         assert!(text.contains(reply), "{port}: {text}");
     }
-    fs::write(site.dir.join("domains/example.edu/aliases"), "").unwrap();
+    let aliases = site.dir.join("domains/example.edu/aliases");
+    fs::write(&aliases, fs::read_to_string(&aliases).unwrap() + "fifth: ben@example.edu\n")
+        .unwrap();
+    assert_eq!(site.push(&open(27), &["--allow-open-relay"]).0, 0);
+    fs::write(&aliases, "").unwrap();
     let (code, text) = site.push(&open(27), &["--allow-open-relay"]);
     assert!(code == 1 && text.contains("shrinks") && !text.contains("OPEN RELAY"), "{text}");
 }

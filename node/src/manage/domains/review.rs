@@ -2,6 +2,7 @@
 //! managers.
 
 use ppsw_control::limits::PROBLEM_BYTES_MAX;
+use ppsw_control::versions::removes_much;
 use ppsw_policy::aliases::{Aliases, LineError, REQUIRED, Size};
 use ppsw_proto::control as pb;
 use sha2::{Digest, Sha256};
@@ -39,7 +40,7 @@ pub(crate) fn review(
         return Err(problem("incomplete", &missing, text));
     }
     let size = aliases.size();
-    if let Some(live) = live.filter(|live| !may_shrink && live.would_shrink_to(size)) {
+    if let Some(live) = live.filter(|live| !may_shrink && shrinks_much(*live, size)) {
         let text = format!(
             "the file has {} aliases with {} addresses; the active file has {} with {}. A file that has shrunk by more \
              than 25 % may be wrong or incomplete. If this is intended, ask an administrator to accept it \
@@ -50,6 +51,11 @@ pub(crate) fn review(
     }
     let remarks = aliases.duplicates.iter().map(ToString::to_string).collect();
     Ok(Reviewed { table: aliases.to_table(), size, remarks })
+}
+
+fn shrinks_much(live: Size, new: Size) -> bool {
+    let much = |old: usize, new: usize| removes_much(old as u64, old.saturating_sub(new) as u64);
+    much(live.aliases, new.aliases) || much(live.addresses, new.addresses)
 }
 
 /// Describes a failed fetch for the managers.
@@ -115,11 +121,12 @@ mod tests {
         let (is, text) = kind(&format!("{GOOD}x\ny\n"), None);
         assert!(is == "unparsable", "{text}");
         assert!(text.contains("line 4: ") && text.contains("\nline 5: "), "{text}");
-        let live = Size { aliases: 5, addresses: 5 };
+        let live = Size { aliases: 8, addresses: 8 };
         let (is, text) = kind(GOOD, Some(live));
-        assert!(is == "shrunk" && text.contains("has 3 aliases") && text.contains("has 5 with"));
+        assert!(is == "shrunk" && text.contains("has 3 aliases") && text.contains("has 8 with"));
         assert!(review(GOOD.as_bytes(), Some(live), true).is_ok());
-        assert!(review(GOOD.as_bytes(), Some(Size { aliases: 4, addresses: 4 }), false).is_ok());
+        assert!(review(GOOD.as_bytes(), Some(Size { aliases: 7, addresses: 7 }), false).is_ok());
+        assert_eq!(kind(GOOD, Some(Size { aliases: 3, addresses: 8 })).0, "shrunk");
     }
 
     #[test]

@@ -115,8 +115,8 @@ pub(crate) fn status(stage: &mut Stage) {
 }
 
 pub(crate) fn set(stage: &mut Stage) {
-    let file =
-        stage.file("nocallout", "fourth.example.org\nfifth.example.org\nsixth.example.org\n");
+    let hosts = ["fourth", "fifth", "sixth", "seventh", "eighth", "ninth"];
+    let file = stage.file("nocallout", &hosts.map(|host| format!("{host}.example.org\n")).concat());
     let set = ["tables", "set", "nocallout", &file, "--force"];
     if stage.lacks_features() {
         return stage.failure(1, &set, "");
