@@ -74,6 +74,7 @@ command = ["/usr/bin/psql", "--dbname=mail", "--command", "COPY aliases (address
 every = "5m"
 entries = ["{1} {2}"]
 key_domains = ["example.org"]
+allow_empty = true
 
 [manage]
 address = "192.0.2.1:443"

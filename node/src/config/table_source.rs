@@ -30,6 +30,9 @@ pub struct TableSourceConfig {
     pub entries: Option<Vec<String>>,
     /// With `entries`: keep only the keys that are addresses in these domains.
     pub key_domains: Option<Vec<String>>,
+    /// Empty the table if the command succeeds and prints no entries. Otherwise that is an error.
+    #[serde(default)]
+    pub allow_empty: bool,
 }
 }
 

@@ -21,7 +21,7 @@ const ERRORS_BYTES_MAX: u64 = 2_000;
 ///
 /// # Errors
 /// It did not start, or has failed.
-pub(super) async fn output(command: &[String]) -> Result<String, String> {
+pub(super) async fn output(command: &[String]) -> Result<Vec<u8>, String> {
     let (program, arguments) = command.split_first().ok_or("no command")?;
     let mut child = Command::new(program)
         .args(arguments)
@@ -52,7 +52,7 @@ pub(super) async fn output(command: &[String]) -> Result<String, String> {
     if printed.len() as u64 == OUTPUT_BYTES_MAX {
         return Err(format!("expected less than {} MiB", OUTPUT_BYTES_MAX >> 20));
     }
-    String::from_utf8(printed).map_err(|_| "expected UTF-8".to_owned())
+    Ok(printed)
 }
 
 /// Reads all, but keeps only the beginning.
@@ -69,16 +69,15 @@ async fn read(from: Option<impl AsyncRead + Unpin>, most: u64) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    async fn shell(script: &str) -> Result<String, String> {
+    async fn shell(script: &str) -> Result<Vec<u8>, String> {
         output(&["/bin/sh", "-c", script].map(str::to_owned)).await
     }
 
     #[tokio::test]
     async fn only_complete_output_counts() {
-        assert_eq!(shell("echo a: b; echo warning >&2").await.as_deref(), Ok("a: b\n"));
+        assert_eq!(shell("echo a: b; echo warning >&2").await, Ok(b"a: b\n".to_vec()));
         let failed = shell("echo a: b; echo no such server >&2; exit 3").await.unwrap_err();
         assert!(failed.contains("no such server") && failed.contains('3'), "{failed}");
-        assert!(shell("printf '\\377'").await.is_err());
         assert!(output(&["/no/such/program".to_owned()]).await.is_err());
     }
 }

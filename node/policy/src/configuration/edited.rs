@@ -1,4 +1,4 @@
-//! Replaces one table of a domain or list, without compiling the policy or looking at other tables.
+//! Replaces one table, without compiling the policy or looking at other tables.
 
 use std::sync::Arc;
 
@@ -18,8 +18,29 @@ impl Configuration {
         content: &[u8],
         review: &Review,
     ) -> Result<Arc<Self>, Vec<TableError>> {
-        let tables = self.tables().with([Parsed::of(path, content)?]);
-        let edited = Self {
+        let edited = self.with_parsed(Parsed::of(path, content)?);
+        let faults = match review {
+            Review::New(_) => edited.routes().faults_of(path),
+            Review::Stored | Review::Done => Vec::new(),
+        };
+        if faults.is_empty() { Ok(Arc::new(edited)) } else { Err(faults) }
+    }
+
+    /// Returns the first lines for which this content of any table would be refused.
+    #[must_use]
+    pub fn table_faults(&self, path: &str, content: &[u8]) -> Vec<TableError> {
+        let edited = match Parsed::of(path, content) {
+            Ok(parsed) => self.with_parsed(parsed),
+            Err(errors) => return errors,
+        };
+        let mut faults = edited.routes().faults_of(path);
+        faults.extend(edited.action_faults(&|file| file == path));
+        faults
+    }
+
+    fn with_parsed(&self, table: Parsed) -> Self {
+        let tables = self.tables().with([table]);
+        Self {
             definitions: self.definitions.with_tables(tables),
             acls: Arc::clone(&self.acls),
             defines_local: self.defines_local,
@@ -29,12 +50,7 @@ impl Configuration {
             needs: Arc::clone(&self.needs),
             doubts: Arc::clone(&self.doubts),
             table_uses: Arc::clone(&self.table_uses),
-        };
-        let faults = match review {
-            Review::New(_) => edited.routes().faults_of(path),
-            Review::Stored | Review::Done => Vec::new(),
-        };
-        if faults.is_empty() { Ok(Arc::new(edited)) } else { Err(faults) }
+        }
     }
 }
 

@@ -21,7 +21,7 @@ pub enum Kind {
 
 /// Returns the name of the table with this path, and the format of its lines. `None`: the path is
 /// not that of a table.
-pub(super) fn place(path: &str) -> Option<(&str, Kind)> {
+pub fn place(path: &str) -> Option<(&str, Kind)> {
     match *path.split('/').collect::<Vec<_>>().as_slice() {
         ["tables", name] => Some((name, Kind::Map)),
         ["users", _] => Some((path, Kind::Map)),

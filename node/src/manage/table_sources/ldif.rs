@@ -5,30 +5,26 @@ use std::collections::BTreeSet;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ppsw_policy::limits::TABLE_KEY_BYTES_MAX;
 
+use super::skipped::Skipped;
+
 /// Attributes of Active Directory whose values begin with the kind of address, as in `SMTP:a@example.org`.
 const TYPED_ADDRESSES: [&str; 2] = ["proxyAddresses", "targetAddress"];
 
-/// Limits for the description of skipped values.
-const EXAMPLES_MAX: usize = 10;
-const EXAMPLE_CHARS_MAX: usize = 300;
+/// Standard attributes with two names (RFC 4519, RFC 4524). A server answers with the first,
+/// whichever was requested.
+const SYNONYMS: [[&str; 2]; 8] = [
+    ["mail", "rfc822Mailbox"],
+    ["uid", "userid"],
+    ["cn", "commonName"],
+    ["sn", "surname"],
+    ["givenName", "gn"],
+    ["dc", "domainComponent"],
+    ["o", "organizationName"],
+    ["ou", "organizationalUnitName"],
+];
 
-/// The values that a table cannot contain. One of them must not keep all other entries out of date.
-#[derive(Debug, Default)]
-pub(super) struct Skipped {
-    pub(super) count: usize,
-    /// The first ones, each with its entry and the reason.
-    pub(super) examples: Vec<String>,
-}
-
-impl Skipped {
-    pub(super) fn add(&mut self, entry: &str, expected: &str, found: &str) {
-        self.count += 1;
-        if self.examples.len() < EXAMPLES_MAX {
-            let text = format!("{entry}: expected {expected}, found {found:?}");
-            self.examples.push(text.chars().take(EXAMPLE_CHARS_MAX).collect());
-        }
-    }
-}
+/// Attributes that an error names as examples.
+const NAMES_MAX: usize = 20;
 
 /// Returns one line for each value of the attribute `key`, with all values of the attribute `value`. The lines are sorted,
 /// because servers give entries in any order.
@@ -48,14 +44,18 @@ pub(super) fn table(
         has_entries |= name.is_some();
         let name = name.unwrap_or_default();
         let keys = values_of(attributes, key, name, &mut skipped)?;
-        let values =
-            value.map(|value| values_of(attributes, value, name, &mut skipped)).transpose()?;
+        let skipped_before = skipped.count;
+        let values = value.map(|value| usable_values(attributes, value, name, &mut skipped));
+        let has_lost_values = skipped.count > skipped_before;
         for key in keys {
             if !is_key(&key) {
                 skipped.add(name, "a short key without blanks, `:` or a leading `#`", &key);
                 continue;
             }
             has_keys = true;
+            if has_lost_values {
+                skipped.keys.insert(key.to_lowercase());
+            }
             match &values {
                 None => lines.push(key),
                 Some(values) if values.is_empty() => {}
@@ -68,13 +68,26 @@ pub(super) fn table(
         let (setting, attribute) =
             value.filter(|_| has_keys).map_or(("ldif_key", key), |value| ("ldif_value", value));
         let why = format!(
-            "expected entries with a usable attribute {attribute}, found only others; \
-             check {setting}, and that the command requests this attribute"
+            "expected entries with a usable attribute {attribute}, found only {}; \
+             check {setting}, and that the command requests this attribute",
+            attribute_names(text)
         );
-        return Err([vec![why], skipped.examples].concat().join("\n"));
+        return Err(skipped.explain(why));
     }
     lines.sort_unstable();
     Ok((distinct(lines).into_iter().map(|line| line + "\n").collect(), skipped))
+}
+
+/// Lists the attributes of an answer, for somebody who has expected others.
+pub(super) fn attribute_names(text: &str) -> String {
+    let lines = text.lines().filter(|line| !line.starts_with([' ', '#']));
+    let mut names = BTreeSet::new();
+    for (name, _) in lines.filter_map(|line| line.split_once(':')) {
+        if names.len() < NAMES_MAX && is_key(name) {
+            names.insert(name);
+        }
+    }
+    Vec::from_iter(names).join(", ")
 }
 
 /// Passes on the name and the attributes of each entry.
@@ -119,6 +132,26 @@ fn distinct(mut texts: Vec<String>) -> Vec<String> {
     texts
 }
 
+fn is_same_attribute(one: &str, other: &str) -> bool {
+    let has = |names: &[&str; 2], name: &str| names.iter().any(|it| it.eq_ignore_ascii_case(name));
+    one.eq_ignore_ascii_case(other)
+        || SYNONYMS.iter().any(|names| has(names, one) && has(names, other))
+}
+
+/// Like [`values_of`], for an attribute that supplies no keys. If that is incomplete, only the keys
+/// of its own entry are affected.
+pub(super) fn usable_values(
+    attributes: &[(&str, &str)],
+    wanted: &str,
+    entry: &str,
+    skipped: &mut Skipped,
+) -> Vec<String> {
+    values_of(attributes, wanted, entry, skipped).unwrap_or_else(|why| {
+        skipped.note(&why);
+        Vec::new()
+    })
+}
+
 /// Returns all values of one attribute of an entry.
 pub(super) fn values_of(
     attributes: &[(&str, &str)],
@@ -131,7 +164,7 @@ pub(super) fn values_of(
     for (attribute, content) in attributes {
         // Options such as `;lang-en` follow the name.
         let mut options = attribute.split(';');
-        if !options.next().is_some_and(|name| name.eq_ignore_ascii_case(wanted)) {
+        if !options.next().is_some_and(|name| is_same_attribute(name, wanted)) {
             continue;
         }
         let options = options.filter_map(|option| option.split_once('='));
@@ -195,7 +228,7 @@ fn decode(content: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::EXAMPLES_MAX;
+    use crate::manage::table_sources::skipped::EXAMPLES_MAX;
 
     fn table(text: &str, key: &str, value: Option<&str>) -> Result<String, String> {
         super::table(text, key, value).map(|(table, _)| table)
@@ -268,6 +301,12 @@ mod tests {
     fn misspelt_attribute_is_named() {
         assert!(table(ANSWER, "uid", Some("mailHots")).unwrap_err().contains("ldif_value"));
         assert!(table(ANSWER, "udi", Some("mailHost")).unwrap_err().contains("ldif_key"));
+    }
+
+    #[test]
+    fn attribute_is_found_under_its_other_name() {
+        let found = table("dn: cn=A\nuid: a\nmail: a@x\n", "userID", Some("rfc822Mailbox"));
+        assert_eq!(found.as_deref(), Ok("a: a@x\n"));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::{
 
 use ppsw_mail::AddrSpec;
 
-use super::ldif::{self, Skipped};
+use super::{ldif, skipped::Skipped};
 use crate::manage::command::OUTPUT_BYTES_MAX;
 
 /// The ways in which PostgreSQL and MySQL print a column without a value.
@@ -45,7 +45,7 @@ pub(super) fn table(
     let mut fields = BTreeSet::new();
     for entry in entries {
         let (key, value) = entry.split_once(' ').unwrap_or((entry, "OK"));
-        fields.extend(template(entry)?.into_iter().skip(1).step_by(2));
+        fields.extend(fields_of(&template(entry)?));
         builder.templates.push((template(key)?, template(value)?));
     }
     if fields.iter().all(|field| field.parse::<usize>().is_ok()) {
@@ -67,29 +67,61 @@ fn template(text: &str) -> Result<Template<'_>, String> {
     Ok(text.split(['{', '}']).collect())
 }
 
+fn fields_of<'a>(template: &[&'a str]) -> impl Iterator<Item = &'a str> {
+    template.iter().copied().skip(1).step_by(2)
+}
+
 impl Builder<'_> {
     fn read_ldif(&mut self, text: &str, fields: &BTreeSet<&str>) -> Result<(), String> {
+        let in_keys = self.templates.iter().flat_map(|(key, _)| fields_of(key));
+        let in_keys: BTreeSet<&str> = in_keys.collect();
+        let mut missing = fields.clone();
+        let mut has_entries = false;
         ldif::for_each_entry(text, |name, attributes| {
             let Some(name) = name else { return Ok(()) };
+            has_entries = true;
+            let mut damaged = BTreeSet::new();
             let mut record = Record::new();
             for field in fields {
-                record.insert(field, ldif::values_of(attributes, field, name, &mut self.skipped)?);
+                let skipped_before = self.skipped.count;
+                let values = match in_keys.contains(field) {
+                    true => ldif::values_of(attributes, field, name, &mut self.skipped)?,
+                    false => ldif::usable_values(attributes, field, name, &mut self.skipped),
+                };
+                if self.skipped.count > skipped_before {
+                    damaged.insert(*field);
+                }
+                if !values.is_empty() {
+                    missing.remove(field);
+                }
+                record.insert(field, values);
             }
-            self.add(name, &record)
-        })
+            self.add(name, &record, &damaged)
+        })?;
+        match missing.first().filter(|_| has_entries && self.table.is_empty()) {
+            None => Ok(()),
+            Some(field) => Err(self.skipped.explain(format!(
+                "expected entries with a usable attribute {field}, found only {}; \
+                 use the server's name for it in `entries`",
+                ldif::attribute_names(text)
+            ))),
+        }
     }
 
     fn read_rows(&mut self, text: &str, fields: &BTreeSet<&str>) -> Result<(), String> {
-        for (index, row) in text.lines().enumerate() {
+        for (index, row) in text.lines().enumerate().filter(|(_, row)| !row.is_empty()) {
             let name = format!("row {}", index + 1);
+            let mut damaged = BTreeSet::new();
             let mut record = Record::new();
             for field in fields {
                 let position = field.parse::<usize>().ok().and_then(|number| number.checked_sub(1));
                 let Some(value) = position.and_then(|position| row.split('\t').nth(position))
                 else {
-                    return Err(format!(
+                    self.skipped.note(&format!(
                         "{name}: expected a column {field}, found none; separate the columns by tabs"
                     ));
+                    damaged.insert(*field);
+                    continue;
                 };
                 let value = value.trim();
                 if NULLS.contains(&value) {
@@ -98,18 +130,26 @@ impl Builder<'_> {
                 // Both databases print line breaks and tabs with a backslash.
                 if value.contains(|c: char| c == '\\' || c.is_control()) {
                     self.skipped.add(&name, "one line of text without a backslash", value);
+                    damaged.insert(*field);
                 } else {
                     record.insert(field, vec![value.to_owned()]);
                 }
             }
-            self.add(&name, &record)?;
+            self.add(&name, &record, &damaged)?;
         }
         Ok(())
     }
 
-    fn add(&mut self, name: &str, record: &Record<'_>) -> Result<(), String> {
+    /// Adds the entries of a record. A value of each `damaged` field was skipped.
+    fn add(
+        &mut self,
+        name: &str,
+        record: &Record<'_>,
+        damaged: &BTreeSet<&str>,
+    ) -> Result<(), String> {
         for (key, value) in &self.templates {
             let values = fill(value, record)?;
+            let has_lost_values = fields_of(value).any(|field| damaged.contains(field));
             for key in fill(key, record)? {
                 let is_its = |domain: &String| {
                     let address = AddrSpec::new(&key);
@@ -123,6 +163,10 @@ impl Builder<'_> {
                 if is_network || !ldif::is_key(&key) && key.parse::<IpAddr>().is_err() {
                     self.skipped.add(name, "a name or a single address as the key", &key);
                     continue;
+                }
+                if has_lost_values {
+                    spend(&mut self.bytes, key.len())?;
+                    self.skipped.keys.insert(key.to_lowercase());
                 }
                 for value in &values {
                     spend(&mut self.bytes, key.len() + value.len())?;
@@ -176,9 +220,6 @@ mod tests {
         let (text, skipped) = table(rows, &["{1} {2}".to_owned()], None).unwrap();
         assert_eq!(text, "team : a@x, b@x\n");
         assert_eq!(skipped.count, 2);
-        for wrong in ["{1} {3}", "{0} {1}", "{1 {2}"] {
-            assert!(table(rows, &[wrong.to_owned()], None).is_err(), "{wrong}");
-        }
     }
 
     #[test]

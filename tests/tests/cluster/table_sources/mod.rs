@@ -99,7 +99,8 @@ fn tables_follow_their_sources() {
     let mut cluster = Cluster::start();
     let slapd = Slapd::start(&["anna", "ben", "carl", "dora", "emil", "fred"]);
     let printed = cluster.dir().join("staff");
-    fs::write(&printed, "a@example.org\nb@example.org\nc@example.org\nd@example.org\n").unwrap();
+    let members = ["a", "b", "c", "d", "e", "f"].map(|name| format!("{name}@example.org\n"));
+    fs::write(&printed, members.concat()).unwrap();
     let sources = format!(
         "\n[[table_source]]\ntable = \"users/stores\"\nevery = \"1s\"\nldif_key = \"uid\"\nldif_value = \"mailHost\"\n\
          command = [\"/usr/bin/ldapsearch\", \"-x\", \"-LLL\", \"-H\", \"ldap://{LDAP}\", \"-b\", \"dc=example\", \"(mailHost=*)\"]\n\
@@ -143,4 +144,43 @@ fn tables_follow_their_sources() {
     std::thread::sleep(Duration::from_secs(2));
     has("users/stores", "anna", "store-2.example.edu");
     has("lists/staff/members", "d@example.org", "d@example.org");
+}
+
+#[test]
+fn rows_are_withdrawn_beside_a_bad_one_and_down_to_the_last() {
+    let mut cluster = Cluster::start_with(&["--nodes", "1"]);
+    let printed = cluster.dir().join("rows");
+    let print = |rows: &[u8]| {
+        let new = printed.with_extension("new");
+        fs::write(&new, rows).unwrap();
+        fs::rename(new, &printed).unwrap();
+    };
+    print(b"anna one\nben one\ncarl one\n");
+    let source = format!(
+        "\n[[table_source]]\ntable = \"small\"\nevery = \"1s\"\nallow_empty = true\ncommand = [\"/bin/cat\", {printed:?}]\n"
+    );
+    let file = cluster.node_dir(1).join("ppswd.toml");
+    fs::write(&file, fs::read_to_string(&file).unwrap() + &source).unwrap();
+    cluster.kill(1);
+    cluster.restart(1);
+    cluster.wait_ready(1);
+    let has = |key: &str| cluster.ctl(&["tables", "get", "small", key]).0 == 0;
+    wait_for("the first copy", PATIENCE, || has("carl").then_some(()));
+
+    print(b"anna \xff\nben one\n");
+    wait_for("the removal", PATIENCE, || (!has("carl")).then_some(()));
+    assert!(has("anna") && has("ben"));
+    wait_for("mail about the bad row", PATIENCE, || {
+        let subject = Some("The table small has bad rows");
+        let mut maildir = cluster.maildir();
+        let found = maildir
+            .messages()
+            .find(|filed| field(&filed.content, "Subject").as_deref() == subject)?;
+        let text = String::from_utf8_lossy(&found.content).into_owned();
+        assert!(text.contains("\"anna\": expected text in UTF-8"), "{text}");
+        Some(())
+    });
+
+    print(b"");
+    wait_for("the empty table", PATIENCE, || (!has("ben")).then_some(()));
 }

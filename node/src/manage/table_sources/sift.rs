@@ -1,0 +1,147 @@
+//! Takes the rows out of a table for which the whole table would be refused. Pure.
+//!
+//! The key of such a row keeps the entry that it has now, because a typo must not make mail bounce.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, HashSet},
+};
+
+use ppsw_policy::{
+    Configuration,
+    tables::line::{self, Kind, folded},
+};
+
+use super::skipped::Skipped;
+
+/// Each check of the table finds up to 200 faults. With more than 10,000, the query is wrong.
+const CHECKS_MAX: usize = 50;
+
+/// An entry of the table, which may be continued in further lines.
+struct Row<'a> {
+    text: Cow<'a, str>,
+    /// It is taken from the active table.
+    is_old: bool,
+}
+
+impl Row<'_> {
+    fn key(&self) -> &str {
+        line::split(self.text.trim_start()).0
+    }
+}
+
+struct Sieve<'a> {
+    running: &'a Configuration,
+    /// The name of the table.
+    name: &'a str,
+    rows: Vec<Row<'a>>,
+    skipped: &'a mut Skipped,
+}
+
+/// Returns the content that the file at `path` can have, and adds the other rows to `skipped`.
+///
+/// # Errors
+/// The faults are not those of single rows.
+pub(super) fn usable(
+    running: &Configuration,
+    path: &str,
+    text: &str,
+    skipped: &mut Skipped,
+) -> Result<String, String> {
+    // In a pattern table, each rule affects those after it, so none can be left out.
+    let Some((name, kind)) = line::place(path) else {
+        return match text.contains(char::REPLACEMENT_CHARACTER) {
+            true => Err("expected UTF-8".to_owned()),
+            false => Ok(text.to_owned()),
+        };
+    };
+    let mut sieve = Sieve { running, name, rows: rows(text, path, kind), skipped };
+    sieve.keep_keys_without_values();
+    let garbled = sieve.rows.iter().enumerate().filter(|(_, row)| is_garbled(&row.text));
+    let why = "expected text in UTF-8 without control characters";
+    sieve.replace(&garbled.map(|(index, _)| (index, why.to_owned())).collect());
+    for _ in 0..CHECKS_MAX {
+        let content: String = sieve.rows.iter().flat_map(|row| [&*row.text, "\n"]).collect();
+        let faults = running.table_faults(path, content.as_bytes());
+        if faults.is_empty() {
+            return Ok(content);
+        }
+        let row_of_line = sieve.row_of_each_line();
+        let mut bad = BTreeMap::new();
+        for fault in faults {
+            let row = fault.line.checked_sub(1).and_then(|line| row_of_line.get(line));
+            let Some(row) = row else { return Err(fault.to_string()) };
+            bad.entry(*row).or_insert(fault.what);
+        }
+        sieve.replace(&bad);
+    }
+    let count = sieve.skipped.count;
+    Err(sieve
+        .skipped
+        .explain(format!("expected few bad rows, found over {count}; check the query")))
+}
+
+/// Splits a table into its entries. One that is repeated exactly counts once.
+fn rows<'a>(text: &'a str, path: &str, kind: Kind) -> Vec<Row<'a>> {
+    let mut rows: Vec<Cow<'a, str>> = Vec::new();
+    for line in text.lines().filter(|line| line::content(line, kind) != Ok("")) {
+        let may_continue = path.starts_with("tables/") && line.starts_with([' ', '\t']);
+        let is_open = |last: &str| {
+            let end = last.lines().next_back().unwrap_or_default().trim_start();
+            line::content(end, kind).is_ok_and(|content| content.ends_with(','))
+        };
+        match rows.last_mut() {
+            Some(last) if may_continue && is_open(last) => last.to_mut().extend(["\n", line]),
+            _ => rows.push(line.into()),
+        }
+    }
+    let mut seen = HashSet::new();
+    rows.retain(|row| seen.insert(row.clone()));
+    rows.into_iter().map(|text| Row { text, is_old: false }).collect()
+}
+
+/// Whether a row was not UTF-8, or has a character that the table could read as a line break.
+fn is_garbled(text: &str) -> bool {
+    text.contains([char::REPLACEMENT_CHARACTER, '\r'])
+}
+
+impl<'a> Sieve<'a> {
+    /// Gives their old entries to the keys whose only values were skipped before.
+    fn keep_keys_without_values(&mut self) {
+        let mut missing = std::mem::take(&mut self.skipped.keys);
+        for row in &self.rows {
+            missing.remove(&*folded(row.key()));
+        }
+        let old: Vec<Row<'a>> = missing.iter().filter_map(|key| self.old_row(key)).collect();
+        self.rows.extend(old);
+    }
+
+    /// Removes the rows with these indexes. If a key has an old entry, that replaces all its rows.
+    fn replace(&mut self, bad: &BTreeMap<usize, String>) {
+        let mut old = BTreeMap::new();
+        for (index, why) in bad {
+            let row = &self.rows[*index];
+            self.skipped.note(&format!("{:?}: {why}", row.key()));
+            // An old entry may not suit the present policy either.
+            if let Some(entry) = self.old_row(row.key()).filter(|_| !row.is_old) {
+                old.insert(folded(row.key()).into_owned(), entry);
+            }
+        }
+        let rows = std::mem::take(&mut self.rows).into_iter().enumerate();
+        let good = rows.filter(|(index, row)| {
+            !bad.contains_key(index) && !old.contains_key(&*folded(row.key()))
+        });
+        self.rows = good.map(|(_, row)| row).collect();
+        self.rows.extend(old.into_values());
+    }
+
+    fn old_row(&self, key: &str) -> Option<Row<'a>> {
+        let value = self.running.tables().get(self.name, key)?;
+        Some(Row { text: format!("{key} : {value}").into(), is_old: true })
+    }
+
+    fn row_of_each_line(&self) -> Vec<usize> {
+        let rows = self.rows.iter().enumerate();
+        rows.flat_map(|(index, row)| row.text.split('\n').map(move |_| index)).collect()
+    }
+}

@@ -1,0 +1,35 @@
+//! Collects the rows of a source that its table cannot contain.
+
+use std::collections::BTreeSet;
+
+/// Limits for the description of skipped rows.
+pub(super) const EXAMPLES_MAX: usize = 10;
+const EXAMPLE_CHARS_MAX: usize = 300;
+
+/// The rows and values that are left out. One of them must not keep all other entries out of date.
+#[derive(Debug, Default)]
+pub(super) struct Skipped {
+    pub(super) count: usize,
+    /// The first ones, each with its entry and the reason.
+    pub(super) examples: Vec<String>,
+    /// The keys that have lost a value. They were not withdrawn, so they must not vanish.
+    pub(super) keys: BTreeSet<String>,
+}
+
+impl Skipped {
+    pub(super) fn add(&mut self, entry: &str, expected: &str, found: &str) {
+        self.note(&format!("{entry}: expected {expected}, found {found:?}"));
+    }
+
+    pub(super) fn note(&mut self, text: &str) {
+        self.count += 1;
+        if self.examples.len() < EXAMPLES_MAX {
+            self.examples.push(text.chars().take(EXAMPLE_CHARS_MAX).collect());
+        }
+    }
+
+    /// Returns a summary with the examples below it.
+    pub(super) fn explain(&self, summary: String) -> String {
+        self.examples.iter().fold(summary, |text, example| text + "\n" + example)
+    }
+}
