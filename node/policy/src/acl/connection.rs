@@ -58,6 +58,8 @@ pub struct Connection {
     pub is_name_unavailable: bool,
     /// Variables or settings come from rules that might not have run if the name were known.
     pub has_speculative_state: bool,
+    /// A rule has done without the name only because the client may still log in.
+    pub owes_login: bool,
     pub helo: Option<String>,
     /// The client has greeted with `EHLO`.
     pub is_esmtp: bool,
@@ -116,6 +118,7 @@ impl Connection {
             client_name: None,
             is_name_unavailable: false,
             has_speculative_state: false,
+            owes_login: false,
             helo: None,
             is_esmtp: false,
             authenticated: None,
@@ -132,6 +135,11 @@ impl Connection {
             pending: Pending::default(),
             strictness: Strictness::default(),
         }
+    }
+
+    /// Whether the client may have a name that is not known.
+    pub(crate) const fn lacks_name(&self) -> bool {
+        self.is_name_unavailable && self.client_name.is_none()
     }
 
     /// Returns the facts that select the personality.

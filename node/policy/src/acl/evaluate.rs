@@ -17,6 +17,7 @@ mod rates;
 mod refusal;
 mod restrictions;
 mod verify;
+mod waiver;
 mod why;
 
 pub(crate) use expect::expect_rates;
@@ -172,7 +173,9 @@ async fn decide(
         Some(Body::Rules(_)) | None => return (refused(), notes),
     };
     let is_personal = accounts::may_apply(acls, personality, stage, connection, transaction);
-    let has_work = rules.is_some() || is_personal;
+    let owes_login =
+        connection.owes_login && stage == Stage::Mail && connection.authenticated.is_none();
+    let has_work = rules.is_some() || is_personal || owes_login;
     if let Some(decision) = calls::without_rules(stage, has_work, &mut connection.pending) {
         return (decision, notes);
     }
@@ -186,6 +189,7 @@ async fn decide(
         evaluation.is_accepted_sender = Box::pin(evaluation.accepts_sender()).await;
     }
     let verdict = match rules {
+        _ if owes_login => Some(evaluation.defer_for_name()),
         Some(rules) => evaluation.rules(rules).await,
         None => (stage != Stage::Rcpt).then_some(Verdict::Accept),
     };
@@ -250,7 +254,11 @@ impl Evaluation<'_> {
                 let noted = self.begin_note();
                 let was_in_warn_rule = self.is_in_warn_rule;
                 self.is_in_warn_rule |= rule.verb == Verb::Warn;
-                let verdict = self.rule(rule).await;
+                let verdict = match self.lacks_name() {
+                    // Boxed, so that other clients do not pay for the size of this future.
+                    true => Box::pin(self.rule_without_name(rule)).await,
+                    false => self.rule(rule).await,
+                };
                 self.is_in_warn_rule = was_in_warn_rule;
                 self.end_rule(rule);
                 self.note_rule(noted, rule, verdict.as_ref());
@@ -300,7 +308,7 @@ impl Evaluation<'_> {
             // Boxed, so that other rules do not pay for the size of this future.
             (Verb::Check, Truth::Yes) => Box::pin(self.check(rule)).await,
             (Verb::Warn, _) | (Verb::Require, Truth::Yes) => None,
-            (_, Truth::NeedsName) => self.undecided(rule),
+            (_, Truth::NeedsName) => Box::pin(self.undecided(rule)).await,
             (_, Truth::Later) => Some(Verdict::Defer(self.refuse(None, Class::Later))),
             (Verb::Accept, Truth::Yes) => {
                 if self.stage == Stage::Connect && self.depth == 0 {
@@ -338,6 +346,8 @@ impl Evaluation<'_> {
                     self.decision.log.push(text);
                 }
             }
+            // With the name, this rule might not have matched.
+            Step::LockUser(_) if self.checking.waiver.is_used => {}
             Step::LockUser(reason) => self.decision.lock_user = Some(reason.fill_reply(self)),
             Step::Delay(delay) => {
                 let text = delay.fill_reply(self);
@@ -417,7 +427,14 @@ impl Evaluation<'_> {
                 Truth::Yes
             }
             Condition::QueueOver(_) if self.context.is_simulation => Truth::No,
-            Condition::Hosts(list) if self.lacks_name() => self.hosts_without_name(list),
+            Condition::Hosts(list) if self.lacks_name() => {
+                Box::pin(self.hosts_without_name(list)).await
+            }
+            Condition::Lookup(text) | Condition::HasLines(text) | Condition::Matches(text, _)
+                if self.lacks_name() && text.uses(Placeholder::ClientName) =>
+            {
+                Box::pin(self.text_without_name(condition)).await
+            }
             // Boxed, so that this rare case does not enlarge the future of every condition.
             Condition::AuthorIsUser => Box::pin(self.author_is_user()).await,
             Condition::SenderIsUser => Box::pin(self.sender_is_user()).await,

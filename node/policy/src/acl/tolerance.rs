@@ -8,7 +8,7 @@ pub enum Tolerance {
     LineEnds,
     /// The client need not wait for replies.
     Sync,
-    /// An address passes verification while the DNS does not answer.
+    /// While the DNS does not answer, an address passes verification, and the client needs no name.
     Dns,
     /// Mail that is not accepted does not count for a rate.
     Rates,

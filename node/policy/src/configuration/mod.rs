@@ -493,7 +493,7 @@ impl Configuration {
         let list = &self.definitions.option_lists.plaintext_hosts;
         let name = connection.client_name.as_deref();
         let client = Subject::Host(connection.client.ip(), name, Some(connection.server.ip()));
-        connection.tls.is_some() || self.definitions.holds(list, client)
+        connection.tls.is_some() || self.definitions.grants(list, client, connection.lacks_name())
     }
 
     /// Whether the server requests a certificate from this client (`tls_try_verify_hosts`). `name`
@@ -504,9 +504,11 @@ impl Configuration {
 
     /// Whether this client may show a certificate that was issued for a server
     /// (`tls_server_certificate_hosts`).
-    pub fn accepts_server_certificate(&self, client: IpAddr, name: Option<&str>) -> bool {
+    pub fn accepts_server_certificate(&self, connection: &Connection) -> bool {
         let list = &self.definitions.option_lists.server_certificate_hosts;
-        self.definitions.holds(list, Subject::Host(client, name, None))
+        let name = connection.client_name.as_deref();
+        let client = Subject::Host(connection.client.ip().to_canonical(), name, None);
+        self.definitions.grants(list, client, connection.lacks_name())
     }
 
     /// Whether any rule asks for this result of DMARC.

@@ -102,6 +102,15 @@ impl Definitions {
         list.holds(subject, &self.world(&NoFacts(&self.tables)))
     }
 
+    /// Whether a list that grants something contains the client. If its name is not available, that
+    /// must not depend on the name.
+    pub(crate) fn grants(&self, list: &List, client: Subject<'_>, lacks_name: bool) -> bool {
+        if !lacks_name {
+            return self.holds(list, client);
+        }
+        list.holds_for_any_name(client, &self.world(&NoFacts(&self.tables))) == Some(true)
+    }
+
     /// Returns the address for which a tagged return path stands.
     pub(crate) fn restore(&self, recipient: &str) -> Option<String> {
         self.return_paths.get()?.restore(recipient, self.options.srs_domain.as_deref())

@@ -135,7 +135,7 @@ impl Session {
         let client = connection.client.ip().to_canonical();
         let name = connection.client_name.as_deref();
         let policy = self.policy();
-        let usage = || Usage::new(policy.accepts_server_certificate(client, name));
+        let usage = || Usage::new(policy.accepts_server_certificate(connection));
         let ask = policy.asks_certificate(client, name).then(usage);
         self.front.certificates.acceptor(&self.dialogue.personality.name, ask)
     }

@@ -8,7 +8,7 @@ use super::Evaluation;
 use crate::{
     acl::{
         access::{
-            action::{Refusal, names},
+            action::{Action, Refusal, names},
             restriction::Party,
             source::{Key, Mismatch, Source},
         },
@@ -64,7 +64,15 @@ impl Evaluation<'_> {
         }
         let keys = self.keys(key).await;
         let tables = &self.acls.definitions.tables;
-        let Some(hit) = keys.iter().find_map(|key| tables.search(search, key)) else {
+        let lacks_name = key == Key::Client && self.lacks_name();
+        // An entry for clients without a name must not admit one whose name was not checked.
+        let applies = |text: &str, action: &str| {
+            !(lacks_name && text == UNKNOWN && matches!(Action::parse(action), Ok(Action::Permit)))
+        };
+        let find = |text: &String| {
+            tables.search(search, text).filter(|hit| applies(text, &hit.found.value))
+        };
+        let Some(hit) = keys.iter().find_map(find) else {
             self.note(|| format!("no entry for {}", keys.join(" or ")));
             return None;
         };

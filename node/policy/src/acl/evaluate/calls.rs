@@ -2,7 +2,7 @@
 
 use ppsw_mail::smtp::codes::{Class, Codes};
 
-use super::{Evaluation, Truth};
+use super::{Evaluation, Truth, waiver::Waiver};
 use crate::{
     acl::{
         access::{action::Refusal, pending::Pending},
@@ -33,6 +33,7 @@ pub(super) struct Checking {
     pub(super) is_speculative: bool,
     /// The current `warn` rule has assumed that the client has no name.
     pub(super) warns_without_name: bool,
+    pub(super) waiver: Waiver,
     /// A speculative rule wanted to take the message from a recipient, so the command is deferred.
     pub(super) is_withheld: bool,
     /// The message is discarded, so no further rule runs.

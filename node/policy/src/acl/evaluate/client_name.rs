@@ -9,12 +9,15 @@
 //!
 //! A client controls its reverse DNS, and must not escape `warn` rules by breaking it. They therefore
 //! run as if it had no name, and what they do on that assumption is speculative as well.
+//!
+//! The site's own clients get more: see [`super::waiver`].
 
 use ppsw_mail::smtp::codes::{Class, Codes};
 
-use super::{Evaluation, Truth, refusal::DIRECTORY};
+use super::{Evaluation, Truth, refusal::DIRECTORY, waiver::is_strict};
 use crate::{
     acl::{
+        condition::Condition,
         decision::Verdict,
         rule::{Rule, Step, Verb},
     },
@@ -26,7 +29,7 @@ const NAME_UNAVAILABLE: &str = "Your host name cannot be looked up now, please t
 impl Evaluation<'_> {
     /// Whether the client may have a name that is not known.
     pub(super) const fn lacks_name(&self) -> bool {
-        self.connection.is_name_unavailable && self.connection.client_name.is_none()
+        self.connection.lacks_name()
     }
 
     /// Whether a list contains the client. `None`: that depends on a name that is not known.
@@ -39,15 +42,26 @@ impl Evaluation<'_> {
     }
 
     /// Evaluates the condition `hosts` without the name.
-    pub(super) fn hosts_without_name(&mut self, list: &List) -> Truth {
-        match self.has_client(list) {
-            Some(truth) => Truth::of(truth),
-            None if self.awaits_name() => Truth::NeedsName,
-            None => {
-                self.assume_no_name();
-                Truth::of(self.holds(list, self.host()))
-            }
+    pub(super) async fn hosts_without_name(&mut self, list: &List) -> Truth {
+        if let Some(truth) = self.has_client(list) {
+            return Truth::of(truth);
         }
+        if !self.awaits_name() {
+            self.assume_no_name();
+        } else if !self.waives_name().await {
+            return Truth::NeedsName;
+        }
+        Truth::of(self.holds(list, self.host()))
+    }
+
+    /// Evaluates a condition with `{client_name}`. The name is empty there, which must not make a
+    /// rule accept.
+    pub(super) async fn text_without_name(&mut self, condition: &Condition) -> Truth {
+        if self.checking.waiver.is_in_accept_rule && self.awaits_name() && !self.waives_name().await
+        {
+            return Truth::NeedsName;
+        }
+        Truth::of(self.plain(condition))
     }
 
     /// Notes that the current rule goes on as if the client had no name.
@@ -61,7 +75,7 @@ impl Evaluation<'_> {
 
     /// Whether the client may have a name that is not available, and the current rule has to allow
     /// for it.
-    const fn awaits_name(&self) -> bool {
+    pub(super) const fn awaits_name(&self) -> bool {
         self.connection.is_name_unavailable && !self.is_in_warn_rule
     }
 
@@ -84,12 +98,13 @@ impl Evaluation<'_> {
     }
 
     /// Returns the verdict of a rule that depends on the name.
-    pub(super) fn undecided(&mut self, rule: &Rule) -> Option<Verdict> {
+    pub(super) async fn undecided(&mut self, rule: &Rule) -> Option<Verdict> {
         self.speculate();
         let is_harmless = |step| matches!(step, &Step::Test(_) | &Step::Log(_) | &Step::Control(_));
         // A later rule may accept the client too, and then its name does not matter.
-        let only_accepts = rule.verb == Verb::Accept && rule.steps.iter().all(is_harmless);
-        (!only_accepts).then(|| self.defer_for_name())
+        let is_skipped = rule.verb == Verb::Accept
+            && (rule.steps.iter().all(is_harmless) || !is_strict(rule) && self.is_excused().await);
+        (!is_skipped).then(|| self.defer_for_name())
     }
 
     /// Notes that the rules from here on depend on the name.
@@ -113,6 +128,7 @@ impl Evaluation<'_> {
     const fn is_speculative(&self) -> bool {
         self.checking.is_speculative
             || self.checking.warns_without_name
+            || self.checking.waiver.is_used
             || self.connection.has_speculative_state
     }
 

@@ -2,7 +2,7 @@
 
 use ppsw_mail::AddrSpec;
 
-use super::{Evaluation, Truth};
+use super::{Evaluation, Truth, waiver::is_strict};
 use crate::{
     acl::{
         access::{
@@ -146,6 +146,7 @@ impl Evaluation<'_> {
         match truth {
             Truth::Yes => None,
             Truth::No => self.reject(rule, refusal.with(rule.codes)),
+            Truth::Later if !is_strict(rule) && Box::pin(self.is_excused()).await => None,
             Truth::Later | Truth::NeedsName => self.reject(rule, refusal),
         }
     }

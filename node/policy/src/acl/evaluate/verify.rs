@@ -41,7 +41,10 @@ impl Evaluation<'_> {
             }
             Verify::Recipient => Truth::Later,
             Verify::Helo => self.helo().await,
-            Verify::ReverseHost => self.reverse_host().await,
+            Verify::ReverseHost => match self.reverse_host().await {
+                Truth::Later if Box::pin(self.waives_name()).await => Truth::Yes,
+                truth => truth,
+            },
             Verify::Certificate => {
                 let verified = self.connection.verified_certificate().is_some();
                 self.reason = (!verified).then(|| "No verified certificate".to_owned());

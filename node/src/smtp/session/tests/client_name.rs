@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use ppsw_policy::dns::FixedDns;
+use ppsw_policy::{Service, dns::FixedDns};
 
-use super::super::testing::{Bench, Client};
+use super::super::testing::{Bench, Client, SECRET};
 
 const NAME: &str = "mx.partner.example";
 const DEFERRED: &str = "451 4.4.3 Your host name cannot be looked up";
@@ -17,7 +17,8 @@ const LISTS: &str = r#"
     acl "discards_others" { accept hosts="+partners"; check action="DISCARD" }
 "#;
 
-const TABLES: [(&str, &str); 2] = [
+const TABLES: [(&str, &str); 3] = [
+    ("tables/nameless", "unknown OK\n"),
     ("tables/by_name", "partner.example OK\n"),
     ("tables/by_address", "198.51.100 OK\n2001:db8::/32 OK\nspam.example REJECT\n"),
 ];
@@ -71,10 +72,13 @@ async fn mail_is_deferred_only_if_the_name_could_change_the_verdict() {
         (r#"deny hosts="198.51.100.0/24"; accept"#, "250"),
         (r#"accept hosts="+partners" domains="there.example""#, "550"),
         (r#"deny hosts="*""#, "550"),
+        (r#"accept { not { lookup "{table:by_name:{client_name}}" } }"#, DEFERRED),
+        (r#"deny lookup="{table:by_name:{client_name}}"; accept"#, "250"),
         (r#"check client-access="by_name"; deny"#, DEFERRED),
         (r#"check client-access="by_name"; check action="DISCARD""#, DEFERRED),
         (r#"check client-access="by_name"; accept"#, "250"),
         (r#"check client-access="by_address"; deny"#, "550"),
+        (r#"check client-access="nameless"; deny"#, DEFERRED),
         (r#"warn hosts="+others" log="stranger"; deny"#, "550"),
         (r#"warn hosts="+partners" { set "acl_c_x" "1" }; accept var="acl_c_x""#, DEFERRED),
         // A client controls its own reverse DNS, so a failure must not spare it a `warn` rule.
@@ -138,4 +142,93 @@ async fn rules_after_a_skipped_one_do_nothing_that_cannot_be_undone() {
         let said = finish(&mut client).await;
         assert!(said.starts_with(expected), "{stages}: {said}");
     }
+}
+
+const PRINTER: &str = "198.51.100.7";
+const OUTSIDE: &str = "203.0.113.7";
+const LOGIN: &str = "AUTH PLAIN AHNwcXIxAHNlY3JldA==";
+
+/// Returns a site that relays for its network and its users, after these stages and rules. The name
+/// of the client is not available.
+fn site(client: &str, stages: &str, rules: &str, plaintext_hosts: &str) -> Bench {
+    let policy = format!(
+        r#"{LISTS} auth_plaintext_hosts "{plaintext_hosts}"
+        acl "local" {{
+            {stages}
+            rcpt {{
+                {rules}
+                accept hosts="198.51.100.0/24"
+                accept authenticated="*"
+                accept domains="here.example"
+            }}
+        }}"#
+    );
+    let passwords = format!("spqr1 {SECRET}\n");
+    let files = [("policy.kdl", &*policy), ("users/passwd", &*passwords)];
+    let address = client.parse().unwrap();
+    let dns = FixedDns::default().with_pointer(address, NAME).broken(NAME);
+    let mut bench = Bench::with_files_in(&files, Arc::new(dns));
+    bench.client = address;
+    bench
+}
+
+#[tokio::test]
+async fn own_clients_need_their_name_only_where_it_grants_something() {
+    let unless_accepted = |rule| format!(r#"{rule}; deny local-parts="anna""#);
+    for (rules, expected) in [
+        (r#"deny hosts="+partners""#, "250"),
+        (r#"defer acl="is_partner""#, "250"),
+        (r#"discard hosts="^mx""#, "250"),
+        (r#"require hosts="+others""#, "250"),
+        (r#"require verify="reverse-host""#, "250"),
+        (r#"check action="reject_unknown_client_hostname""#, "250"),
+        (r#"check hosts="+partners" action="REJECT""#, "250"),
+        (r#"accept hosts="+partners" delay="1s""#, "250"),
+        (r#"deny hosts="+partners"; deny local-parts="anna""#, "550"),
+        (r#"deny hosts="+partners" control="strict" about="dns""#, DEFERRED),
+        (r#"warn control="strict"; deny hosts="+partners""#, DEFERRED),
+        (r#"require hosts="+partners""#, DEFERRED),
+        (r#"deny hosts="+others""#, DEFERRED),
+        (r#"deny acl="!is_partner""#, DEFERRED),
+        (r#"discard hosts="+others""#, DEFERRED),
+        (&unless_accepted(r#"accept hosts="+partners""#), DEFERRED),
+        (&unless_accepted(r#"accept hosts="+others""#), DEFERRED),
+        (&unless_accepted(r#"accept acl="!is_partner""#), DEFERRED),
+        (
+            &unless_accepted(r#"accept authenticated="*" hosts="+partners"; accept hosts="^x""#),
+            DEFERRED,
+        ),
+    ] {
+        for address in [PRINTER, OUTSIDE] {
+            let bench = site(address, "", rules, "*");
+            let mut client = bench.hello().await;
+            if address == OUTSIDE {
+                client.ask(LOGIN, "235").await;
+            }
+            client.ask("MAIL FROM:<a@here.example>", "250").await;
+            client.raw("RCPT TO:<anna@there.example>\r\n").await;
+            let said = client.reply().await;
+            assert!(said.starts_with(expected), "{address}, {rules}: {said}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn users_can_log_in_without_a_name_but_strangers_gain_nothing() {
+    let connect = r#"connect { deny hosts="+partners"; accept }"#;
+    let rules = r#"accept authenticated="*" hosts="+others"; deny local-parts="anna""#;
+    let mut bench = site(OUTSIDE, connect, rules, "*");
+    bench.connect().expect("421").await;
+    bench.service = Service::Submission;
+    let mut client = bench.hello().await;
+    client.ask("MAIL FROM:<a@here.example>", DEFERRED).await;
+    client.ask(LOGIN, "235").await;
+    client.ask("MAIL FROM:<a@here.example>", "250").await;
+    client.ask("RCPT TO:<anna@there.example>", "250").await;
+
+    let bench = site(OUTSIDE, "", r#"deny hosts="+partners""#, "+others");
+    let mut client = bench.hello().await;
+    client.ask(LOGIN, "538").await;
+    client.ask("MAIL FROM:<a@here.example>", "250").await;
+    client.ask("RCPT TO:<anna@here.example>", DEFERRED).await;
 }

@@ -1,0 +1,121 @@
+//! Lets the site's own clients send while the DNS cannot give their names, because they often have
+//! no queue.
+//!
+//! Rules that refuse treat such a client as one without a name. If they would refuse it even so,
+//! the command is deferred. Rules that accept still need the name, unless they ask for a login.
+
+use super::Evaluation;
+use crate::{
+    Role, Service, Tolerance,
+    acl::{
+        condition::Condition,
+        decision::{Stage, Verdict},
+        rule::{Control, Rule, Step, Verb},
+    },
+};
+
+/// The state of the allowance during one stage.
+#[derive(Debug, Default)]
+pub(super) struct Waiver {
+    /// The current rule, or one that calls it, may do without the name.
+    is_possible: bool,
+    /// That rule has done so.
+    pub(super) is_used: bool,
+    /// The current rule of the stage has the verb `accept`.
+    pub(super) is_in_accept_rule: bool,
+    /// Whether the client is one of the site's own. It takes simulations to find out.
+    is_own_client: Option<bool>,
+}
+
+impl Evaluation<'_> {
+    /// Returns the verdict of a rule for a client whose name is not available.
+    pub(super) async fn rule_without_name(&mut self, rule: &Rule) -> Option<Verdict> {
+        if self.depth == 0 {
+            self.checking.waiver.is_in_accept_rule = rule.verb == Verb::Accept;
+        }
+        if self.checking.waiver.is_possible || !may_do_without_name(rule) {
+            return self.rule(rule).await;
+        }
+        self.checking.waiver.is_possible = true;
+        let verdict = self.rule(rule).await;
+        self.checking.waiver.is_possible = false;
+        let was_used = std::mem::take(&mut self.checking.waiver.is_used);
+        match verdict {
+            _ if !was_used => verdict,
+            Some(Verdict::Accept) => verdict,
+            None if rule.verb != Verb::Accept => None,
+            // With its name, the client might have fared better.
+            None => {
+                self.speculate();
+                None
+            }
+            Some(_) => {
+                self.speculate();
+                Some(self.defer_for_name())
+            }
+        }
+    }
+
+    /// Whether the current rule goes on without the name.
+    pub(super) async fn waives_name(&mut self) -> bool {
+        let waives =
+            self.checking.waiver.is_possible && self.awaits_name() && self.is_excused().await;
+        self.checking.waiver.is_used |= waives;
+        waives
+    }
+
+    /// Whether the client gets the allowance. Ask only if it makes a difference.
+    pub(super) async fn is_excused(&mut self) -> bool {
+        if !self.connection.strictness.allows(Tolerance::Dns) {
+            return false;
+        }
+        if self.is_own_client().await {
+            return true;
+        }
+        // Users could never log in if they were deferred before.
+        let is_for_users =
+            self.personality.role == Role::Submission || self.connection.service != Service::Smtp;
+        let may_log_in = is_for_users && self.stage < Stage::Mail;
+        self.connection.owes_login |= may_log_in;
+        may_log_in
+    }
+
+    async fn is_own_client(&mut self) -> bool {
+        // Simulations find out who is one, so they have to assume it.
+        if self.context.is_simulation {
+            return true;
+        }
+        if let Some(is_own) = self.checking.waiver.is_own_client {
+            return is_own;
+        }
+        let postmaster = format!("postmaster@{}", self.acls.definitions.options.qualify_domain);
+        let sender = if self.stage < Stage::Mail { &postmaster } else { &self.transaction.sender };
+        let is_own = self.context.verifier.is_own_client(self.connection, sender).await;
+        self.checking.waiver.is_own_client = Some(is_own);
+        is_own
+    }
+}
+
+/// Whether a rule grants nothing because of the name.
+fn may_do_without_name(rule: &Rule) -> bool {
+    let needs_login = |step: &Step| {
+        matches!(step, Step::Test(test)
+            if !test.negated && matches!(test.condition, Condition::Authenticated(_)))
+    };
+    let is_harmless = match rule.verb {
+        Verb::Deny | Verb::Drop | Verb::Defer | Verb::Discard | Verb::Require => true,
+        Verb::Accept => rule.steps.iter().any(needs_login),
+        Verb::Check => rule.check.as_ref().is_some_and(|check| !check.may_accept()),
+        // It never waits for the name.
+        Verb::Warn => false,
+    };
+    is_harmless && !is_strict(rule)
+}
+
+/// Whether a rule withdraws the allowance. It may do so after the condition that needs the name.
+pub(super) fn is_strict(rule: &Rule) -> bool {
+    rule.steps.iter().any(|step| {
+        matches!(step, Step::Control(Control::Strict(withdrawn))
+            if withdrawn.contains(&Tolerance::Dns))
+    })
+}
