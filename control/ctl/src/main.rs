@@ -56,6 +56,7 @@ mod standing;
 mod starter;
 mod status;
 mod tables;
+mod terminal;
 mod token;
 mod top;
 mod trace;
@@ -188,6 +189,7 @@ fn main() -> ExitCode {
 }
 
 fn write_line(text: fmt::Arguments<'_>) {
+    let text = terminal::without_overrides(&text.to_string());
     let mut out = io::stdout().lock();
     exit_unless_written(writeln!(out, "{text}").and_then(|()| out.flush()));
 }
@@ -208,6 +210,7 @@ fn exit_unless_written(result: io::Result<()>) {
 }
 
 fn write_note(text: fmt::Arguments<'_>) {
+    let text = terminal::without_overrides(&text.to_string());
     // There is no other place to report this error.
     let _ = writeln!(io::stderr(), "{text}");
 }
