@@ -33,8 +33,8 @@ pub fn canonical_login(name: &str) -> String {
 /// Returns the form under which locks and rates know all spellings of a login.
 #[must_use]
 pub fn login_key(name: &str) -> String {
-    // Both sigmas have the same capital.
-    canonical_user(&canonical_login(name)).replace('ς', "σ")
+    // Directories fold these letters too (RFC 3454, table B.2).
+    canonical_user(&canonical_login(name)).replace('ς', "σ").replace('ß', "ss")
 }
 
 /// Returns the path of a file with the canonical form of the domain in `domains/DOMAIN/…`.
@@ -68,6 +68,7 @@ mod tests {
             assert_eq!(canonical_login(name), name);
         }
         assert_eq!(login_key("ΟΔΟΣ"), login_key("οδοσ"));
+        assert_eq!(login_key("weiß"), login_key("Weiss"));
         assert_ne!(login_key("rené"), login_key("rene"));
     }
 
