@@ -76,6 +76,8 @@ pub struct Connection {
     pub certificate: Option<ClientCertificate>,
     /// Set in an offline evaluation.
     pub guesses: Option<Arc<Guesses>>,
+    /// The variables that `warn` rules might have set otherwise if the name were known.
+    pub variables_without_name: Vec<Box<str>>,
     /// Variables that rules have set.
     pub variables: BTreeMap<String, String>,
     /// Length of the queue when a rule first asked for it. It is read once for each connection.
@@ -128,6 +130,7 @@ impl Connection {
             tls: None,
             certificate: None,
             guesses: None,
+            variables_without_name: Vec::new(),
             variables: BTreeMap::new(),
             queue_length: None,
             is_relay_host: false,

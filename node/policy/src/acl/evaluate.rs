@@ -435,6 +435,11 @@ impl Evaluation<'_> {
             {
                 Box::pin(self.text_without_name(condition)).await
             }
+            Condition::Variable { name, .. }
+                if self.lacks_name() && self.connection.variables_without_name.contains(name) =>
+            {
+                Box::pin(self.text_without_name(condition)).await
+            }
             // Boxed, so that this rare case does not enlarge the future of every condition.
             Condition::AuthorIsUser => Box::pin(self.author_is_user()).await,
             Condition::SenderIsUser => Box::pin(self.sender_is_user()).await,

@@ -54,8 +54,8 @@ impl Evaluation<'_> {
         Truth::of(self.holds(list, self.host()))
     }
 
-    /// Evaluates a condition with `{client_name}`. The name is empty there, which must not make a
-    /// rule accept.
+    /// Evaluates a condition with `{client_name}`, or with a variable that depends on the name. The
+    /// name is empty there, which must not make a rule accept.
     pub(super) async fn text_without_name(&mut self, condition: &Condition) -> Truth {
         if self.checking.waiver.is_in_accept_rule && self.awaits_name() && !self.waives_name().await
         {
@@ -87,6 +87,14 @@ impl Evaluation<'_> {
         // A variable that stays unset for lack of the name misleads later rules too.
         if rule.steps.iter().any(|step| matches!(step, Step::Set(..) | Step::Settings(_))) {
             self.note_stored();
+        }
+        for step in &rule.steps {
+            let known = &mut self.connection.variables_without_name;
+            if let Step::Set(name, _) = step
+                && !known.contains(name)
+            {
+                known.push(name.clone());
+            }
         }
         // Only the outermost `warn` rule ends the assumption.
         if self.awaits_name() {

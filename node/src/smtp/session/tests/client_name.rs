@@ -81,6 +81,8 @@ async fn mail_is_deferred_only_if_the_name_could_change_the_verdict() {
         (r#"check client-access="nameless"; deny"#, DEFERRED),
         (r#"warn hosts="+others" log="stranger"; deny"#, "550"),
         (r#"warn hosts="+partners" { set "acl_c_x" "1" }; accept var="acl_c_x""#, DEFERRED),
+        (r#"warn hosts="+others" { set "acl_c_x" "1" }; accept var="acl_c_x""#, DEFERRED),
+        (r#"warn hosts="+partners" { set "acl_c_x" "1" }; accept var="!acl_c_x""#, DEFERRED),
         // A client controls its own reverse DNS, so a failure must not spare it a `warn` rule.
         (r#"warn hosts="+others" { set "acl_c_x" "1" }; deny var="acl_c_x"; accept"#, DEFERRED),
     ] {
