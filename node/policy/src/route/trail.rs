@@ -80,7 +80,9 @@ impl Routes<'_> {
         for (index, router) in self.routing.routers.iter().enumerate() {
             let redirects = matches!(router.action, Action::Redirect { .. } | Action::Aliases(_));
             let keys = if redirects { aliases } else { Some(&mailboxes) };
-            if keys.is_none() || router.unseen || router.is_blind {
+            // Such a router only checks another address, as that of a list checks its managers.
+            let is_check = redirects && router.verify_only;
+            if keys.is_none() || router.unseen || router.is_blind || is_check {
                 continue;
             }
             let whole = View { keys, ..View::whole(self.definitions, &context, address, None) };
