@@ -369,22 +369,27 @@ impl Progress {
                 ..End::default()
             })
         });
-        let recipients = self.recipients.into_iter().enumerate().map(|(index, (address, ends))| {
-            // The latest of those with the first state.
-            let end = ends
-                .values()
-                .min_by(|a, b| a.state.cmp(&b.state).then(b.time.cmp(&a.time)))
-                .cloned();
-            let mut end = end.unwrap_or_default();
-            if !end.state.is_final() {
-                end = finished.as_ref().or(self.held.as_ref()).cloned().unwrap_or(end);
-            }
-            let is_itself = ends.keys().all(|led| same(led) == same(&address));
-            let led_to = if is_itself { BTreeMap::new() } else { ends };
-            let given = address.clone();
-            let is_redirected = self.redirected.contains(&index);
-            Recipient { address, end, led_to, given, owner: Owner::Unrecorded, is_redirected }
-        });
+        let recipients =
+            self.recipients.into_iter().enumerate().map(|(index, (address, mut ends))| {
+                // An address that was deferred, and to which the recipient later no longer led.
+                if finished.is_some() && ends.values().any(|end| end.state.is_final()) {
+                    ends.retain(|_, end| end.state.is_final());
+                }
+                // The latest of those with the first state.
+                let end = ends
+                    .values()
+                    .min_by(|a, b| a.state.cmp(&b.state).then(b.time.cmp(&a.time)))
+                    .cloned();
+                let mut end = end.unwrap_or_default();
+                if !end.state.is_final() {
+                    end = finished.as_ref().or(self.held.as_ref()).cloned().unwrap_or(end);
+                }
+                let is_itself = ends.keys().all(|led| same(led) == same(&address));
+                let led_to = if is_itself { BTreeMap::new() } else { ends };
+                let given = address.clone();
+                let is_redirected = self.redirected.contains(&index);
+                Recipient { address, end, led_to, given, owner: Owner::Unrecorded, is_redirected }
+            });
         recipients.collect()
     }
 }
@@ -490,6 +495,18 @@ mod tests {
             is("other@x", "delivered", "reply 3"),
         ];
         assert_eq!(states(events), expected);
+    }
+
+    #[test]
+    fn deferral_is_forgotten_once_another_address_has_got_the_mail() {
+        let events = vec![
+            arrival(&["old@x"]),
+            attempt(1, Deferral, &[], "old@x"),
+            attempt(2, Delivery, &["old@x"], "new@x"),
+            at(3, Completion, |_| ()),
+        ];
+        let history = MessageHistory::new(events).unwrap();
+        assert_eq!(Vec::from_iter(history.recipients[0].led_to.keys()), ["new@x"]);
     }
 
     #[test]
