@@ -6,20 +6,19 @@ use std::{
 };
 
 use ppsw_base::{levels::QUARANTINE_LEVEL, units::counted};
-use ppsw_control::{limits::QUARANTINE_LISTED_MAX, versions::NewLines};
+use ppsw_control::versions::NewLines;
 use ppsw_policy::{
     Configuration,
-    accounts::Account,
+    accounts::{Account, PageAccess},
     tables::line::{self, Kind},
 };
-use ppsw_proto::control::QuarantineRequest;
 use tokio::task::coop::consume_budget;
 
 use crate::{
     document::Document,
     error::PageError,
     pages::quarantine::PATH,
-    quarantine::{Quarantine, author},
+    quarantine::{Quarantine, all_held_addresses, author},
     services::Notice,
     site::Site,
 };
@@ -111,11 +110,17 @@ async fn readers(
         return Ok(readers);
     }
     // No table need list the users, so the quarantine itself says who has any spam.
-    for address in held_addresses(site).await? {
+    let (addresses, is_complete) = all_held_addresses(site).await;
+    if !is_complete {
+        return Err(no_leader());
+    }
+    for address in addresses {
         consume_budget().await;
         for account in configuration.accounts_behind(&address) {
             let record = account.record(configuration.tables()).unwrap_or_default();
-            if configuration.wants_digest(&record) {
+            // An alias that leads outside would pass the digest on to a stranger.
+            let access = configuration.access_to_pages(&account, site.has_sign_on());
+            if configuration.wants_digest(&record) && access != PageAccess::None {
                 let reader = Reader { account, addresses: None };
                 let reader = readers.entry(reader.account.key()).or_insert(reader);
                 reader.addresses.get_or_insert_default().insert(address.clone());
@@ -123,26 +128,6 @@ async fn readers(
         }
     }
     Ok(readers)
-}
-
-/// Returns all addresses under which spam is held.
-async fn held_addresses(site: &Site) -> Result<Vec<String>, PageError> {
-    let mut all: Vec<String> = Vec::new();
-    loop {
-        let after = Some(all.last().cloned().unwrap_or_default());
-        let request = QuarantineRequest { after, ..<_>::default() };
-        let (found, is_complete) = site.cluster.quarantine(request).await;
-        if !is_complete {
-            return Err(no_leader());
-        }
-        // Beyond the limit, the reply of one node may have gaps that another one's does not show.
-        let sorted = BTreeSet::from_iter(found.addresses);
-        let is_last = sorted.len() < QUARANTINE_LISTED_MAX;
-        all.extend(sorted.into_iter().take(QUARANTINE_LISTED_MAX));
-        if is_last {
-            return Ok(all);
-        }
-    }
 }
 
 fn no_leader() -> PageError {

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::join_all;
 use ppsw_base::Owner;
-use ppsw_control::Pattern;
+use ppsw_control::{Pattern, limits::QUARANTINE_LISTED_MAX};
 use ppsw_lists::Received;
 use ppsw_policy::{Configuration, accounts::Account};
 use ppsw_proto::control::{HeldSpam, QuarantineRequest};
@@ -55,11 +55,21 @@ impl Listing {
     }
 }
 
-/// Returns the main addresses that a person has had, which are those in their account ids.
-pub(crate) fn main_addresses(configuration: &Configuration, account: &Account) -> Vec<String> {
-    let mut addresses = configuration.former_addresses(account);
-    addresses.push(account.address().to_owned());
-    addresses
+/// Returns all addresses under which spam is held, and whether the whole queue was searched.
+pub(crate) async fn all_held_addresses(site: &Site) -> (Vec<String>, bool) {
+    let mut all: Vec<String> = Vec::new();
+    loop {
+        let after = Some(all.last().cloned().unwrap_or_default());
+        let request = QuarantineRequest { after, ..<_>::default() };
+        let (found, is_complete) = site.cluster.quarantine(request).await;
+        // Beyond the limit, the reply of one node may have gaps that another one's does not show.
+        let sorted = BTreeSet::from_iter(found.addresses);
+        let is_last = sorted.len() < QUARANTINE_LISTED_MAX;
+        all.extend(sorted.into_iter().take(QUARANTINE_LISTED_MAX));
+        if is_last || !is_complete {
+            return (all, is_complete);
+        }
+    }
 }
 
 pub(crate) fn owner(message: &HeldSpam) -> Owner {
@@ -73,8 +83,9 @@ pub(crate) fn author(message: &HeldSpam) -> &str {
 
 impl Quarantine<'_> {
     pub(crate) async fn list(&self) -> Listing {
-        let mut addresses = BTreeSet::from_iter(main_addresses(self.configuration, self.account));
-        let others = unrecorded::held_addresses(self).await;
+        let Self { site, configuration, account } = *self;
+        let mut addresses = BTreeSet::from_iter(configuration.main_addresses(account));
+        let others = unrecorded::held_addresses(site, configuration, account).await;
         addresses.extend(others.addresses);
         let mut listing = self.list_at(addresses).await;
         listing.is_complete &= others.is_complete;

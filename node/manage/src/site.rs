@@ -51,6 +51,11 @@ pub struct SiteDeps {
 }
 
 impl Site {
+    /// Whether people can sign in without a password that this cluster checks.
+    pub(crate) fn has_sign_on(&self) -> bool {
+        self.provider.is_some() || self.settings.reverse_proxy.is_some()
+    }
+
     #[must_use]
     pub fn new(parts: SiteDeps) -> Self {
         let (numbers, batches) = Default::default();

@@ -7,7 +7,7 @@ use ppsw_mail::AddrSpec;
 use ppsw_policy::{Configuration, accounts::Account};
 use ppsw_proto::control::QuarantineRequest;
 
-use crate::quarantine::{Quarantine, main_addresses};
+use crate::site::Site;
 
 pub(crate) struct HeldAddresses {
     pub(crate) addresses: Vec<String>,
@@ -17,7 +17,7 @@ pub(crate) struct HeldAddresses {
 
 /// Returns the main addresses of a person, and the other addresses that such mail may have.
 pub(crate) async fn addresses(configuration: &Configuration, account: &Account) -> Vec<String> {
-    let mut addresses = main_addresses(configuration, account);
+    let mut addresses = configuration.main_addresses(account);
     addresses.extend(configuration.addresses_of(account).await);
     addresses.extend(configuration.aliases_of(account));
     addresses
@@ -25,8 +25,11 @@ pub(crate) async fn addresses(configuration: &Configuration, account: &Account) 
 
 /// Asks which spellings of the person's addresses have held mail. So the messages of namesakes in
 /// other domains are never read.
-pub(crate) async fn held_addresses(quarantine: &Quarantine<'_>) -> HeldAddresses {
-    let Quarantine { site, configuration, account } = quarantine;
+pub(crate) async fn held_addresses(
+    site: &Site,
+    configuration: &Configuration,
+    account: &Account,
+) -> HeldAddresses {
     let all = prefixes(configuration, &addresses(configuration, account).await);
     let request = QuarantineRequest { prefixes: all, ..<_>::default() };
     let (found, is_complete) = site.cluster.quarantine(request).await;

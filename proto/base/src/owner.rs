@@ -19,9 +19,10 @@ pub struct AccountId {
 impl AccountId {
     /// Reads `ADDRESS` or `ADDRESS/TIME`.
     fn read(text: &str) -> Option<Self> {
-        let (local, rest) = text.rsplit_once('@')?;
-        let (domain, time) = rest.split_once('/').unwrap_or((rest, "0"));
-        Some(Self { address: format!("{local}@{domain}"), since_ms: time.parse().ok()? })
+        // A domain has no slash, so a number after the last one is no part of the address.
+        let timed = text.rsplit_once('/').and_then(|(start, end)| Some((start, end.parse().ok()?)));
+        let (address, since_ms) = timed.unwrap_or((text, 0));
+        address.contains('@').then(|| Self { address: address.to_owned(), since_ms })
     }
 }
 

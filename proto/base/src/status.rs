@@ -22,8 +22,6 @@ impl Status {
     pub const BAD_DOMAIN: Self = Self::new(5, 1, 2);
     /// The address is malformed.
     pub const BAD_SYNTAX: Self = Self::new(5, 1, 3);
-    /// The person for whom the message was accepted has left for good.
-    pub const OWNER_REMOVED: Self = Self::new(5, 1, 6);
     /// The sender is not a valid address.
     pub const BAD_SENDER: Self = Self::new(5, 1, 7);
     /// The address has passed to another person since the message was accepted.

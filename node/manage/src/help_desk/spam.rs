@@ -1,4 +1,4 @@
-//! The held spam that no user can see: that of groups, and that of people who have left.
+//! The held spam that no user can see: that of groups, of leavers, and of mailboxes without a login.
 
 use std::collections::BTreeSet;
 
@@ -7,9 +7,14 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
 };
 use ppsw_base::Owner;
-use ppsw_control::{Verb, Wanted, limits::QUARANTINE_LISTED_MAX};
-use ppsw_policy::Configuration;
-use ppsw_proto::control::HeldSpam;
+use ppsw_control::{Verb, Wanted};
+use ppsw_mail::AddrSpec;
+use ppsw_policy::{
+    Configuration,
+    accounts::{Account, PageAccess},
+};
+use ppsw_proto::control::{HeldSpam, QuarantineRequest};
+use tokio::task::coop::consume_budget;
 
 use super::member::Member;
 use crate::{
@@ -20,7 +25,7 @@ use crate::{
         held_spam::{HeldSpamPage, PATH},
         paging::Paging,
     },
-    quarantine::{Listing, Quarantine, owner},
+    quarantine::{Listing, Quarantine, all_held_addresses, owner},
     session::SignedIn,
     site::Site,
     typed,
@@ -28,6 +33,9 @@ use crate::{
 
 /// Messages on a page.
 const SHOWN: usize = 50;
+
+/// Addresses whose spam is asked for, so that they fit into one request.
+const ADDRESSES_MAX: usize = 10_000;
 
 /// Characters of the search field that count.
 const SEARCH_CHARS_MAX: usize = 320;
@@ -47,7 +55,7 @@ pub(crate) async fn page(
                 .list()
                 .await
         }
-        None => without_owner(&site, &configuration, &search.to_lowercase()).await,
+        None => unread(&site, &configuration, &search.to_lowercase()).await,
     };
     let page = HeldSpamPage {
         listing: &listing,
@@ -58,28 +66,63 @@ pub(crate) async fn page(
     Ok(pages::held_spam::list(&member.visitor(), &page))
 }
 
-/// Lists the spam of no present user whose recipient contains a text.
-async fn without_owner(site: &Site, configuration: &Configuration, text: &str) -> Listing {
-    let leavers = configuration.addresses_of_leavers().into_iter().take(QUARANTINE_LISTED_MAX);
-    // The spam that an older release has accepted is filed under its recipient.
-    let addresses = BTreeSet::from_iter(leavers.chain([String::new(), text.to_owned()]));
-    let is_wanted = |message: &HeldSpam| {
-        message.recipient.to_lowercase().contains(text) && !has_reader(configuration, message)
+/// Lists the spam without a known reader whose recipient contains a text.
+async fn unread(site: &Site, configuration: &Configuration, text: &str) -> Listing {
+    let is_reader = |account: &Account| {
+        configuration.access_to_pages(account, site.has_sign_on()) == PageAccess::Known
     };
-    Listing::at(site, addresses, is_wanted).await
-}
-
-/// Whether a message is in the quarantine of a present user.
-fn has_reader(configuration: &Configuration, message: &HeldSpam) -> bool {
-    match owner(message) {
-        Owner::Account(id) => configuration.account_with_id(&id).is_some(),
-        Owner::Nobody => false,
-        Owner::Unrecorded | Owner::Redirected => {
-            let HeldSpam { recipient, received_ms, .. } = message;
-            let accounts = configuration.accounts_behind(&recipient.to_lowercase());
-            accounts.iter().any(|it| configuration.owned_at(it, recipient, *received_ms))
+    let (held, has_all) = all_held_addresses(site).await;
+    // Spam without an owner is filed under the empty address.
+    let mut addresses = BTreeSet::from([String::new()]);
+    for address in held {
+        consume_budget().await;
+        let owner = configuration.owner_of(&address).filter(|it| it.address() == address);
+        let is_read =
+            owner.is_some_and(|it| is_reader(&it)) && !configuration.has_past_owner(&address);
+        if !is_read && addresses.len() < ADDRESSES_MAX {
+            addresses.insert(address);
         }
     }
+    let is_cut = addresses.len() == ADDRESSES_MAX;
+    let is_wanted = |message: &HeldSpam| {
+        message.recipient.to_lowercase().contains(text)
+            && !present_owner(configuration, message).is_some_and(|it| is_reader(&it))
+    };
+    let mut listing = Listing::at(site, addresses, is_wanted).await;
+    listing.is_complete &= has_all;
+    listing.has_more |= is_cut;
+    listing
+}
+
+/// Returns the user in whose quarantine a message is.
+fn present_owner(configuration: &Configuration, message: &HeldSpam) -> Option<Account> {
+    let HeldSpam { recipient, received_ms, .. } = message;
+    match owner(message) {
+        Owner::Account(id) => configuration.account_with_id(&id),
+        Owner::Nobody => None,
+        Owner::Unrecorded | Owner::Redirected => {
+            let mut accounts = configuration.accounts_behind(&recipient.to_lowercase()).into_iter();
+            let domain = AddrSpec::new(recipient).canonical_domain();
+            // A user's page may miss such mail in other domains. See [`crate::unrecorded`].
+            let is_found = configuration.options().user_domains().iter().any(|it| *it == domain);
+            accounts.find(|it| is_found && configuration.owned_at(it, recipient, *received_ms))
+        }
+    }
+}
+
+/// Refuses to release the spam of a leaver, which would wait in the queue or bounce to a forged sender.
+async fn check_owner(site: &Site, id: &str, recipient: &str) -> Result<(), PageError> {
+    let configuration = site.cluster.configuration();
+    let request = QuarantineRequest { id: Some(id.to_owned()), ..<_>::default() };
+    let (found, _) = site.cluster.quarantine(request).await;
+    let has_left = |message: &HeldSpam| {
+        owner(message).account().is_some_and(|id| configuration.account_with_id(id).is_none())
+    };
+    if found.messages.iter().any(|it| it.recipient == recipient && has_left(it)) {
+        let text = "Its recipient has left. Ask a postmaster to redirect the message first.";
+        return Err(PageError::Form(text.to_owned()));
+    }
+    Ok(())
 }
 
 pub(crate) async fn release(
@@ -89,6 +132,7 @@ pub(crate) async fn release(
     let member = Member::of(&site, &user)?;
     let id = form.get("id");
     let recipient = form.get("recipient");
+    check_owner(&site, id, recipient).await?;
     let reason = "released by the help desk".to_owned();
     let wanted = Wanted { verb: Verb::ReleaseCopy, by: member.title(), reason };
     let result = match site.cluster.operate(id, Some(recipient), &wanted).await {

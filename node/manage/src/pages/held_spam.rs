@@ -30,7 +30,7 @@ pub(crate) fn list(visitor: &Visitor, page: &HeldSpamPage<'_>) -> Response {
         (gaps(page.listing.is_complete))
         section {
             h2 { "Held as spam" }
-            p.soft { "This is the spam for groups and for people who have left, which no user can see. Search for an address to see its spam." }
+            p.soft { "This is the spam that no user is known to see: that of groups, of people who have left, and of mailboxes without a login. Search for an address to see its spam." }
             (paging::search(PATH, page.search, "Recipient"))
             @if shown.is_empty() {
                 p { "No held mail was found." }

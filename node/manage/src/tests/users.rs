@@ -301,13 +301,17 @@ async fn digest_names_each_message_once_to_those_who_want_it() {
 async fn site_can_send_digests_to_everybody_who_does_not_refuse_them() {
     let world = World::with_users();
     world.memory.set("policy.kdl", &format!("{POLICY}\nquarantine_digest #true"));
+    world.memory.set("users/passwd", "uma $6$a$b\n");
     world.visit("vic").await.post("/manage/me/digest", &[]).await;
-    for name in ["uma", "vic"] {
+    // Anna cannot sign in.
+    for name in ["anna", "uma", "vic"] {
         world.hold_spam(name, &format!("{name}@u.example"), 5);
     }
     send_digests(&world.site).await;
     let told: Vec<_> = world.services().notices.iter().map(|it| it.to.clone()).collect();
     assert_eq!(told, ["uma@u.example"]);
+    let page = world.visit("hal").await.get("/manage/helpdesk/spam").await.text;
+    assert!(page.contains("anna@u.example") && !page.contains("uma@u.example"), "{page}");
 }
 
 #[tokio::test]

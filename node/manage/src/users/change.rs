@@ -155,9 +155,7 @@ impl Job<'_> {
             self.copy_lock(&named, &to).await?;
             self.edit_tables(&named, Some(&to), &prior_use.tables).await?;
         }
-        if undone.is_some() {
-            self.changed.push(format!("The rename is undone, and {old} is who they were before."));
-        } else if !is_unclaimed(&named) {
+        if undone.is_none() && !is_unclaimed(&named) {
             self.list_remains(&named);
             self.remaining.push(format!(
                 "Before you give the name {old} to somebody else, run `ppswctl user remove {old}`."
@@ -166,10 +164,15 @@ impl Job<'_> {
         let operation = renaming(&from, &to, prior_use);
         self.store("renamed a user", operation).await?;
         self.log(&named.name, &format!("renamed to {}", to.name()));
-        self.changed.push(format!(
-            "The choices, application passwords and mail of {old} belong to {}.",
-            to.address()
-        ));
+        self.changed.push(match undone {
+            Some(_) => {
+                format!("The rename is undone: {new} and {old} each have their own mail again.")
+            }
+            None => format!(
+                "The choices, application passwords and mail of {old} belong to {}.",
+                to.address()
+            ),
+        });
         Ok(())
     }
 
@@ -226,13 +229,11 @@ impl Job<'_> {
             return Err(PageError::Refused(format!("there is no user {name}: check the spelling")));
         }
         self.log(&named.name, "removed");
-        let has_sign_on =
-            self.site.provider.is_some() || self.site.settings.reverse_proxy.is_some();
-        if has_sign_on || named.configuration.options().has_login_server() {
+        if self.site.has_sign_on() || named.configuration.options().has_login_server() {
             self.remaining.push(format!("Disable {name} in your directory or single sign-on."));
         }
         let kept = "Logs, held mail, histories, earlier versions and backups stay until they expire. \
-                    Queued mail is returned if the address has another owner.";
+                    Queued mail waits if the address has another owner: redirect or bounce it.";
         self.remaining.push(kept.to_owned());
         Ok(())
     }

@@ -98,6 +98,8 @@ impl Period {
 pub(crate) struct Handover {
     pub(crate) id: String,
     pub(crate) at_ms: u64,
+    /// The same change has given the alias to somebody who had no account before.
+    pub(crate) is_to_newcomer: bool,
 }
 
 /// The past of an address, oldest first.
@@ -233,7 +235,9 @@ impl History {
             }
             "alias" => {
                 let id = values.next()?;
-                self.handovers.push(Handover { id, at_ms: values.next()?.parse().ok()? });
+                let at_ms = values.next()?.parse().ok()?;
+                let is_to_newcomer = values.next().is_some_and(|flag| flag == TO_NEWCOMER);
+                self.handovers.push(Handover { id, at_ms, is_to_newcomer });
             }
             _ => return None,
         }
@@ -269,13 +273,16 @@ impl History {
             }
         }
         for handover in &self.handovers {
-            add("alias", &[handover.id.clone(), handover.at_ms.to_string()]);
+            let mut values = vec![handover.id.clone(), handover.at_ms.to_string()];
+            values.extend(handover.is_to_newcomer.then(|| TO_NEWCOMER.to_owned()));
+            add("alias", &values);
         }
         let value = (!words.is_empty()).then(|| words.join(" "));
         Entry { table: NAMES.to_owned(), key: escaped(address), value }
     }
 }
 
+const TO_NEWCOMER: &str = "newcomer";
 const IN_USE: &str = "used";
 
 const FLAGS: [&str; 5] = ["login", "address", "mailbox", "firm", "pending"];

@@ -57,6 +57,15 @@ impl UserPage {
     ];
 }
 
+/// Whether somebody can sign in as an account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PageAccess {
+    Known,
+    /// Only the directory knows whether it is a person. Behind a gateway, it may be a group.
+    Possible,
+    None,
+}
+
 /// A person at this site. See [`crate::Configuration::owner_of`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Account {

@@ -1,13 +1,11 @@
 //! Says whose mail a message is: at its reception, and later by what it has recorded.
 
-use std::cmp::Reverse;
-
 use ppsw_base::{AccountId, Owner};
 use ppsw_mail::{AddrSpec, canonical_user};
 
 use super::Configuration;
 use crate::{
-    accounts::{Account, history::History},
+    accounts::{Account, PageAccess},
     route::account_id::Person,
 };
 
@@ -49,6 +47,14 @@ impl Configuration {
         routes.owner_of(&routes.present_address(&person, &id.address)?)
     }
 
+    /// Returns the addresses that a person has had, which include those in all their account ids.
+    #[must_use]
+    pub fn main_addresses(&self, account: &Account) -> Vec<String> {
+        let mut addresses = self.former_addresses(account);
+        addresses.push(account.address.clone());
+        addresses
+    }
+
     /// Returns the present accounts that get the mail of an address, or have had it as their own.
     #[must_use]
     pub fn accounts_behind(&self, address: &str) -> Vec<Account> {
@@ -58,17 +64,28 @@ impl Configuration {
         ids.filter_map(|id| self.account_with_id(&id)).chain(self.owner_of(address)).collect()
     }
 
-    /// Returns the addresses that people have given up by leaving, the latest first.
+    /// Says whether the owner of an account can open their quarantine. `has_sign_on`: the pages
+    /// offer single sign-on.
     #[must_use]
-    pub fn addresses_of_leavers(&self) -> Vec<String> {
-        let mut departures = Vec::new();
-        for (address, history) in History::all(self.tables()) {
-            let ended = history.periods.iter().filter(|it| it.moved_to.is_none());
-            let latest = ended.map(|period| period.until_ms).max().filter(|ms| *ms > 0);
-            departures.extend(latest.map(|until_ms| (Reverse(until_ms), address)));
+    pub fn access_to_pages(&self, account: &Account, has_sign_on: bool) -> PageAccess {
+        if !self.offers_quarantine() {
+            return PageAccess::None;
         }
-        departures.sort();
-        departures.into_iter().map(|(_, address)| address).collect()
+        if account.has_record(self.tables()) || self.has_password(account) {
+            return PageAccess::Known;
+        }
+        let has_directory = has_sign_on || self.options().has_login_server();
+        match self.routes().own_mailbox(&account.address).filter(|_| has_directory) {
+            Some(mailbox) if mailbox.is_listed() => PageAccess::Known,
+            Some(mailbox) if mailbox.is_store => PageAccess::Possible,
+            _ => PageAccess::None,
+        }
+    }
+
+    /// Whether an address has had more than one owner, or has lost its only one.
+    #[must_use]
+    pub fn has_past_owner(&self, address: &str) -> bool {
+        self.routes().history(address).periods.iter().any(|period| period.until_ms > 0)
     }
 
     /// Whether a delivery to the address `last` has reached the mailbox with this main address.

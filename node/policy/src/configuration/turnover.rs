@@ -207,7 +207,8 @@ impl Turnover<'_> {
             None if is_known => Period { id, ..Period::default() },
             // Nothing shows that this was more than an alias.
             None => {
-                history.hand_over(Handover { id: NOBODY.to_owned(), at_ms: self.moment.now_ms });
+                let at_ms = self.moment.now_ms;
+                history.hand_over(Handover { id: NOBODY.to_owned(), at_ms, is_to_newcomer: false });
                 return;
             }
         };
@@ -291,6 +292,15 @@ impl Turnover<'_> {
     /// Returns the person who held an address when the version of a rollback was pushed.
     fn holder_in_version(&self, history: &History) -> Option<String> {
         let Cause::Rollback { pushed_ms } = self.moment.cause else { return None };
+        // A rollback that takes away the new name of a rename gives the person their old one back.
+        if let Some(renamed) = history.vacated(self.before.tables())
+            && let Some(new) = &renamed.moved_to
+            && renamed.contains(pushed_ms)
+            && self.before.routes().present_address(&renamed.id, new).as_ref() == Some(new)
+            && self.after.routes().own_mailbox(new).is_none()
+        {
+            return Some(renamed.id.clone());
+        }
         // After a change that no rollback undoes, the version means the person of that change.
         let mut periods = history.periods.iter();
         let period = periods.rfind(|it| it.since_ms <= pushed_ms || it.is_firm)?;
@@ -330,16 +340,21 @@ impl Turnover<'_> {
         let after = self.after.routes();
         let shows_mail = self.before.offers(UserPage::Mail) || self.before.offers(UserPage::Spam);
         let may_be_login = before.is_user_domain(AddrSpec::new(address).domain());
-        if !(shows_mail || may_be_login) || !before.is_routed(address) {
+        let has_past = before.is_routed(address) || !history.handovers.is_empty();
+        if !(shows_mail || may_be_login) || !has_past {
             return;
         }
         let old = before.mailbox(address);
         let new = after.mailbox(address);
         let is_same = old.as_ref().map(|it| &it.address) == new.as_ref().map(|it| &it.address);
-        let is_deleted = may_be_login && !after.is_routed(address);
-        if !is_same || is_deleted {
+        let is_deleted = may_be_login && before.is_routed(address) && !after.is_routed(address);
+        let was_listed = |main: &str| before.own_mailbox(main).is_some_and(|it| it.is_listed());
+        let is_hired = |new: &Mailbox| new.is_listed() && !was_listed(&new.address);
+        let is_to_newcomer =
+            may_be_login && new.is_some_and(|new| new.address != address && is_hired(&new));
+        if !is_same && (before.is_routed(address) || is_to_newcomer) || is_deleted {
             let id = old.and_then(|old| before.holder(&old)).unwrap_or_default();
-            history.hand_over(Handover { id, at_ms: self.moment.now_ms });
+            history.hand_over(Handover { id, at_ms: self.moment.now_ms, is_to_newcomer });
         }
     }
 }

@@ -363,7 +363,7 @@ fn newcomer_gets_no_queued_mail_of_a_leaver() {
     assert_eq!(site.delivers(&group), format!("{KIM} {LEE}"));
     let moment = site.moment(Cause::Change);
     site.store(site.running.remove_account(&site.account(KIM), moment).unwrap());
-    assert_eq!(site.delivers(&own), FAILS);
+    assert_eq!(site.delivers(&own), WAITS);
 }
 
 #[test]
@@ -382,6 +382,57 @@ fn queued_mail_follows_the_corrections_of_the_administrator() {
     assert_eq!(site.delivers(&own), WAITS, "a catch-all appoints no successor");
     site.set(ALIASES, KIM, LEE).push();
     assert_eq!(site.delivers(&own), LEE);
+}
+
+#[test]
+fn alias_of_a_leaver_takes_its_mail_to_a_colleague_but_not_to_a_newcomer() {
+    const ROLE: &str = "bursar@east.example";
+    const PERSONAL: &str = "k.park@east.example";
+    let mut site = Site::with(&[KIM, LEE]);
+    site.set(ALIASES, ROLE, KIM).set(ALIASES, PERSONAL, KIM).push();
+    let [role, personal] = [ROLE, PERSONAL].map(|it| site.accept(it));
+    site.unset(BOXES, KIM).set(ALIASES, ROLE, LEE).unset(ALIASES, PERSONAL).push();
+    site.set(BOXES, "kay@east.example", "ok").set(ALIASES, PERSONAL, "kay@east.example").push();
+    assert_eq!([role, personal].map(|it| site.delivers(&it)), [LEE, WAITS]);
+}
+
+#[test]
+fn group_follows_a_rename_and_takes_in_a_reused_name() {
+    const TEAM: &str = "team@east.example";
+    const MAX: &str = "max@east.example";
+    let mut site = Site::with(&[KIM, MAX]);
+    site.set(ALIASES, TEAM, "kim@east.example, a@x.example").unset(BOXES, MAX).push();
+    let mail = site.accept(TEAM);
+    site.set(BOXES, LEE, "ok").push();
+    site.rename(KIM, LEE);
+    assert_eq!(site.delivers(&mail), format!("{LEE} a@x.example"));
+    site.unset(BOXES, KIM).set(BOXES, MAX, "ok");
+    site.set(ALIASES, TEAM, "kim@east.example, max@east.example").push();
+    assert_eq!(site.delivers(&mail), format!("{LEE} {MAX}"));
+}
+
+#[test]
+fn rollback_across_a_rename_returns_the_old_name() {
+    let mut site = Site::with(&[KIM]);
+    let version = site.push();
+    let mail = site.accept(KIM);
+    site.set(BOXES, LEE, "ok").push();
+    site.rename(KIM, LEE);
+    site.unset(BOXES, KIM).set(ALIASES, KIM, LEE).push();
+    site.roll_back(&version);
+    assert_eq!(site.delivers(&mail), KIM);
+    assert!(site.sees(&site.account(KIM), &mail));
+}
+
+#[test]
+fn list_does_not_belong_to_its_only_manager() {
+    let policy = SITE.replace("routers {", "routers { lists \"lists\" domains=\"l.example\";");
+    let boxes = format!("{KIM} ok\n");
+    let members = ("lists/choir/members", "a@x.example\n");
+    let tables = [(BOXES, &*boxes), (ALIASES, ""), (CHOIR, KIM), members];
+    let running = policy_of(&policy, &tables);
+    assert_eq!(running.owner("choir@l.example"), Owner::Nobody);
+    assert_eq!(running.owner("choir-owner@l.example"), running.owner(KIM));
 }
 
 #[test]

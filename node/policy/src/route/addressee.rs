@@ -1,120 +1,202 @@
 //! Keeps queued mail with the person for whom it was accepted, although addresses change hands.
 //!
-//! An alias that the administrator points elsewhere still takes its queued mail along. Otherwise, no
-//! correction of a wrong alias could save that mail.
+//! An alias that the administrator points at somebody else still takes its queued mail along.
+//! Otherwise, neither a successor nor the correction of a wrong alias would get that mail.
 
 use ppsw_base::{AccountId, Owner};
 use ppsw_mail::{AddrSpec, message::Status};
 
 use super::{
     account_id::Person,
+    resolver::{AddressResolver, ROUTE_CONCURRENT, alone},
     router::Routes,
-    target::{Acceptance, RouteResult, Target},
+    target::{Acceptance, QueuedRecipient, RouteResult, Target},
 };
-use crate::{accounts::history::NAMES, tables::local_part::split_suffix};
+use crate::{accounts::history::NAMES, dns::concurrently, tables::local_part::split_suffix};
 
-/// The sender may read these reasons, so they name nobody.
+/// The sender may read this reason, so it names nobody.
 const HAS_LEFT: &str = "the address has passed to another person since the message was accepted";
-const WAS_REMOVED: &str = "the person for whom the message was accepted has left";
 
-/// The way in which a queued recipient reaches its owner.
-pub(super) enum Addressee {
-    /// The routers decide, as for new mail.
-    AsAddressed,
-    /// The owner was renamed to this address, and the old one no longer leads to them.
+/// The reason why an address must not be routed as for new mail.
+enum Detour {
+    /// Its owner was renamed to this address, and the old one no longer leads to them.
     Moved(String),
-    /// The message must not be routed.
-    Withheld(Status, RouteResult),
+    /// Its owner has left, and it leads to somebody else. A deferral leaves time for
+    /// `ppswctl user restore`, in case the departure was a mistake.
+    Withheld,
+}
+
+impl AddressResolver<'_> {
+    pub(super) async fn route_all(&self, recipients: &[QueuedRecipient<'_>]) -> Vec<Vec<Target>> {
+        let route = |index| self.to_owner(&recipients[index]);
+        concurrently(0..recipients.len(), ROUTE_CONCURRENT, route).await
+    }
+
+    /// Routes a queued recipient to the people for whom it was accepted.
+    async fn to_owner(&self, asked: &QueuedRecipient<'_>) -> Vec<Target> {
+        let routes = self.routes;
+        let may_have_changed = |accepted: &Acceptance<'_>| {
+            *accepted.owner != Owner::Redirected && routes.definitions.tables.has(NAMES)
+        };
+        let Some(accepted) = asked.accepted.filter(may_have_changed) else {
+            return self.route(asked).await;
+        };
+        let owner = accepted.owner.account();
+        if let Some(detour) = owner.and_then(|id| routes.detour(asked.address, id, accepted)) {
+            // Boxed, so that the future of every recipient does not grow.
+            return Box::pin(self.follow(&detour, &[asked.address.to_owned()])).await;
+        }
+        let mut targets: Vec<Target> = Vec::new();
+        let mut followed: Vec<Vec<String>> = Vec::new();
+        for target in self.route(asked).await {
+            let Some((path, detour)) = routes.detour_on_way(&target, accepted) else {
+                targets.push(target);
+                continue;
+            };
+            if !followed.contains(&path) {
+                targets.extend(Box::pin(self.follow(&detour, &path)).await);
+                followed.push(path);
+            }
+        }
+        targets
+    }
+
+    /// Returns the targets that take the place of the last address of a path.
+    async fn follow(&self, detour: &Detour, path: &[String]) -> Vec<Target> {
+        let (mut targets, parents) = match (detour, path.split_last()) {
+            (Detour::Moved(address), _) => (self.route(&QueuedRecipient::new(address)).await, path),
+            (Detour::Withheld, Some((address, parents))) => (vec![withheld(address)], parents),
+            (Detour::Withheld, None) => return Vec::new(),
+        };
+        for target in &mut targets {
+            target.parents.splice(..0, parents.iter().cloned());
+        }
+        targets
+    }
+}
+
+/// Like all reasons of queued mail, this one begins with its status code.
+fn withheld(address: &str) -> Target {
+    let result = RouteResult::Defer(format!("{} {HAS_LEFT}", Status::OWNER_CHANGED));
+    Target { status: Some(Status::OWNER_CHANGED), ..alone(address, result) }
 }
 
 impl Routes<'_> {
-    /// Decides whether an address still leads to the owner that a message has recorded.
-    pub(super) fn addressee(&self, address: &str, accepted: Acceptance<'_>) -> Addressee {
-        let Some(id) = accepted.owner.account() else { return Addressee::AsAddressed };
+    /// Checks whether an address still leads to the person with this account id.
+    fn detour(&self, address: &str, id: &AccountId, accepted: Acceptance<'_>) -> Option<Detour> {
         if self.history(&id.address).periods.is_empty() {
-            return Addressee::AsAddressed;
+            return None;
         }
         let now = self.recipient_id(address);
-        let person = match self.person_of(id) {
-            Person::Known(person) if now.as_ref() != Some(&person) => person,
-            Person::Removed if now.is_some() => {
-                return Addressee::Withheld(Status::OWNER_REMOVED, returned());
-            }
-            _ => return Addressee::AsAddressed,
+        let present = match self.person_of(id) {
+            Person::Known(person) if now.as_ref() == Some(&person) => return None,
+            Person::Known(person) => self.present_address(&person, &id.address),
+            Person::Removed => None,
+            Person::Unknown => return None,
         };
-        match self.present_address(&person, &id.address) {
-            Some(present) if present != id.address => Addressee::Moved(present),
-            None if now.is_some() && self.successor(id) != now => {
-                Addressee::Withheld(Status::OWNER_CHANGED, deferred())
-            }
-            _ => Addressee::AsAddressed,
+        let way = self.way_of(address);
+        let is_own_name = way.contains(&id.address);
+        if let Some(present) = present {
+            let is_renamed = present != id.address && (is_own_name || !self.is_routed(address));
+            let is_former_name = way.first().is_some_and(|name| self.was_renamed(name, &present));
+            return (is_renamed || is_former_name).then_some(Detour::Moved(present));
         }
+        let is_withheld = match is_own_name {
+            true => now.is_some() && !self.has_successor(&id.address),
+            false => way.iter().any(|name| self.has_passed_to_newcomer(name, accepted.received_ms)),
+        };
+        (is_withheld || self.is_changing_hands(&id.address)).then_some(Detour::Withheld)
     }
 
-    /// Returns the person to whom the administrator has passed a leaver's mail, with an alias or a
-    /// rewriting rule for exactly their main address. A catch-all appoints nobody.
-    fn successor(&self, leaver: &AccountId) -> Option<String> {
-        let first = self.trail(&leaver.address).hops.into_iter().next()?;
-        let is_passed_on = first.is_named || first.address.key() != leaver.address;
-        let has_new_owner = self.own_mailbox(&leaver.address).is_some();
-        self.recipient_id(&leaver.address).filter(|_| is_passed_on && !has_new_owner)
+    /// Returns the addresses through which an address leads, with and without their suffixes.
+    fn way_of(&self, address: &str) -> Vec<String> {
+        let mailbox = self.mailbox(address).map(|mailbox| mailbox.address);
+        let hops = self.trail(address).hops;
+        hops.iter().flat_map(|hop| self.forms(&hop.address.key())).chain(mailbox).collect()
     }
 
-    /// Defers the targets behind a mailbox that has changed hands since the message was accepted.
-    /// This covers the members of groups, and the messages that have no recorded owner.
-    pub(super) fn withhold_from_newcomers(&self, targets: &mut [Target], accepted: Acceptance<'_>) {
-        if *accepted.owner == Owner::Redirected || !self.definitions.tables.has(NAMES) {
-            return;
-        }
-        for target in targets {
-            if target.is_blind || !matches!(target.result, RouteResult::Deliver(_)) {
-                continue;
-            }
-            let mut path = target.parents.iter().chain([&target.address]).enumerate();
-            if path.any(|(depth, address)| self.has_changed_hands(address, depth, accepted)) {
-                target.result = deferred();
-                target.status = Some(Status::OWNER_CHANGED);
-            }
-        }
-    }
-
-    /// `depth` is the number of redirections that have led to the address.
-    fn has_changed_hands(&self, address: &str, depth: usize, accepted: Acceptance<'_>) -> bool {
-        let Acceptance { owner, received_ms } = accepted;
+    /// Returns an address as the key of its history, and then the same without its suffix.
+    fn forms(&self, address: &str) -> Vec<String> {
         let key = AddrSpec::new(address).key();
         let (local, domain) = AddrSpec::new(&key).parts_or("");
         let delimiters = self.definitions.options.delimiters();
         let base = split_suffix(local, delimiters).map(|(base, _)| format!("{base}@{domain}"));
-        [&key].into_iter().chain(&base).any(|main| {
-            let periods = self.history(main).periods;
-            let Some(last) = periods.last().filter(|it| it.since_ms > received_ms) else {
-                return false;
-            };
-            let Some(then) = periods.iter().rfind(|it| it.since_ms <= received_ms) else {
-                return false;
-            };
-            // A group may gain a member whose name somebody had long ago.
-            let was_meant = then.contains(received_ms) || depth == 0 || owner.account().is_some();
-            if !was_meant || self.mailbox(address).is_none_or(|it| it.address != *main) {
-                return false;
-            }
-            match self.recipient_id(main) {
-                Some(now) if now == then.id => false,
-                Some(now) => {
-                    owner.account().is_none_or(|id| self.person_of(id) != Person::Known(now))
-                }
-                None => last.is_pending,
-            }
+        [key].into_iter().chain(base).collect()
+    }
+
+    /// Whether a rename has led from one address to the other.
+    fn was_renamed(&self, from: &str, to: &str) -> bool {
+        self.history(from).periods.iter().any(|period| period.moved_to.as_deref() == Some(to))
+    }
+
+    /// Whether the administrator has passed a leaver's mail on, with an alias for exactly their main
+    /// address. A catch-all appoints nobody.
+    fn has_successor(&self, leaver: &str) -> bool {
+        let is_alias = self.trail(leaver).hops.first().is_some_and(|hop| hop.is_named);
+        is_alias && self.own_mailbox(leaver).is_none()
+    }
+
+    /// Whether an alias has gone to a new person together with their account, as a personal alias
+    /// does, since a time.
+    fn has_passed_to_newcomer(&self, alias: &str, since_ms: u64) -> bool {
+        let last = self.history(alias).handovers.pop();
+        last.is_some_and(|it| it.is_to_newcomer && it.at_ms > since_ms)
+    }
+
+    /// Whether a rollback is replacing the owner of an address at this moment.
+    fn is_changing_hands(&self, address: &str) -> bool {
+        self.history(address).periods.last().is_some_and(|last| last.is_pending)
+    }
+
+    /// Finds the first address on the way to a target that has changed hands, and returns the path up
+    /// to it. This covers the members of groups, and the messages that have no recorded owner.
+    fn detour_on_way(
+        &self,
+        target: &Target,
+        accepted: Acceptance<'_>,
+    ) -> Option<(Vec<String>, Detour)> {
+        // An expansion is recorded first, and its addresses then come here themselves.
+        if target.is_blind || matches!(target.result, RouteResult::Expand(_)) {
+            return None;
+        }
+        let path = || target.parents.iter().chain([&target.address]);
+        let first = AddrSpec::new(path().next()?).local();
+        path().enumerate().find_map(|(depth, address)| {
+            let is_addressed = AddrSpec::new(address).local().eq_ignore_ascii_case(first);
+            let mut forms = self.forms(address).into_iter();
+            let id =
+                forms.find_map(|main| self.former_owner(address, main, accepted, is_addressed))?;
+            let detour = self.detour(address, &id, accepted)?;
+            let now = self.recipient_id(address).map(Person::Known);
+            let is_recorded =
+                accepted.owner.account().is_some_and(|id| Some(self.person_of(id)) == now);
+            (!is_recorded).then(|| (path().take(depth + 1).cloned().collect(), detour))
         })
     }
-}
 
-/// A deferral leaves time for `ppswctl user restore`, in case the departure was a mistake. Like all
-/// reasons of queued mail, it begins with its status code.
-fn deferred() -> RouteResult {
-    RouteResult::Defer(format!("{} {HAS_LEFT}", Status::OWNER_CHANGED))
-}
-
-fn returned() -> RouteResult {
-    RouteResult::Fail(format!("{} {WAS_REMOVED}", Status::OWNER_REMOVED))
+    /// Returns whoever had the address `main` when a message arrived, unless they still have it. If
+    /// it was vacant then, its last owner counts only for a sender who has used that name. A group
+    /// may gain a member whose name somebody had long ago.
+    fn former_owner(
+        &self,
+        address: &str,
+        main: String,
+        accepted: Acceptance<'_>,
+        is_addressed: bool,
+    ) -> Option<AccountId> {
+        let at_ms = accepted.received_ms;
+        let periods = self.history(&main).periods;
+        let then = periods.iter().rfind(|period| period.since_ms <= at_ms)?;
+        let has_newcomer = periods.last().is_some_and(|last| last.since_ms > at_ms);
+        let was_meant = then.contains(at_ms) || is_addressed && has_newcomer;
+        if then.until_ms == 0 || !was_meant {
+            return None;
+        }
+        // What looks like a suffix may be part of another person's name.
+        let own = self.own_mailbox(&AddrSpec::new(address).key());
+        if own.is_some_and(|own| own.address != main) {
+            return None;
+        }
+        Some(AccountId { address: main, since_ms: then.since_ms })
+    }
 }

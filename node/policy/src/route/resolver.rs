@@ -16,7 +16,6 @@ use tokio::{
 
 use super::{
     address::{Address, View},
-    addressee::Addressee,
     ask::{Outcome, Product, UNROUTEABLE, shown},
     hosts::Found,
     notes::Notes,
@@ -150,32 +149,6 @@ impl<'a> AddressResolver<'a> {
 
     pub(super) async fn route(&self, asked: &QueuedRecipient<'_>) -> Vec<Target> {
         self.whole(asked, None).await
-    }
-
-    pub(super) async fn route_all(&self, recipients: &[QueuedRecipient<'_>]) -> Vec<Vec<Target>> {
-        let route = |index| self.to_owner(&recipients[index]);
-        concurrently(0..recipients.len(), ROUTE_CONCURRENT, route).await
-    }
-
-    /// Routes a queued recipient to the person for whom it was accepted.
-    async fn to_owner(&self, asked: &QueuedRecipient<'_>) -> Vec<Target> {
-        let Some(accepted) = asked.accepted else { return self.whole(asked, None).await };
-        let moved = match self.routes.addressee(asked.address, accepted) {
-            Addressee::AsAddressed => None,
-            Addressee::Moved(address) => Some(address),
-            Addressee::Withheld(status, result) => {
-                return vec![Target { status: Some(status), ..alone(asked.address, result) }];
-            }
-        };
-        let instead = moved.as_deref().map(QueuedRecipient::new);
-        let mut targets = self.whole(instead.as_ref().unwrap_or(asked), None).await;
-        self.routes.withhold_from_newcomers(&mut targets, accepted);
-        if moved.is_some() {
-            for target in &mut targets {
-                target.parents.insert(0, asked.address.to_owned());
-            }
-        }
-        targets
     }
 
     pub(super) async fn explain(&self, address: &str) -> (Vec<Target>, Vec<TraceStep>) {
@@ -551,7 +524,7 @@ impl Targets {
     }
 }
 
-fn alone(address: &str, result: RouteResult) -> Target {
+pub(super) fn alone(address: &str, result: RouteResult) -> Target {
     let address = address.to_owned();
     Target {
         address,

@@ -20,21 +20,17 @@ const HELD_SPAM: &str = "/manage/helpdesk/spam";
 
 #[test]
 #[ignore = "needs curl"]
-fn mail_of_a_leaver_waits_until_they_are_restored_or_removed() {
+fn mail_of_a_leaver_waits_until_they_are_restored() {
     let mut office = Office::start(&["kim", "lee"], "");
     office.suspend();
     let waiting = office.receive(WRITER, KIM, "For Kim");
-    office.receive(WRITER, LEE, "For Lee");
-    office.receive(SPAMMER, LEE, "Offer");
+    let spam = office.receive(SPAMMER, LEE, "Offer");
     let staff = std::mem::take(&mut office.staff);
     office.push();
     office.ctl(&["user", "remove", "lee"]);
     office.staff = staff;
     office.push();
     office.resume();
-    let bounce = arrived(&office.site.cluster, "Mail delivery failed: returning message to sender");
-    let bounce = String::from_utf8(bounce.content).unwrap();
-    assert!(bounce.contains("For Lee") && bounce.contains("Status: 5.1.6"), "{bounce}");
     wait_for("a deferral", PATIENCE, || {
         office.ctl(&["queue", "show", &waiting]).contains("passed to another person").then_some(())
     });
@@ -43,7 +39,9 @@ fn mail_of_a_leaver_waits_until_they_are_restored_or_removed() {
     office.ctl(&["queue", "retry", &waiting]);
     assert_eq!(arrived(&office.site.cluster, "For Kim").recipients, [KIM]);
     assert!(!office.visit("lee").get(PAGE).contains("Offer"));
-    assert!(office.visit(CHIEF).get(HELD_SPAM).contains(LEE));
+    let desk = office.visit(CHIEF);
+    assert!(desk.get(HELD_SPAM).contains(LEE));
+    desk.post(HELD_SPAM, &format!("id={spam}&recipient={LEE}"), "Its recipient has left");
 }
 
 #[test]
