@@ -45,7 +45,7 @@ pub(crate) fn list(visitor: &Visitor, page: &HeldSpamPage<'_>) -> Response {
             @if page.listing.has_more { p.soft { "Only the newest messages are listed. Use Find mail for older ones." } }
         }
     };
-    frame(visitor, "Held spam", body)
+    frame(visitor, "Spam", body)
 }
 
 fn row(visitor: &Visitor, message: &HeldSpam, search: &str) -> Markup {

@@ -24,7 +24,7 @@ const MORE: [&str; 3] = ["message_id", "since", "until"];
 pub(super) fn frame(visitor: &Visitor, here: &str, content: Markup) -> Response {
     let links = [
         ("Find mail", ""),
-        ("Held spam", "/spam"),
+        ("Spam", "/spam"),
         ("Users", "/users"),
         ("New list or domain", "/create"),
     ];

@@ -140,7 +140,7 @@ impl Row {
                 @for Outcome { address, fate, detail } in outcomes.into_iter().take(OUTCOMES_MAX) {
                     li {
                         (fate.markup()) " " bdi { (address) }
-                        @if !matches!(fate, Fate::Delivered | Fate::AtList) && !detail.is_empty() { span.soft { bdi { (shown(detail)) } } }
+                        @if !matches!(fate, Fate::Delivered | Fate::Redirected | Fate::AtList) && !detail.is_empty() { span.soft { bdi { (shown(detail)) } } }
                     }
                 }
                 @if more > 0 { li.soft { "and " (counted(more, "more recipient")) } }

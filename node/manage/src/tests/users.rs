@@ -300,18 +300,18 @@ async fn digest_names_each_message_once_to_those_who_want_it() {
 #[tokio::test]
 async fn site_can_send_digests_to_everybody_who_does_not_refuse_them() {
     let world = World::with_users();
-    world.memory.set("policy.kdl", &format!("{POLICY}\nquarantine_digest #true"));
-    world.memory.set("users/passwd", "uma $6$a$b\n");
+    let router = "routers {\nredirect \"agent\" local-parts=\"sales\" to=\"agent@x.example\"";
+    let policy = POLICY.replace("routers {", router);
+    world.memory.set("policy.kdl", &format!("{policy}\nquarantine_digest #true"));
     world.visit("vic").await.post("/manage/me/digest", &[]).await;
-    // Anna cannot sign in.
-    for name in ["anna", "uma", "vic"] {
+    for name in ["sales", "uma", "vic"] {
         world.hold_spam(name, &format!("{name}@u.example"), 5);
     }
     send_digests(&world.site).await;
     let told: Vec<_> = world.services().notices.iter().map(|it| it.to.clone()).collect();
     assert_eq!(told, ["uma@u.example"]);
     let page = world.visit("hal").await.get("/manage/helpdesk/spam").await.text;
-    assert!(page.contains("anna@u.example") && !page.contains("uma@u.example"), "{page}");
+    assert!(page.contains("sales@u.example") && !page.contains("uma@u.example"), "{page}");
 }
 
 #[tokio::test]
