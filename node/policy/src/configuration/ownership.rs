@@ -58,9 +58,9 @@ impl Configuration {
     /// Returns the present accounts that get the mail of an address, or have had it as their own.
     #[must_use]
     pub fn accounts_behind(&self, address: &str) -> Vec<Account> {
-        let periods = self.routes().history(address).periods.into_iter();
-        let ids =
-            periods.map(|it| AccountId { address: address.to_owned(), since_ms: it.since_ms });
+        let ends = self.routes().history(address).periods.into_iter().map(|it| it.until_ms);
+        let last_moments = ends.filter_map(|until_ms| until_ms.checked_sub(1));
+        let ids = last_moments.map(|since_ms| AccountId { address: address.to_owned(), since_ms });
         ids.filter_map(|id| self.account_with_id(&id)).chain(self.owner_of(address)).collect()
     }
 

@@ -341,10 +341,13 @@ impl Turnover<'_> {
         let shows_mail = self.before.offers(UserPage::Mail) || self.before.offers(UserPage::Spam);
         let may_be_login = before.is_user_domain(AddrSpec::new(address).domain());
         let has_past = before.is_routed(address) || !history.handovers.is_empty();
-        if !(shows_mail || may_be_login) || !has_past {
+        if !has_past {
             return;
         }
         let old = before.mailbox(address);
+        if !(shows_mail || may_be_login || old.is_some()) {
+            return;
+        }
         let new = after.mailbox(address);
         let is_same = old.as_ref().map(|it| &it.address) == new.as_ref().map(|it| &it.address);
         let is_deleted = may_be_login && before.is_routed(address) && !after.is_routed(address);

@@ -400,8 +400,14 @@ fn alias_of_a_leaver_takes_its_mail_to_a_colleague_but_not_to_a_newcomer() {
 fn group_follows_a_rename_and_takes_in_a_reused_name() {
     const TEAM: &str = "team@east.example";
     const MAX: &str = "max@east.example";
-    let mut site = Site::with(&[KIM, MAX]);
-    site.set(ALIASES, TEAM, "kim@east.example, a@x.example").unset(BOXES, MAX).push();
+    let mut site = Site::with(&[MAX]);
+    // Her address has a past as an alias.
+    site.set(ALIASES, KIM, "a@x.example, b@x.example").push();
+    site.unset(ALIASES, KIM).push();
+    site.set(BOXES, KIM, "ok")
+        .set(ALIASES, TEAM, "kim@east.example, a@x.example")
+        .unset(BOXES, MAX)
+        .push();
     let mail = site.accept(TEAM);
     site.set(BOXES, LEE, "ok").push();
     site.rename(KIM, LEE);

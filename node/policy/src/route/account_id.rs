@@ -3,7 +3,7 @@
 use ppsw_base::{AccountId, Owner};
 
 use super::{mailbox::Mailbox, router::Routes};
-use crate::accounts::history::{History, NAMES, NOBODY};
+use crate::accounts::history::{History, NAMES, NOBODY, Period};
 
 /// Successive renames that are followed from a former address.
 const RENAMES_MAX: usize = 8;
@@ -71,10 +71,9 @@ impl Routes<'_> {
 
     pub(crate) fn person_of(&self, id: &AccountId) -> Person {
         let history = self.history(&id.address);
+        let is_erased = |period: &Period| period.id == NOBODY && period.contains(id.since_ms);
         let person = match history.id_at(id.since_ms) {
-            Some(NOBODY) if history.periods.iter().any(|it| it.contains(id.since_ms)) => {
-                return Person::Removed;
-            }
+            Some(NOBODY) if history.periods.iter().any(is_erased) => return Person::Removed,
             Some(NOBODY) => None,
             Some(person) => self.heir(&history, id).or_else(|| Some(person.to_owned())),
             None if history.periods.is_empty() => self.recipient_id(&id.address),

@@ -103,7 +103,7 @@ impl Routes<'_> {
         }
         let is_withheld = match is_own_name {
             true => now.is_some() && !self.has_successor(&id.address),
-            false => way.iter().any(|name| self.has_passed_to_newcomer(name, accepted.received_ms)),
+            false => now.is_some() && way.iter().any(|name| self.is_lost_alias(name, accepted)),
         };
         (is_withheld || self.is_changing_hands(&id.address)).then_some(Detour::Withheld)
     }
@@ -132,15 +132,23 @@ impl Routes<'_> {
     /// Whether the administrator has passed a leaver's mail on, with an alias for exactly their main
     /// address. A catch-all appoints nobody.
     fn has_successor(&self, leaver: &str) -> bool {
-        let is_alias = self.trail(leaver).hops.first().is_some_and(|hop| hop.is_named);
-        is_alias && self.own_mailbox(leaver).is_none()
+        self.is_alias(leaver) && self.own_mailbox(leaver).is_none()
     }
 
-    /// Whether an alias has gone to a new person together with their account, as a personal alias
-    /// does, since a time.
-    fn has_passed_to_newcomer(&self, alias: &str, since_ms: u64) -> bool {
+    /// Whether a leaver's alias has changed since a message arrived, other than by naming a successor.
+    /// It may have gone to a new person together with their account, as a personal alias does, or
+    /// it may have been deleted, so that a catch-all takes its mail.
+    fn is_lost_alias(&self, alias: &str, accepted: Acceptance<'_>) -> bool {
         let last = self.history(alias).handovers.pop();
-        last.is_some_and(|it| it.is_to_newcomer && it.at_ms > since_ms)
+        let Some(handover) = last.filter(|it| it.at_ms > accepted.received_ms) else {
+            return false;
+        };
+        handover.is_to_newcomer || !self.is_alias(alias)
+    }
+
+    /// Whether an alias has exactly this name.
+    fn is_alias(&self, address: &str) -> bool {
+        self.trail(address).hops.first().is_some_and(|hop| hop.is_named)
     }
 
     /// Whether a rollback is replacing the owner of an address at this moment.
@@ -197,6 +205,7 @@ impl Routes<'_> {
         if own.is_some_and(|own| own.address != main) {
             return None;
         }
-        Some(AccountId { address: main, since_ms: then.since_ms })
+        // The address may have been an alias in the early part of the first period.
+        Some(AccountId { address: main, since_ms: at_ms.min(then.until_ms - 1) })
     }
 }
