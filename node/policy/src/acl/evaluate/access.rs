@@ -77,6 +77,10 @@ impl Evaluation<'_> {
             return None;
         };
         let (table, found) = (hit.table, &hit.found);
+        if lacks_name && found.key == UNKNOWN {
+            // With its name, the client would not have matched, so no refusal may be permanent.
+            self.assume_no_name();
+        }
         self.note(|| format!("{table}, line {}: {} {}", found.line, found.key, found.value));
         match self.act(rule, &found.value, key).await {
             Some(Verdict::Accept) if !key.may_permit() => {

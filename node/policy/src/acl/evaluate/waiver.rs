@@ -33,7 +33,9 @@ impl Evaluation<'_> {
         if self.depth == 0 {
             self.checking.waiver.is_in_accept_rule = rule.verb == Verb::Accept;
         }
-        if self.checking.waiver.is_possible || !may_do_without_name(rule) {
+        // Passing a rule of a called ACL helps the caller to accept.
+        let would_grant = self.depth > 0 && self.checking.waiver.is_in_accept_rule;
+        if self.checking.waiver.is_possible || would_grant || !may_do_without_name(rule) {
             return self.rule(rule).await;
         }
         self.checking.waiver.is_possible = true;

@@ -13,11 +13,13 @@ const LISTS: &str = r#"
     hosts "partners" "*.partner.example"
     hosts "others" "!+partners"
     acl "is_partner" { accept hosts="+partners" }
+    acl "has_name" { require verify="reverse-host"; accept }
     acl "discards_old" { check local-parts="old" action="DISCARD"; accept }
     acl "discards_others" { accept hosts="+partners"; check action="DISCARD" }
 "#;
 
-const TABLES: [(&str, &str); 3] = [
+const TABLES: [(&str, &str); 4] = [
+    ("tables/no_nameless", "unknown REJECT\n"),
     ("tables/nameless", "unknown OK\n"),
     ("tables/by_name", "partner.example OK\n"),
     ("tables/by_address", "198.51.100 OK\n2001:db8::/32 OK\nspam.example REJECT\n"),
@@ -79,6 +81,7 @@ async fn mail_is_deferred_only_if_the_name_could_change_the_verdict() {
         (r#"check client-access="by_name"; accept"#, "250"),
         (r#"check client-access="by_address"; deny"#, "550"),
         (r#"check client-access="nameless"; deny"#, DEFERRED),
+        (r#"check client-access="no_nameless"; accept"#, DEFERRED),
         (r#"warn hosts="+others" log="stranger"; deny"#, "550"),
         (r#"warn hosts="+partners" { set "acl_c_x" "1" }; accept var="acl_c_x""#, DEFERRED),
         (r#"warn hosts="+others" { set "acl_c_x" "1" }; accept var="acl_c_x""#, DEFERRED),
@@ -196,6 +199,7 @@ async fn own_clients_need_their_name_only_where_it_grants_something() {
         (&unless_accepted(r#"accept hosts="+partners""#), DEFERRED),
         (&unless_accepted(r#"accept hosts="+others""#), DEFERRED),
         (&unless_accepted(r#"accept acl="!is_partner""#), DEFERRED),
+        (&unless_accepted(r#"accept acl="has_name""#), "451 4.4.3"),
         (
             &unless_accepted(r#"accept authenticated="*" hosts="+partners"; accept hosts="^x""#),
             DEFERRED,
