@@ -457,7 +457,8 @@ impl Configuration {
     /// the same user, whereas a name in `users/passwd` is a user of its own however it is spelt.
     pub fn canonical_login(&self, typed: &str) -> String {
         let canonical = ppsw_mail::canonical_login(typed);
-        let is_kept = canonical.is_empty() || self.password_hash(typed).is_some();
+        let is_listed = || self.password_hash(typed).is_some() || self.login_for(typed).is_some();
+        let is_kept = canonical.is_empty() || canonical != typed && is_listed();
         if is_kept { typed.to_owned() } else { canonical }
     }
 
