@@ -25,7 +25,9 @@ pub(crate) fn shrunk(before: &[(String, u64)], after: &[(String, u64)]) -> Vec<S
     for (table, old) in before {
         let new = after.get(table.as_str()).copied();
         let left = new.unwrap_or(0);
-        if !removes_much(*old, old.saturating_sub(left)) {
+        // An empty file is the usual result of a failed export, however small the table was.
+        let is_emptied = left == 0 && *old > 0;
+        if !is_emptied && !removes_much(*old, old.saturating_sub(left)) {
             continue;
         }
         let percent = 100 - u128::from(left) * 100 / u128::from(*old);
@@ -88,6 +90,7 @@ mod tests {
         assert!(shrunk(&before, &good).is_empty());
         let lines = shrunk(&before, &counts(&[("a", 74), ("b", 0), ("d", 0)]));
         assert_eq!(lines.len(), 3);
+        assert_eq!(shrunk(&counts(&[("a", 1)]), &counts(&[("a", 0)])).len(), 1);
         assert!(lines[0].starts_with("a shrinks by 26 %, from 100 entries to 74;"), "{lines:?}");
         let lines = shrunk(&before, &counts(&[("a", 100), ("b", 4)]));
         assert!(lines[0].contains("from 1000000 entries to 0: the table is gone"), "{lines:?}");
@@ -118,7 +121,7 @@ mod tests {
         #[test]
         fn large_losses_are_reported(old in 0_u64..5_000, new in 0_u64..5_000) {
             let told = !shrunk(&counts(&[("t", old)]), &counts(&[("t", new)])).is_empty();
-            prop_assert_eq!(told, 4 * new < 3 * old && new + 4 < old);
+            prop_assert_eq!(told, 4 * new < 3 * old && (new + 4 < old || new == 0));
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Turns the output of a source into the content of its table. Pure.
 
-use ppsw_policy::Configuration;
+use ppsw_policy::{Configuration, tables::line};
 
 use super::{ldif, sift, skipped::Skipped, templates};
 use crate::config::TableSourceConfig;
@@ -27,10 +27,13 @@ pub(super) fn of(
     let (text, mut skipped) = match (&source.entries, &source.ldif_key) {
         (Some(entries), _) => templates::table(&output, entries, source.key_domains.as_deref())?,
         (None, Some(key)) => ldif::table(&output, key, source.ldif_value.as_deref())?,
-        (None, None) => (output.into_owned(), Skipped::default()),
+        (None, None) => (output.to_string(), Skipped::default()),
     };
     let content = sift::usable(running, &path(source), &text, &mut skipped)?;
-    if content.lines().map(str::trim).any(|line| !line.is_empty() && !line.starts_with('#')) {
+    if rows(&content).next().is_some() {
+        if skipped.count == 0 {
+            check_some_key_stays(source, &content, running)?;
+        }
         return Ok((content, skipped));
     }
     if skipped.count > 0 {
@@ -41,7 +44,37 @@ pub(super) fn of(
                     `allow_empty = true` in its [[table_source]]"
             .to_owned());
     }
+    // Without `-LLL`, ldapsearch prints these lines even if it finds nothing.
+    let is_framing =
+        |row: &&str| ["version:", "search:", "result:"].iter().any(|it| row.starts_with(it));
+    if rows(&output).any(|row| !is_framing(&row)) {
+        return Err("expected entries or an empty output, found only other text".to_owned());
+    }
     Ok((String::new(), skipped))
+}
+
+fn rows(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'))
+}
+
+/// Refuses a shorter output that has none of the present keys, such as an error message. The limit
+/// for removals would not protect a small table from it.
+fn check_some_key_stays(
+    source: &TableSourceConfig,
+    content: &str,
+    running: &Configuration,
+) -> Result<(), String> {
+    let tables = running.tables();
+    let name = source.table.strip_prefix("tables/").unwrap_or(&source.table);
+    let present = tables.entries(name).count();
+    let stays = |row: &str| tables.get(name, line::split(row).0).is_some();
+    if rows(content).count() < present && !rows(content).any(stays) {
+        return Err(format!(
+            "expected some of the {present} present keys, found none. If this is intended, write \
+             the output to a file, and use `ppswctl tables set {name} FILE --force`"
+        ));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -54,11 +87,12 @@ mod tests {
         acl "local" { rcpt { check sender-access="access"; accept } }
         routers { redirect "virtual" to="{table:virtual:{local_part}}" }"#;
 
-    const ACTIVE: [(&str, &str); 4] = [
+    const ACTIVE: [(&str, &str); 5] = [
         (POLICY, RULES),
         ("tables/virtual", "kept old@x.example\ngone old@x.example\n"),
         ("tables/access", "kept REJECT\ngone REJECT\n"),
         ("lists/staff/members", "gone@x.example\n"),
+        ("users/passwd", "carl $6$a$b\n"),
     ];
 
     const ROWS: &str = "entries = ['{1} {2}']";
@@ -136,6 +170,22 @@ mod tests {
         let output = b"kept a@x\nKEPT b@x\nnew a@x\nnew b@x\ngone c@x\ngone c@x\n";
         let (entries, skipped) = load("virtual", "", output).unwrap();
         assert_eq!((&*entries.to_lowercase(), skipped), ("gone=c@x kept=old@x.example new=a@x", 2));
+    }
+
+    #[test]
+    fn bad_row_does_not_keep_a_password_alive() {
+        let loaded = load("users/passwd", "", b"carl * # gek\xfcndigt\n");
+        assert_eq!(loaded, Ok(("carl=*".to_owned(), 1)));
+    }
+
+    #[test]
+    fn error_message_neither_replaces_nor_empties_a_table() {
+        assert!(load("virtual", "", b"Error: timeout\n").unwrap_err().contains("present keys"));
+        for (settings, output) in [(LDIF, "ldap_bind: no server\n"), (ROWS, "kept\t\\N\n")] {
+            let settings = format!("allow_empty = true\n{settings}");
+            let why = load("virtual", &settings, output.as_bytes()).unwrap_err();
+            assert!(why.contains("other text"), "{why}");
+        }
     }
 
     #[test]

@@ -137,6 +137,8 @@ impl<'a> Sieve<'a> {
 
     fn old_row(&self, key: &str) -> Option<Row<'a>> {
         let value = self.running.tables().get(self.name, key)?;
+        // The row may have been meant to withdraw the password. Without any entry, the user would leave.
+        let value = if self.name == "users/passwd" { "*" } else { value };
         Some(Row { text: format!("{key} : {value}").into(), is_old: true })
     }
 
