@@ -78,7 +78,9 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     log.close().await;
     // Write what remains, but do not let a hanging disk keep the process alive.
     let saved = futures::future::join(cache.save(), rate_file.save());
-    let _ = tokio::time::timeout(STOP_TIMEOUT, saved).await;
+    if tokio::time::timeout(STOP_TIMEOUT, saved).await.is_err() {
+        tracing::warn!("the counters were not saved in time, so their latest changes are lost");
+    }
     let written = tokio::task::spawn_blocking(|| log_thread.join());
     let _ = tokio::time::timeout(STOP_TIMEOUT, written).await;
     drop(plane);
