@@ -412,6 +412,8 @@ fn group_follows_a_rename_and_takes_in_a_reused_name() {
     site.set(BOXES, LEE, "ok").push();
     site.rename(KIM, LEE);
     assert_eq!(site.delivers(&mail), format!("{LEE} a@x.example"));
+    site.set(ALIASES, TEAM, "kim@east.example, lee@east.example").push();
+    assert_eq!(site.delivers(&mail), LEE);
     site.unset(BOXES, KIM).set(BOXES, MAX, "ok");
     site.set(ALIASES, TEAM, "kim@east.example, max@east.example").push();
     assert_eq!(site.delivers(&mail), format!("{LEE} {MAX}"));

@@ -3,6 +3,8 @@
 //! An alias that the administrator points at somebody else still takes its queued mail along.
 //! Otherwise, neither a successor nor the correction of a wrong alias would get that mail.
 
+use std::collections::HashSet;
+
 use ppsw_base::{AccountId, Owner};
 use ppsw_mail::{AddrSpec, message::Status};
 
@@ -54,9 +56,17 @@ impl AddressResolver<'_> {
                 continue;
             };
             if !followed.contains(&path) {
-                targets.extend(Box::pin(self.follow(&detour, &path)).await);
+                for mut instead in Box::pin(self.follow(&detour, &path)).await {
+                    instead.errors_to = instead.errors_to.or_else(|| target.errors_to.clone());
+                    targets.push(instead);
+                }
                 followed.push(path);
             }
+        }
+        if !followed.is_empty() {
+            // A group may name a renamed member by both addresses.
+            let mut keys = HashSet::new();
+            targets.retain(|target| keys.insert(target.key()));
         }
         targets
     }
