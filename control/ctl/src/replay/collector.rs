@@ -7,7 +7,7 @@ use std::{
 
 use ppsw_policy::{
     Stage,
-    offline::{Envelope, Fact, Facts},
+    offline::{Envelope, Unknown, Unknowns},
 };
 
 use super::{
@@ -47,12 +47,12 @@ pub(super) struct Tally {
 pub(super) struct Open {
     /// `None` until the client is known. It has recipients only if the log lists them.
     pub(super) envelope: Option<Envelope>,
-    pub(super) unknown: Facts,
+    pub(super) unknown: Unknowns,
     pub(super) accepted: Accepted,
     /// The sender and the recipients before rewriting, by their new forms.
     pub(super) given_sender: Option<String>,
     pub(super) given_recipients: BTreeMap<String, String>,
-    pub(super) unseen: Option<Fact>,
+    pub(super) unseen: Option<Unknown>,
     /// Some of its final addresses cannot be known.
     pub(super) has_gaps: bool,
     /// For a copy that a local alias has caused: the key of the original, and its recipient.
@@ -70,7 +70,7 @@ impl Open {
     pub(super) fn rewritten(&mut self, place: &str, old: &str, new: &str, rule: u64) {
         match place {
             // Rule 0 is the check of a signed return path.
-            _ if rule == 0 => self.unseen = Some(Fact::Secret),
+            _ if rule == 0 => self.unseen = Some(Unknown::Secret),
             "env-from" => {
                 self.given_sender = self.given_sender.take().or_else(|| Some(old.to_owned()))
             }
@@ -149,7 +149,7 @@ impl<'a> Collector<'a> {
     }
 
     /// Adds a refusal that cannot be replayed.
-    pub(super) fn unseen(&mut self, fact: Fact) {
+    pub(super) fn unseen(&mut self, fact: Unknown) {
         self.used();
         (self.each)(Record { place: self.place, body: Body::Unseen(fact) });
     }
@@ -158,7 +158,7 @@ impl<'a> Collector<'a> {
     pub(super) fn refusal(
         &mut self,
         mut envelope: Envelope,
-        unknown: Facts,
+        unknown: Unknowns,
         (stage, is_permanent, text): (Stage, bool, &str),
     ) {
         match reason::read(text, is_permanent, &mut envelope) {
@@ -191,7 +191,12 @@ impl<'a> Collector<'a> {
     }
 
     /// Like [`Self::message`], for the line that names the client. Servers reuse their ids.
-    pub(super) fn arrival(&mut self, key: &str, envelope: Envelope, unknown: Facts) -> &mut Open {
+    pub(super) fn arrival(
+        &mut self,
+        key: &str,
+        envelope: Envelope,
+        unknown: Unknowns,
+    ) -> &mut Open {
         let is_taken = |open: &Open| {
             open.envelope.is_some()
                 || open.original.is_some()

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use ppsw_policy::{
     Stage,
-    offline::{Client, Envelope, Fact, Facts},
+    offline::{Client, Envelope, Unknown, Unknowns},
 };
 use serde::Deserialize;
 
@@ -60,7 +60,7 @@ pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
         }
         ("arrival", _) => {
             let envelope = Envelope { recipients: event.recipients.clone(), ..event.envelope()? };
-            let unknown = Facts::default().with(Fact::Tls, event.certificate.is_some());
+            let unknown = Unknowns::default().with(Unknown::Tls, event.certificate.is_some());
             let accepted = &mut collector.arrival(id, envelope, unknown).accepted;
             accepted.sender = Some(event.sender.clone());
             if event.discarded {
@@ -79,7 +79,7 @@ pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
         }
         // The work of an operator is nothing that a policy could repeat.
         ("operator", "redirected" | "dropped" | "bounced") => {
-            collector.message(id).unseen = Some(Fact::Trouble)
+            collector.message(id).unseen = Some(Unknown::Trouble)
         }
         ("rejection", _) => return event.refusal(collector),
         _ => collector.unrelated(),
@@ -121,14 +121,15 @@ impl Event {
             Some(stage) => {
                 let recipients = self.recipient.iter().cloned().collect();
                 let envelope = Envelope { recipients, ..self.envelope()? };
-                let unknown = Facts::of(&[Fact::Callout]).with(Fact::Tls, self.tls.is_some());
+                let unknown =
+                    Unknowns::of(&[Unknown::Callout]).with(Unknown::Tls, self.tls.is_some());
                 collector.refusal(
                     envelope,
                     unknown,
                     (stage, self.permanent || self.soft_bounce, &self.text),
                 );
             }
-            None if self.stage.ends_with("data") => collector.unseen(Fact::Content),
+            None if self.stage.ends_with("data") => collector.unseen(Unknown::Content),
             None => collector.unrelated(),
         }
         Some(())

@@ -4,7 +4,7 @@ use std::iter::from_fn;
 
 use ppsw_policy::{
     Service, Stage,
-    offline::{Client, Envelope, Fact, Facts},
+    offline::{Client, Envelope, Unknown, Unknowns},
 };
 
 use super::{
@@ -49,7 +49,7 @@ pub(super) fn parse(line: &str, collector: &mut Collector<'_>) -> Option<()> {
         }
         // The work of an operator is nothing that a policy could repeat.
         "redirected" | "dropped" | "bounced" | "removed" | "cancelled" => {
-            collector.message(id).unseen = Some(Fact::Trouble);
+            collector.message(id).unseen = Some(Unknown::Trouble);
         }
         _ => match rewriting(text) {
             Some((place, old, new, rule)) => collector.message(id).rewritten(place, old, new, rule),
@@ -103,7 +103,7 @@ fn refusal(id: &str, line: &str, collector: &mut Collector<'_>) -> Option<()> {
     let mut words = words(&line[..at]);
     let mut envelope = peer(&mut words)?;
     words.for_each(|word| field(word, &mut envelope));
-    let unknown = unknown(&envelope).with(Fact::Callout, true);
+    let unknown = unknown(&envelope).with(Unknown::Callout, true);
     let what = &line[at + verb.len()..];
     if verb == " RCPT <" {
         let (recipient, why) = what.rsplit_once(">: ")?;
@@ -135,7 +135,7 @@ fn refusal(id: &str, line: &str, collector: &mut Collector<'_>) -> Option<()> {
         let is_message =
             !id.is_empty() || what.starts_with("after DATA") || what.starts_with("DATA");
         if is_message {
-            collector.unseen(Fact::Content)
+            collector.unseen(Unknown::Content)
         } else {
             collector.unrelated()
         }
@@ -227,9 +227,11 @@ fn field(word: &str, envelope: &mut Envelope) {
 }
 
 /// Exim looks up the name of a client only if it needs it, and the names in a certificate are not logged.
-fn unknown(envelope: &Envelope) -> Facts {
+fn unknown(envelope: &Envelope) -> Unknowns {
     let client = &envelope.client;
-    Facts::default().with(Fact::ClientName, client.name.is_none()).with(Fact::Tls, client.tls)
+    Unknowns::default()
+        .with(Unknown::ClientName, client.name.is_none())
+        .with(Unknown::Tls, client.tls)
 }
 
 /// Splits a text at the spaces outside quotes.

@@ -6,7 +6,7 @@
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     Enhanced, Stage,
-    offline::{Envelope, Fact, Facts, Fate, Outcome, Recipient, Simulator},
+    offline::{Envelope, Fate, Outcome, Recipient, Simulator, Unknown, Unknowns},
     route::Target,
 };
 
@@ -32,7 +32,7 @@ const ANY_SENDER: &str = "sender@assumed.example";
 const REPLY_BYTES_MIN: usize = 8;
 
 /// Facts that decide which rules apply to a client.
-const PATHS: [Fact; 4] = [Fact::User, Fact::Tls, Fact::Helo, Fact::ClientName];
+const PATHS: [Unknown; 4] = [Unknown::User, Unknown::Tls, Unknown::Helo, Unknown::ClientName];
 
 /// The result for the recipients of a record.
 #[derive(Debug, Default)]
@@ -44,7 +44,7 @@ pub(super) struct Judgement {
     pub(super) origin: String,
     pub(super) comparison: Comparison,
     /// Nothing changes if this fact was as the log suggests.
-    pub(super) depends_on: Option<Fact>,
+    pub(super) depends_on: Option<Unknown>,
 }
 
 pub(super) async fn judge(simulator: &Simulator, record: Record) -> Judgement {
@@ -54,15 +54,22 @@ pub(super) async fn judge(simulator: &Simulator, record: Record) -> Judgement {
             return Judgement { recipients: 1, depends_on: Some(fact), ..Judgement::default() };
         }
     };
-    let always =
-        [Fact::History, Fact::DnsList, Fact::PolicyService, Fact::Server, Fact::Service, Fact::Dns];
+    let always = [
+        Unknown::History,
+        Unknown::DnsList,
+        Unknown::PolicyService,
+        Unknown::Server,
+        Unknown::Service,
+        Unknown::Dns,
+    ];
     let unknown = unknown
-        .and(Facts::of(&always))
-        .with(Fact::Helo, envelope.helo.is_none())
-        .with(Fact::Size, envelope.size.is_none());
+        .and(Unknowns::of(&always))
+        .with(Unknown::Helo, envelope.helo.is_none())
+        .with(Unknown::Size, envelope.size.is_none());
     let (comparison, depends_on) = match &result {
         Ok(accepted) => {
-            of_message(simulator, &mut envelope, unknown.with(Fact::Content, true), accepted).await
+            of_message(simulator, &mut envelope, unknown.with(Unknown::Content, true), accepted)
+                .await
         }
         Err(refused) => of_refusal(simulator, &mut envelope, unknown, refused).await,
     };
@@ -76,9 +83,9 @@ pub(super) async fn judge(simulator: &Simulator, record: Record) -> Judgement {
 async fn of_message(
     simulator: &Simulator,
     envelope: &mut Envelope,
-    unknown: Facts,
+    unknown: Unknowns,
     logged: &Accepted,
-) -> (Comparison, Option<Fact>) {
+) -> (Comparison, Option<Unknown>) {
     let guesses = simulator.guesses();
     envelope.size = envelope.size.map(|size| size.saturating_sub(ADDED_BYTES));
     guesses.begin(unknown);
@@ -115,7 +122,10 @@ async fn of_message(
         }
         // If the same rules get further now, the earlier refusal was only due to a default.
         let is_further = guesses.facts_asked() > reached
-            && !guesses.changed().iter().any(|fact| matches!(fact, Fact::Server | Fact::Service));
+            && !guesses
+                .changed()
+                .iter()
+                .any(|fact| matches!(fact, Unknown::Server | Unknown::Service));
         if comparison.weight() < best.weight() + usize::from(is_further) {
             (best, outcome, reached) = (comparison, other, guesses.facts_asked());
         }
@@ -124,7 +134,7 @@ async fn of_message(
     let by_content =
         logged.is_unexplained && logged.handling != Handling::Queued && outcome.inspects_content;
     if by_content && best.changes.iter().all(is_stopped) {
-        return (Comparison::default(), Some(Fact::Content));
+        return (Comparison::default(), Some(Unknown::Content));
     }
     // Postfix logs a sender that SRS has replaced by an address of its own domain.
     let local = AddrSpec::new(&envelope.sender).local();
@@ -132,7 +142,7 @@ async fn of_message(
     if is_srs
         && best.changes.iter().all(|change| matches!(change.kind, Kind::Refused | Kind::Sender))
     {
-        return (Comparison::default(), Some(Fact::Envelope));
+        return (Comparison::default(), Some(Unknown::Envelope));
     }
     for change in &mut best.changes {
         if let Some(address) = change.routed.take()
@@ -171,9 +181,9 @@ fn remove_copies(envelope: &mut Envelope, outcome: &Outcome) -> bool {
 async fn of_refusal(
     simulator: &Simulator,
     envelope: &mut Envelope,
-    unknown: Facts,
+    unknown: Unknowns,
     logged: &Refused,
-) -> (Comparison, Option<Fact>) {
+) -> (Comparison, Option<Unknown>) {
     // A policy may refuse the same client in a later stage.
     if logged.stage < Stage::Mail {
         ANY_SENDER.clone_into(&mut envelope.sender);
@@ -192,7 +202,7 @@ async fn of_refusal(
     let is_alike = |code: u16| (code >= 500) == logged.is_permanent;
     let is_refused = match simulator.refusal(envelope).await {
         Some((stage, _)) if logged.stage < Stage::Rcpt && stage > logged.stage => {
-            return (same, Some(Fact::Envelope));
+            return (same, Some(Unknown::Envelope));
         }
         Some((_, reply)) if is_alike(reply.code()) => return (same, None),
         refusal => refusal.is_some(),
@@ -247,7 +257,7 @@ async fn with_best_content(simulator: &Simulator, envelope: &Envelope) -> Outcom
     let is_refused = |outcome: &Outcome| {
         outcome.recipients.iter().any(|recipient| matches!(recipient.fate, Fate::Refused(..)))
     };
-    simulator.guesses().begin(Facts::of(&[Fact::Content]));
+    simulator.guesses().begin(Unknowns::of(&[Unknown::Content]));
     let mut outcome = simulator.run(envelope).await;
     for _ in 1..EVALUATIONS_MAX {
         if !is_refused(&outcome) || !simulator.guesses().advance() {

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use ppsw_policy::{
     Service, Stage,
-    offline::{Client, Envelope, Fact, Facts},
+    offline::{Client, Envelope, Unknown, Unknowns},
 };
 
 use super::{
@@ -79,16 +79,16 @@ impl Postfix {
             _ if id.is_empty() => collector.unrelated(),
             "postscreen" if first == "reject" => {
                 collector.unseen(if rest.contains("blocked using") {
-                    Fact::DnsList
+                    Unknown::DnsList
                 } else {
-                    Fact::History
+                    Unknown::History
                 });
             }
             "smtpd" => return self.smtpd(line, service, (id, text), collector),
             "cleanup" => match first {
                 "reject" | "discard" | "hold" | "redirect" | "bcc" | "filter" | "milter-reject"
                 | "milter-discard" | "milter-hold" => {
-                    collector.message(&key()).unseen = Some(Fact::Content)
+                    collector.message(&key()).unseen = Some(Unknown::Content)
                 }
                 _ => collector.unrelated(),
             },
@@ -145,7 +145,7 @@ impl Postfix {
             let service = service.or_else(|| session.user.is_none().then_some(Service::Smtp));
             let client = Client { service, user: session.user.clone(), ..client };
             let envelope = Envelope { helo: session.helo.clone(), ..Envelope::new(client) };
-            let open = collector.arrival(&key, envelope, Facts::of(&[Fact::Tls]));
+            let open = collector.arrival(&key, envelope, Unknowns::of(&[Unknown::Tls]));
             session.noted.drain(..).for_each(|action| action.apply(open));
             return Some(());
         }
@@ -155,11 +155,11 @@ impl Postfix {
             "discard" => Some(Handling::Discarded),
             "reject" => None,
             "milter-discard" | "milter-hold" if id != "NOQUEUE" => {
-                collector.message(&key).unseen = Some(Fact::Content);
+                collector.message(&key).unseen = Some(Unknown::Content);
                 return Some(());
             }
             "milter-reject" | "milter-discard" | "milter-hold" | "proxy-reject" => {
-                collector.unseen(Fact::Content);
+                collector.unseen(Unknown::Content);
                 return Some(());
             }
             _ => {
@@ -222,7 +222,7 @@ fn refusal(
         "MAIL" => Stage::Mail,
         "RCPT" => Stage::Rcpt,
         "DATA" | "BDAT" | "END-OF-MESSAGE" => {
-            collector.unseen(Fact::Content);
+            collector.unseen(Unknown::Content);
             return Some(());
         }
         _ => {
@@ -242,7 +242,7 @@ fn refusal(
         recipients: command.recipient.into_iter().map(str::to_owned).collect(),
         ..Envelope::new(Client { service, user, ..command.client })
     };
-    let unknown = Facts::of(&[Fact::Tls, Fact::User]);
+    let unknown = Unknowns::of(&[Unknown::Tls, Unknown::User]);
     collector.refusal(envelope, unknown, (stage, is_permanent, command.text));
     Some(())
 }

@@ -6,13 +6,13 @@
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     Enhanced,
-    offline::{Envelope, Fact, Facts},
+    offline::{Envelope, Unknown, Unknowns},
 };
 
 /// Words for causes that cannot be replayed.
-const UNSEEN: [(Fact, &[&str]); 5] = [
+const UNSEEN: [(Unknown, &[&str]); 5] = [
     (
-        Fact::History,
+        Unknown::History,
         &[
             "greylist",
             "graylist",
@@ -30,11 +30,11 @@ const UNSEEN: [(Fact, &[&str]); 5] = [
             "more than ",
         ],
     ),
-    (Fact::Callout, &["unverified address", "undeliverable address", "callout"]),
-    (Fact::Size, &["size exceeds", "too big", "too large", "is larger than"]),
-    (Fact::Content, &["spf", "dmarc"]),
+    (Unknown::Callout, &["unverified address", "undeliverable address", "callout"]),
+    (Unknown::Size, &["size exceeds", "too big", "too large", "is larger than"]),
+    (Unknown::Content, &["spf", "dmarc"]),
     (
-        Fact::Trouble,
+        Unknown::Trouble,
         &[
             "lookup failure",
             "server configuration",
@@ -76,7 +76,11 @@ const NO_NAME: [&str; 10] = [
 
 /// Returns the facts that may have caused a refusal, or the one that has, if it cannot be replayed.
 /// Adds what the text says about the user and the DNS to the envelope.
-pub(super) fn read(text: &str, is_permanent: bool, envelope: &mut Envelope) -> Result<Facts, Fact> {
+pub(super) fn read(
+    text: &str,
+    is_permanent: bool,
+    envelope: &mut Envelope,
+) -> Result<Unknowns, Unknown> {
     let words = general(text, envelope).to_ascii_lowercase();
     let has = |all: &[&str]| all.iter().any(|word| words.contains(word));
     let status = Enhanced::find(&words);
@@ -86,7 +90,7 @@ pub(super) fn read(text: &str, is_permanent: bool, envelope: &mut Envelope) -> R
     }
     // X.3.x is the state of the mail system, and X.4.x that of the network.
     if !is_permanent && (detail.starts_with("3.") || detail.starts_with("4.")) {
-        return Err(Fact::Trouble);
+        return Err(Unknown::Trouble);
     }
     if let Some((_, user)) = text.rsplit_once("not owned by user ") {
         envelope.client.user = Some(user.to_owned());
@@ -104,11 +108,11 @@ pub(super) fn read(text: &str, is_permanent: bool, envelope: &mut Envelope) -> R
         };
     }
     let is_custom = !has(&BUILT_IN);
-    Ok(Facts::of(&[Fact::Server, Fact::Callout])
-        .with(Fact::Dns, envelope.faulty_name.is_some())
-        .with(Fact::DnsList, has(&LISTED))
-        .with(Fact::PolicyService, is_custom)
-        .with(Fact::History, is_custom && !is_permanent))
+    Ok(Unknowns::of(&[Unknown::Server, Unknown::Callout])
+        .with(Unknown::Dns, envelope.faulty_name.is_some())
+        .with(Unknown::DnsList, has(&LISTED))
+        .with(Unknown::PolicyService, is_custom)
+        .with(Unknown::History, is_custom && !is_permanent))
 }
 
 /// Returns a text without the addresses and names of its envelope, so that it is the same for all

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use ppsw_policy::{
     Stage,
-    offline::{Envelope, Fact, Facts},
+    offline::{Envelope, Unknown, Unknowns},
 };
 
 /// The number of a file, and a line in it.
@@ -20,7 +20,7 @@ pub(super) struct Record {
 #[derive(Debug)]
 pub(super) enum Body {
     /// The result was decided by something that cannot be replayed.
-    Unseen(Fact),
+    Unseen(Unknown),
     Seen(Box<Logged>),
 }
 
@@ -29,7 +29,7 @@ pub(super) enum Body {
 pub(super) struct Logged {
     pub(super) envelope: Envelope,
     /// The facts that the log does not give.
-    pub(super) unknown: Facts,
+    pub(super) unknown: Unknowns,
     pub(super) result: Result<Accepted, Refused>,
 }
 
@@ -39,7 +39,7 @@ pub(super) struct Refused {
     pub(super) is_permanent: bool,
     pub(super) text: String,
     /// Facts that may have caused it, according to its text.
-    pub(super) suspects: Facts,
+    pub(super) suspects: Unknowns,
 }
 
 #[derive(Debug, Default)]

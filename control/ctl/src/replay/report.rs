@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap, fmt::Write as _, net::IpAddr, pat
 
 use ppsw_base::units::counted;
 use ppsw_mail::message::clean;
-use ppsw_policy::offline::Fact;
+use ppsw_policy::offline::Unknown;
 use serde_json::{Value, json};
 
 use super::{
@@ -32,7 +32,7 @@ pub(super) struct Report {
     recipients: usize,
     deliveries: usize,
     groups: BTreeMap<(Kind, String), Group>,
-    not_compared: BTreeMap<Fact, usize>,
+    not_compared: BTreeMap<Unknown, usize>,
     /// By domain and logged host.
     pub(super) by_mx: BTreeMap<(String, String), MxUse>,
     /// Deliveries by MX records whose hosts were not compared.
@@ -234,23 +234,27 @@ fn printable(text: &str) -> String {
 }
 
 /// Returns the name of a fact for scripts, and for people.
-const fn words(fact: Fact) -> (&'static str, &'static str) {
+const fn words(fact: Unknown) -> (&'static str, &'static str) {
     match fact {
-        Fact::Helo => ("helo", "the HELO name"),
-        Fact::Tls => ("tls", "TLS and client certificates"),
-        Fact::User => ("user", "the login"),
-        Fact::ClientName => ("client_name", "the name of the client"),
-        Fact::Server => ("server", "the server address, which --server gives"),
-        Fact::Service => ("service", "the port"),
-        Fact::Envelope => ("envelope", "the addresses as the client gave them"),
-        Fact::Size => ("size", "the size"),
-        Fact::Content => ("content", "what header checks, filters and sender authentication saw"),
-        Fact::DnsList => ("dns_list", "the answers of DNS lists"),
-        Fact::Dns => ("dns", "the answers of the DNS"),
-        Fact::History => ("history", "the state of rates, greylisting and reputations"),
-        Fact::Callout => ("callout", "the answers to callouts"),
-        Fact::PolicyService => ("policy_service", "the answers of policy services"),
-        Fact::Trouble => ("trouble", "what would have happened without a failure or an operator"),
-        Fact::Secret => ("secret", "the secret of signed return paths"),
+        Unknown::Helo => ("helo", "the HELO name"),
+        Unknown::Tls => ("tls", "TLS and client certificates"),
+        Unknown::User => ("user", "the login"),
+        Unknown::ClientName => ("client_name", "the name of the client"),
+        Unknown::Server => ("server", "the server address, which --server gives"),
+        Unknown::Service => ("service", "the port"),
+        Unknown::Envelope => ("envelope", "the addresses as the client gave them"),
+        Unknown::Size => ("size", "the size"),
+        Unknown::Content => {
+            ("content", "what header checks, filters and sender authentication saw")
+        }
+        Unknown::DnsList => ("dns_list", "the answers of DNS lists"),
+        Unknown::Dns => ("dns", "the answers of the DNS"),
+        Unknown::History => ("history", "the state of rates, greylisting and reputations"),
+        Unknown::Callout => ("callout", "the answers to callouts"),
+        Unknown::PolicyService => ("policy_service", "the answers of policy services"),
+        Unknown::Trouble => {
+            ("trouble", "what would have happened without a failure or an operator")
+        }
+        Unknown::Secret => ("secret", "the secret of signed return paths"),
     }
 }

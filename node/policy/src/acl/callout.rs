@@ -2,6 +2,23 @@
 
 use std::time::Duration;
 
+use kdl::KdlEntry;
+use ppsw_mail::message::date::parse_exim_time;
+
+use crate::language::{compiler::Compiler, source::text};
+
+/// Options of a callout. Times are examples.
+const CALLOUT_WORDS: [&str; 8] = [
+    "use-sender",
+    "use-postmaster",
+    "defer-ok",
+    "no-cache",
+    "random",
+    "4m",
+    "connect=30s",
+    "maxwait=4m",
+];
+
 /// Default timeout for each command of a callout, as in Exim.
 const CALLOUT_TIME: Duration = Duration::from_secs(30);
 
@@ -48,4 +65,50 @@ pub enum ReversePath {
     Sender,
     /// The postmaster of `qualify_domain`.
     Postmaster,
+}
+
+/// Compiles the value of the option `callout`.
+pub(super) fn compile(
+    entry: &KdlEntry,
+    is_for_sender: bool,
+    compiler: &mut Compiler<'_>,
+) -> Option<CalloutOptions> {
+    let words = text(entry, "options of the callout", &mut compiler.errors)?;
+    let mut options = CalloutOptions::default();
+    for word in words.split_whitespace() {
+        callout_word(word, &mut options, entry.span(), compiler);
+    }
+    if is_for_sender && options.reverse_path == ReversePath::Sender {
+        let what = "sender callouts always use <>, because two servers could otherwise call each other in a loop";
+        compiler.errors.at(entry.span(), what);
+    }
+    Some(options)
+}
+
+/// Sets one option of a callout.
+fn callout_word(
+    word: &str,
+    options: &mut CalloutOptions,
+    span: miette::SourceSpan,
+    compiler: &mut Compiler<'_>,
+) {
+    let time = |text| parse_exim_time(text).filter(|time| !time.is_zero());
+    match (word, word.split_once('=')) {
+        ("use-sender", _) => options.reverse_path = ReversePath::Sender,
+        ("use-postmaster", _) => options.reverse_path = ReversePath::Postmaster,
+        ("defer-ok", _) => options.defer_ok = true,
+        ("no-cache", _) => options.no_cache = true,
+        ("random", _) => options.random = true,
+        (_, Some(("connect", text))) if time(text).is_some() => options.connect = time(text),
+        (_, Some(("maxwait", text))) if time(text).is_some() => options.maxwait = time(text),
+        (text, None) if time(text).is_some() => options.time = time(text).unwrap_or(options.time),
+        _ => compiler.errors.unknown(span, "option of a callout", word, CALLOUT_WORDS),
+    }
+}
+
+/// Names of the options of callouts.
+#[cfg(test)]
+pub(crate) fn callout_words() -> impl Iterator<Item = &'static str> {
+    let name = |word: &'static str| word.split('=').next().unwrap_or(word);
+    CALLOUT_WORDS.into_iter().map(name).filter(|word| parse_exim_time(word).is_none())
 }

@@ -1,4 +1,7 @@
-//! Conditions of rules: their types, and their compilation.
+//! Conditions of rules: their types, their declarations, and the keywords that compile to them.
+//!
+//! A new condition needs a variant, a declaration and a keyword here, and its evaluation and
+//! explanation in `evaluate/conditions.rs`. Everything else reads the declaration.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,8 +11,8 @@ use regex::Regex;
 
 use super::{
     access,
-    callout::{CalloutOptions, ReversePath},
-    check::{CHECKS, Check},
+    callout::{self, CalloutOptions},
+    check::Check,
     connection::Service,
     content::{self, Content},
     decision::Stage,
@@ -21,10 +24,11 @@ use crate::{
     clients::Reputation,
     language::{
         compiler::Compiler,
+        fact::{Fact, FactSet},
         filter::Filter,
         list::{Item, Kind, List, Matcher, NamePattern},
         source::{Setting, duration, flag, load, number, score, size, text},
-        template::{Scope, Template, is_name},
+        template::{Placeholder, Scope, Template, is_name},
     },
     limits,
     rate::Rate,
@@ -33,24 +37,14 @@ use crate::{
 /// A condition of a rule.
 #[derive(Debug)]
 pub(crate) enum Condition {
-    Hosts(List),
-    Senders(List),
-    SenderDomains(List),
-    /// The domain of the recipient is in the list.
-    Domains(List),
-    LocalParts(List),
+    /// The list contains this member of the session.
+    InList(Member, List),
     Service(Vec<Service>),
-    /// The authenticated user is in the list.
-    Authenticated(List),
-    /// An address in `From` is in the list.
-    Authors(List),
     /// There is one `From` field, and the authenticated user may use every address in it.
     AuthorIsUser,
     /// The authenticated user may use the envelope sender. That is always true of the null sender.
     SenderIsUser,
     Encrypted,
-    /// A name of the client's verified certificate is in the list.
-    Certificate(List),
     /// The auxiliary ACL with this index accepts.
     Acl(usize),
     /// The verification succeeds. With callout options, hosts are asked too, if the address can be
@@ -78,6 +72,8 @@ pub(crate) enum Condition {
     HasLines(Template),
     Variable {
         name: Box<str>,
+        /// The template that stands for this variable.
+        reference: Template,
         /// `None`: any value but the empty one matches.
         value: Option<Template>,
     },
@@ -86,8 +82,6 @@ pub(crate) enum Condition {
     ServerParameter(Box<str>),
     HeloIsAddress,
     HeloEquals(Template),
-    HeloMatches(Regex),
-    HeloDomains(List),
     /// The text matches the expression.
     Matches(Template, Regex),
     /// `DEFER_IF_PERMIT` will turn an acceptance into a deferral.
@@ -116,28 +110,145 @@ pub(crate) enum ScoreLimit {
     Text(Template),
 }
 
+/// What a list is searched for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Member {
+    /// The address and the verified name of the client.
+    Client,
+    Helo,
+    User,
+    /// Each name in the client's verified certificate.
+    Certificate,
+    Sender,
+    SenderDomain,
+    /// The domain of the recipient.
+    Domain,
+    /// The local part of the recipient.
+    LocalPart,
+    /// Each address in `From`.
+    Author,
+}
+
+impl Member {
+    pub(crate) const fn kind(self) -> Kind {
+        match self {
+            Self::Client => Kind::Hosts,
+            Self::Helo | Self::Certificate | Self::SenderDomain | Self::Domain => Kind::Domains,
+            Self::User | Self::LocalPart => Kind::LocalParts,
+            Self::Sender | Self::Author => Kind::Addresses,
+        }
+    }
+
+    pub(crate) fn facts(self) -> FactSet {
+        FactSet::of(match self {
+            Self::Client => &[Fact::Client, Fact::ClientName],
+            Self::Helo => &[Fact::Helo],
+            Self::User => &[Fact::User],
+            Self::Certificate => &[Fact::Certificate],
+            Self::Sender | Self::SenderDomain => &[Fact::Sender],
+            Self::Domain | Self::LocalPart => &[Fact::Recipient],
+            Self::Author => &[Fact::Content],
+        })
+    }
+}
+
+/// What a condition depends on.
+#[derive(Debug)]
+pub(crate) struct Declaration<'a> {
+    /// The facts that it reads by itself. It works in the stages that know all of them.
+    pub(crate) reads: FactSet,
+    /// Its templates, which read further facts and variables.
+    pub(crate) texts: Vec<&'a Template>,
+    pub(crate) nature: Nature,
+}
+
+/// How a condition gets its result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Nature {
+    /// It follows from the facts and the tables at once. Nobody is asked, and nothing is counted.
+    Plain,
+    /// It asks or counts something. A stranger who chooses one of its facts can get any result, and
+    /// otherwise it is false for strangers.
+    Asks,
+    /// Like `Asks`, but it is false without a login, whatever the other facts are.
+    NeedsLogin,
+    /// It combines other conditions or rules, which have their own declarations.
+    Combines,
+}
+
+impl Declaration<'_> {
+    /// Returns the facts of the condition together with those of its templates.
+    pub(crate) fn facts(&self) -> FactSet {
+        self.texts.iter().fold(self.reads, |facts, text| facts.union(text.facts()))
+    }
+}
+
 impl Condition {
-    /// Whether the condition can be evaluated at once: it asks nobody and counts nothing.
-    pub(crate) fn is_plain(&self) -> bool {
-        !matches!(
-            self,
-            Self::Any(_)
-                | Self::All(_)
-                | Self::Acl(_)
-                | Self::AuthorIsUser
-                | Self::SenderIsUser
-                | Self::Verify(..)
-                | Self::DnsLists(..)
-                | Self::QueueOver(_)
-                | Self::RateOver(..)
-                | Self::Reputation(_)
-                | Self::Greylist(_)
-                | Self::Checked(..)
-                | Self::Content(_)
-                | Self::Passes(_)
-                | Self::Malware(_)
-                | Self::ScoreOver(..)
-        )
+    /// Declares what the condition depends on. `named` are the named lists of the policy.
+    pub(crate) fn declaration<'a>(&'a self, named: &'a [List]) -> Declaration<'a> {
+        use Fact::{
+            Certificate, Client, Content, DnsList, Helo, History, Recipient, RecipientCount,
+            ReverseDns, Sender, Server, Size, Tls, User,
+        };
+        use Nature::{Asks, Combines, NeedsLogin, Plain};
+        let declare = |nature, reads: &[Fact], texts| Declaration {
+            reads: FactSet::of(reads),
+            texts,
+            nature,
+        };
+        match self {
+            Self::InList(member, list) => {
+                let items = list.all_items(named).into_iter();
+                let texts = items.filter_map(|item| item.matcher.template()).collect();
+                Declaration { reads: member.facts(), texts, nature: Plain }
+            }
+            Self::Matches(text, _) | Self::Lookup(text) | Self::HasLines(text) => {
+                declare(Plain, &[], vec![text])
+            }
+            Self::Variable { reference, value, .. } => {
+                declare(Plain, &[], [reference].into_iter().chain(value).collect())
+            }
+            Self::Service(_) | Self::ServerParameter(_) => declare(Plain, &[Server], vec![]),
+            Self::ClientParameter(_) => declare(Plain, &[Client], vec![]),
+            Self::Encrypted => declare(Plain, &[Tls], vec![]),
+            Self::HeloIsAddress => declare(Plain, &[Helo], vec![]),
+            Self::HeloEquals(name) => declare(Plain, &[Helo], vec![name]),
+            Self::BareRecipient => declare(Plain, &[Recipient], vec![]),
+            Self::SizeOver(_) => declare(Plain, &[Size], vec![]),
+            Self::RecipientsOver(_) => declare(Plain, &[RecipientCount], vec![]),
+            Self::LoadOver(_) => declare(Plain, &[History], vec![]),
+            Self::DeferralPending => declare(Plain, &[], vec![]),
+            Self::SenderIsUser => declare(NeedsLogin, &[User, Sender], vec![]),
+            Self::AuthorIsUser => declare(NeedsLogin, &[User, Content], vec![]),
+            Self::Verify(Verify::Sender, _) => declare(Asks, &[Sender], vec![]),
+            Self::Verify(Verify::Recipient, _) => declare(Asks, &[Recipient], vec![]),
+            Self::Verify(Verify::Helo, _) => declare(Asks, &[Helo], vec![]),
+            Self::Verify(Verify::ReverseHost, _) => declare(Asks, &[ReverseDns], vec![]),
+            Self::Verify(Verify::Certificate, _) => declare(Asks, &[Certificate], vec![]),
+            Self::DnsLists(lists, _) => {
+                let mut declaration = declare(Asks, &[DnsList], vec![]);
+                for list in lists {
+                    match &list.subject {
+                        dns_list::Subject::Client => {}
+                        dns_list::Subject::ReverseName => {
+                            declaration.reads = FactSet::of(&[DnsList, ReverseDns]);
+                        }
+                        dns_list::Subject::Text(text) => declaration.texts.push(text),
+                    }
+                }
+                declaration
+            }
+            Self::QueueOver(_) | Self::Reputation(_) => declare(Asks, &[History], vec![]),
+            Self::RateOver(_, key) => declare(Asks, &[History], vec![key]),
+            Self::Greylist(_) => declare(Asks, &[History, Recipient], vec![]),
+            Self::Checked(..)
+            | Self::Content(_)
+            | Self::Passes(_)
+            | Self::Malware(_)
+            | Self::ScoreOver(ScoreLimit::Fixed(_), _) => declare(Asks, &[Content], vec![]),
+            Self::ScoreOver(ScoreLimit::Text(limit), _) => declare(Asks, &[Content], vec![limit]),
+            Self::Any(_) | Self::All(_) | Self::Acl(_) => declare(Combines, &[], vec![]),
+        }
     }
 }
 
@@ -174,71 +285,67 @@ pub(crate) enum Verify {
     Certificate,
 }
 
-/// Names of all conditions.
-pub(crate) const CONDITIONS: [&str; 47] = [
-    "hosts",
-    "senders",
-    "sender-domains",
-    "domains",
-    "local-parts",
-    "bare-recipient",
-    "service",
-    "authenticated",
-    "authors",
-    "author-is-user",
-    "sender-is-user",
-    "encrypted",
-    "certificate",
-    "acl",
-    "verify",
-    "dnslists",
-    "queue-over",
-    "load-over",
-    "rate-over",
-    "reputation",
-    "greylist",
-    "size-over",
-    "recipients-over",
-    "lookup",
-    "matches",
-    "deferral-pending",
-    "has-lines",
-    "var",
-    "client-param",
-    "server-param",
-    "helo-is-address",
-    "helo-equals",
-    "helo-matches",
-    "helo-domains",
-    "spf",
-    "dkim",
-    "dmarc",
-    "header",
-    "single-header",
-    "attachments",
-    "broken-mime",
-    "passes",
-    "malware",
-    "score-over",
-    "any",
-    "all",
-    "not",
+/// Compiles the value of a keyword. It reports an error if it returns `None`.
+type Compile = fn(&Setting<'_>, &mut Compiler<'_>) -> Option<Test>;
+
+/// The keywords of conditions, with the options that they take.
+const KEYWORDS: &[(&str, &[&str], Compile)] = &[
+    ("hosts", &[], |s, c| in_list(Member::Client, s, c)),
+    ("senders", &[], |s, c| in_list(Member::Sender, s, c)),
+    ("sender-domains", &[], |s, c| in_list(Member::SenderDomain, s, c)),
+    ("domains", &[], |s, c| in_list(Member::Domain, s, c)),
+    ("local-parts", &[], |s, c| in_list(Member::LocalPart, s, c)),
+    ("authors", &[], |s, c| in_list(Member::Author, s, c)),
+    ("certificate", &[], |s, c| in_list(Member::Certificate, s, c)),
+    ("helo-domains", &[], |s, c| in_list(Member::Helo, s, c)),
+    ("authenticated", &[], authenticated),
+    ("matches", &[], content::matches),
+    ("helo-matches", &[], helo_matches),
+    ("lookup", &[], |s, c| with_template(Condition::Lookup, s, c)),
+    ("has-lines", &[], |s, c| with_template(Condition::HasLines, s, c)),
+    ("helo-equals", &[], |s, c| with_template(Condition::HeloEquals, s, c)),
+    ("var", &[], variable),
+    ("bare-recipient", &[], |s, c| boolean(Condition::BareRecipient, s, c)),
+    ("author-is-user", &[], |s, c| boolean(Condition::AuthorIsUser, s, c)),
+    ("sender-is-user", &[], |s, c| boolean(Condition::SenderIsUser, s, c)),
+    ("encrypted", &[], |s, c| boolean(Condition::Encrypted, s, c)),
+    ("deferral-pending", &[], |s, c| boolean(Condition::DeferralPending, s, c)),
+    ("helo-is-address", &[], |s, c| boolean(Condition::HeloIsAddress, s, c)),
+    ("client-param", &[], |s, c| parameter(Condition::ClientParameter, s, c)),
+    ("server-param", &[], |s, c| parameter(Condition::ServerParameter, s, c)),
+    ("service", &[], services),
+    ("acl", &[], call),
+    ("verify", &["callout"], verify),
+    ("dnslists", &["threshold"], dns_lists),
+    ("queue-over", &[], |s, c| count(Condition::QueueOver, s, c)),
+    ("recipients-over", &[], |s, c| count(Condition::RecipientsOver, s, c)),
+    ("load-over", &[], load_over),
+    ("size-over", &[], size_over),
+    ("rate-over", &["per"], rate_over),
+    ("reputation", &[], reputation),
+    ("greylist", &[], greylist),
+    ("spf", &[], |s, c| checked(Check::Spf, s, c)),
+    ("dkim", &[], |s, c| checked(Check::Dkim, s, c)),
+    ("dmarc", &[], |s, c| checked(Check::Dmarc, s, c)),
+    ("header", &[], content::compile),
+    ("single-header", &[], content::compile),
+    ("attachments", &[], content::compile),
+    ("broken-mime", &[], content::compile),
+    ("passes", &[], passes),
+    ("malware", &[], malware),
+    ("score-over", &[], score_over),
 ];
+
+/// The keywords that take a block of conditions.
+const GROUPS: [&str; 3] = ["any", "all", "not"];
+
+/// Returns the keywords of all conditions.
+pub(crate) fn keywords() -> impl Iterator<Item = &'static str> {
+    KEYWORDS.iter().map(|(name, ..)| *name).chain(GROUPS)
+}
 
 /// Longest time that a delivery may have to wait. Some servers try again only after hours.
 const GREYLIST_TIME_MAX: Duration = Duration::from_secs(86_400);
-
-/// Options of a callout. Times are examples.
-const CALLOUT_WORDS: [&str; 8] = [
-    "use-sender",
-    "use-postmaster",
-    "defer-ok",
-    "no-cache",
-    "random",
-    "4m",
-    "connect=30s",
-    "maxwait=4m",
-];
 
 const VERIFY: [(&str, Verify); 5] = [
     ("sender", Verify::Sender),
@@ -255,174 +362,32 @@ pub(crate) fn compile(
     depth: usize,
     compiler: &mut Compiler<'_>,
 ) -> Option<Test> {
-    let mut test = test(setting, stage, depth, compiler)?;
+    let mut test = match KEYWORDS.iter().find(|(name, ..)| *name == setting.name) {
+        Some((_, options, compile)) => {
+            setting.only(options, &mut compiler.errors);
+            compile(setting, compiler)?
+        }
+        None if GROUPS.contains(&setting.name) => group(setting, stage, depth, compiler)?,
+        None => {
+            let known = words().chain(access::source::WORDS);
+            compiler.errors.unknown(setting.span, "condition or modifier", setting.name, known);
+            return None;
+        }
+    };
+    if let Some(fact) = stage.and_then(|stage| missing_fact(&test.condition, stage)) {
+        let what =
+            format!("{:?} needs {}, which this stage does not have", setting.name, fact.noun());
+        compiler.errors.at(setting.span, what);
+    }
     test.text = setting.place(&compiler.errors).text;
     Some(test)
 }
 
-fn test(
-    setting: &Setting<'_>,
-    stage: Option<Stage>,
-    depth: usize,
-    compiler: &mut Compiler<'_>,
-) -> Option<Test> {
-    if !CONDITIONS.contains(&setting.name) {
-        let known = words().chain(access::source::WORDS);
-        compiler.errors.unknown(setting.span, "condition or modifier", setting.name, known);
-        return None;
-    }
-    check_stage(setting, stage, compiler);
-    match setting.name {
-        "any" | "all" | "not" => return group(setting, stage, depth, compiler),
-        "verify" => return verify(setting, stage, compiler),
-        "rate-over" => return rate_over(setting, compiler),
-        "dnslists" => {
-            let (lists, threshold) = dns_list::compile(setting, compiler)?;
-            return Some(Test::new(false, Condition::DnsLists(lists, threshold)));
-        }
-        _ => setting.only(&[], &mut compiler.errors),
-    }
-    let plain = |condition| Some(Test::new(false, condition));
-    let mut list = |kind| compiler.list_of(kind, setting);
-    match setting.name {
-        "hosts" => plain(Condition::Hosts(list(Kind::Hosts))),
-        "senders" => plain(Condition::Senders(list(Kind::Addresses))),
-        "sender-domains" => plain(Condition::SenderDomains(list(Kind::Domains))),
-        "domains" => plain(Condition::Domains(list(Kind::Domains))),
-        "local-parts" => plain(Condition::LocalParts(list(Kind::LocalParts))),
-        "certificate" => plain(Condition::Certificate(list(Kind::Domains))),
-        "helo-domains" => plain(Condition::HeloDomains(list(Kind::Domains))),
-        "authenticated" => authenticated(setting, compiler),
-        "authors" => plain(Condition::Authors(list(Kind::Addresses))),
-        "encrypted" | "helo-is-address" | "author-is-user" | "sender-is-user" => {
-            let negated = !setting.flag(&mut compiler.errors);
-            let condition = match setting.name {
-                "encrypted" => Condition::Encrypted,
-                "author-is-user" => Condition::AuthorIsUser,
-                "sender-is-user" => Condition::SenderIsUser,
-                _ => Condition::HeloIsAddress,
-            };
-            Some(Test::new(negated, condition))
-        }
-        "bare-recipient" => {
-            Some(Test::new(!setting.flag(&mut compiler.errors), Condition::BareRecipient))
-        }
-        "deferral-pending" => {
-            Some(Test::new(!setting.flag(&mut compiler.errors), Condition::DeferralPending))
-        }
-        "matches" => content::matches(setting, compiler),
-        "var" => variable(setting, compiler),
-        "size-over" => {
-            let entry = setting.value("a size", &mut compiler.errors)?;
-            size(entry, &mut compiler.errors).map(Condition::SizeOver).and_then(plain)
-        }
-        "greylist" => {
-            let entry = setting.value("a time like \"5m\"", &mut compiler.errors)?;
-            let time = duration(entry, &mut compiler.errors)?;
-            if time.is_zero() || time > GREYLIST_TIME_MAX {
-                compiler.errors.at(setting.span, "expected a time up to 1d, such as \"5m\"");
-            }
-            plain(Condition::Greylist(time))
-        }
-        "header" | "single-header" | "attachments" | "broken-mime" => {
-            content::compile(setting, compiler)
-        }
-        "malware" => {
-            let negated = !setting.flag(&mut compiler.errors);
-            let filters = filter::of_kind(setting, true, compiler)?;
-            Some(Test::new(negated, Condition::Malware(filters)))
-        }
-        "score-over" => {
-            let entry = setting.value("a score", &mut compiler.errors)?;
-            let score = match entry.value().as_string().filter(|text| text.contains('{')) {
-                Some(text) => {
-                    ScoreLimit::Text(compiler.template(entry.span(), text, Scope::Rule)?)
-                }
-                None => ScoreLimit::Fixed(score(entry, &mut compiler.errors)?),
-            };
-            let filters = filter::of_kind(setting, false, compiler)?;
-            plain(Condition::ScoreOver(score, filters))
-        }
-        "load-over" => {
-            let entry = setting.value("a load average", &mut compiler.errors)?;
-            load(entry, &mut compiler.errors).map(Condition::LoadOver).and_then(plain)
-        }
-        "queue-over" | "recipients-over" => {
-            let entry = setting.value("a number", &mut compiler.errors)?;
-            let n = number(entry, u64::from(u32::MAX), &mut compiler.errors)?;
-            plain(match setting.name {
-                "queue-over" => Condition::QueueOver(n),
-                _ => Condition::RecipientsOver(n),
-            })
-        }
-        _ => with_text(setting, compiler),
-    }
-}
-
-/// Compiles conditions that take one text, which may begin with `!`.
-fn with_text(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
-    let whole = setting.text("a text", &mut compiler.errors)?;
-    let (negated, word) =
-        if setting.name == "helo-matches" { (false, whole) } else { opposite(whole) };
-    let template = |compiler: &mut Compiler<'_>| compiler.template(setting.span, word, Scope::Rule);
-    let condition = match setting.name {
-        "service" => Condition::Service(services(setting, word, compiler)?),
-        "spf" | "dkim" | "dmarc" => checked(setting, word, compiler)?,
-        "reputation" => {
-            Condition::Reputation(results(setting, word, &Reputation::WORDS, compiler)?)
-        }
-        "passes" => Condition::Passes(filter::named(setting, word, compiler)?),
-        "acl" => match compiler.acl_names.get(word) {
-            Some(index) => Condition::Acl(*index),
-            None => {
-                let known: Vec<&str> = compiler.acl_names.keys().map(String::as_str).collect();
-                compiler.errors.unknown(setting.span, "acl", word, known);
-                return None;
-            }
-        },
-        "lookup" => Condition::Lookup(template(compiler)?),
-        "has-lines" => Condition::HasLines(template(compiler)?),
-        "helo-equals" => Condition::HeloEquals(template(compiler)?),
-        "client-param" => Condition::ClientParameter(word.into()),
-        "server-param" => Condition::ServerParameter(word.into()),
-        _ => Condition::HeloMatches(content::regex(setting.span, word, compiler)?),
-    };
-    Some(Test::new(negated, condition))
-}
-
-/// Reports a condition on an address in a stage that has no such address.
-fn check_stage(setting: &Setting<'_>, stage: Option<Stage>, compiler: &mut Compiler<'_>) {
-    let Some(stage) = stage else { return };
-    let value = setting.values.first().and_then(|entry| entry.value().as_string());
-    let value = value.map(|value| opposite(value).1);
-    let needs = match (setting.name, value) {
-        ("domains" | "local-parts" | "bare-recipient", _) | ("verify", Some("recipient")) => {
-            Stage::Rcpt
-        }
-        ("senders" | "sender-domains" | "sender-is-user" | "size-over", _)
-        | ("verify", Some("sender")) => Stage::Mail,
-        ("recipients-over" | "greylist", _) => Stage::Rcpt,
-        (
-            "spf" | "dkim" | "dmarc" | "header" | "single-header" | "attachments" | "broken-mime"
-            | "passes" | "malware" | "score-over" | "authors" | "author-is-user",
-            _,
-        ) => Stage::Data,
-        _ => return,
-    };
-    let known = match needs {
-        Stage::Rcpt if setting.name == "recipients-over" => stage >= Stage::Rcpt,
-        Stage::Rcpt | Stage::Data => stage == needs,
-        _ => (Stage::Mail..=Stage::Data).contains(&stage),
-    };
-    if !known {
-        let whose = match needs {
-            Stage::Rcpt => "a recipient",
-            Stage::Data => "a message",
-            _ => "a sender",
-        };
-        let what = format!("{:?} needs {whose}, which this stage does not have", setting.name);
-        compiler.errors.at(setting.span, what);
-    }
+/// Returns a fact of the envelope or the message that a condition reads and a stage lacks. Other
+/// missing facts only cause [warnings](super::stage_check), because released versions accepted them.
+fn missing_fact(condition: &Condition, stage: Stage) -> Option<Fact> {
+    let reads = condition.declaration(&[]).reads;
+    reads.iter().find(|fact| *fact.stages().start() >= Stage::Mail && !fact.is_known_in(stage))
 }
 
 fn group(
@@ -448,10 +413,120 @@ fn group(
     })
 }
 
+fn in_list(member: Member, setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let list = compiler.list_of(member.kind(), setting);
+    Some(Test::new(false, Condition::InList(member, list)))
+}
+
+fn boolean(
+    condition: Condition,
+    setting: &Setting<'_>,
+    compiler: &mut Compiler<'_>,
+) -> Option<Test> {
+    Some(Test::new(!setting.flag(&mut compiler.errors), condition))
+}
+
+/// Returns the text of a setting, and whether a `!` negates it.
+fn negatable<'a>(setting: &Setting<'a>, compiler: &mut Compiler<'_>) -> Option<(bool, &'a str)> {
+    setting.text("a text", &mut compiler.errors).map(opposite)
+}
+
+fn with_template(
+    condition: fn(Template) -> Condition,
+    setting: &Setting<'_>,
+    compiler: &mut Compiler<'_>,
+) -> Option<Test> {
+    let (negated, text) = negatable(setting, compiler)?;
+    let template = compiler.template(setting.span, text, Scope::Rule)?;
+    Some(Test::new(negated, condition(template)))
+}
+
+fn parameter(
+    condition: fn(Box<str>) -> Condition,
+    setting: &Setting<'_>,
+    compiler: &mut Compiler<'_>,
+) -> Option<Test> {
+    let (negated, name) = negatable(setting, compiler)?;
+    Some(Test::new(negated, condition(name.into())))
+}
+
+fn count(
+    condition: fn(u64) -> Condition,
+    setting: &Setting<'_>,
+    compiler: &mut Compiler<'_>,
+) -> Option<Test> {
+    let entry = setting.value("a number", &mut compiler.errors)?;
+    let limit = number(entry, u64::from(u32::MAX), &mut compiler.errors)?;
+    Some(Test::new(false, condition(limit)))
+}
+
+fn helo_matches(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let pattern = setting.text("a text", &mut compiler.errors)?;
+    let regex = content::regex(setting.span, pattern, compiler)?;
+    Some(Test::new(false, Condition::Matches(Placeholder::Helo.into(), regex)))
+}
+
+fn call(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let (negated, name) = negatable(setting, compiler)?;
+    let Some(index) = compiler.acl_names.get(name) else {
+        let known: Vec<&str> = compiler.acl_names.keys().map(String::as_str).collect();
+        compiler.errors.unknown(setting.span, "acl", name, known);
+        return None;
+    };
+    Some(Test::new(negated, Condition::Acl(*index)))
+}
+
+fn dns_lists(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let (lists, threshold) = dns_list::compile(setting, compiler)?;
+    Some(Test::new(false, Condition::DnsLists(lists, threshold)))
+}
+
+fn load_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let entry = setting.value("a load average", &mut compiler.errors)?;
+    let limit = load(entry, &mut compiler.errors)?;
+    Some(Test::new(false, Condition::LoadOver(limit)))
+}
+
+fn size_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let entry = setting.value("a size", &mut compiler.errors)?;
+    let limit = size(entry, &mut compiler.errors)?;
+    Some(Test::new(false, Condition::SizeOver(limit)))
+}
+
+fn greylist(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let entry = setting.value("a time like \"5m\"", &mut compiler.errors)?;
+    let time = duration(entry, &mut compiler.errors)?;
+    if time.is_zero() || time > GREYLIST_TIME_MAX {
+        compiler.errors.at(setting.span, "expected a time up to 1d, such as \"5m\"");
+    }
+    Some(Test::new(false, Condition::Greylist(time)))
+}
+
+fn passes(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let (negated, names) = negatable(setting, compiler)?;
+    let filters = filter::named(setting, names, compiler)?;
+    Some(Test::new(negated, Condition::Passes(filters)))
+}
+
+fn malware(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let negated = !setting.flag(&mut compiler.errors);
+    let filters = filter::of_kind(setting, true, compiler)?;
+    Some(Test::new(negated, Condition::Malware(filters)))
+}
+
+fn score_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let entry = setting.value("a score", &mut compiler.errors)?;
+    let limit = match entry.value().as_string().filter(|text| text.contains('{')) {
+        Some(text) => ScoreLimit::Text(compiler.template(entry.span(), text, Scope::Rule)?),
+        None => ScoreLimit::Fixed(score(entry, &mut compiler.errors)?),
+    };
+    let filters = filter::of_kind(setting, false, compiler)?;
+    Some(Test::new(false, Condition::ScoreOver(limit, filters)))
+}
+
 /// Compiles `rate-over="100/1h" per="{user}"`. Without `per`, the rate applies to each client
 /// address.
 fn rate_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
-    setting.only(&["per"], &mut compiler.errors);
     let text = setting.text("a rate like \"100/1h\"", &mut compiler.errors)?;
     let Some(rate) = Rate::parse(text, parse_exim_time) else {
         compiler.errors.at(setting.span, "expected a rate like \"100/1h\"");
@@ -467,57 +542,21 @@ fn rate_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test>
     Some(Test::new(false, Condition::RateOver(rate, key)))
 }
 
-fn verify(
-    setting: &Setting<'_>,
-    stage: Option<Stage>,
-    compiler: &mut Compiler<'_>,
-) -> Option<Test> {
-    setting.only(&["callout"], &mut compiler.errors);
-    check_stage(setting, stage, compiler);
+fn verify(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let word = setting.text("what to verify", &mut compiler.errors)?;
     let (negated, word) = opposite(word);
     let Some((_, verify)) = VERIFY.iter().find(|(name, _)| *name == word) else {
         compiler.errors.unknown(setting.span, "verification", word, VERIFY.map(|(n, _)| n));
         return None;
     };
-    let mut callout = None;
+    let mut options = None;
     if let Some(entry) = setting.option("callout") {
         if !matches!(verify, Verify::Sender | Verify::Recipient) {
             compiler.errors.at(entry.span(), "callouts apply only to a sender or a recipient");
         }
-        let words = text(entry, "options of the callout", &mut compiler.errors)?;
-        let mut options = CalloutOptions::default();
-        for word in words.split_whitespace() {
-            callout_word(word, &mut options, entry.span(), compiler);
-        }
-        if *verify == Verify::Sender && options.reverse_path == ReversePath::Sender {
-            let what = "sender callouts always use <>, because two servers could otherwise call each other in a loop";
-            compiler.errors.at(entry.span(), what);
-        }
-        callout = Some(options);
+        options = Some(callout::compile(entry, *verify == Verify::Sender, compiler)?);
     }
-    Some(Test::new(negated, Condition::Verify(*verify, callout)))
-}
-
-/// Sets one option of a callout.
-fn callout_word(
-    word: &str,
-    options: &mut CalloutOptions,
-    span: miette::SourceSpan,
-    compiler: &mut Compiler<'_>,
-) {
-    let time = |text| parse_exim_time(text).filter(|time| !time.is_zero());
-    match (word, word.split_once('=')) {
-        ("use-sender", _) => options.reverse_path = ReversePath::Sender,
-        ("use-postmaster", _) => options.reverse_path = ReversePath::Postmaster,
-        ("defer-ok", _) => options.defer_ok = true,
-        ("no-cache", _) => options.no_cache = true,
-        ("random", _) => options.random = true,
-        (_, Some(("connect", text))) if time(text).is_some() => options.connect = time(text),
-        (_, Some(("maxwait", text))) if time(text).is_some() => options.maxwait = time(text),
-        (text, None) if time(text).is_some() => options.time = time(text).unwrap_or(options.time),
-        _ => compiler.errors.unknown(span, "option of a callout", word, CALLOUT_WORDS),
-    }
+    Some(Test::new(negated, Condition::Verify(*verify, options)))
 }
 
 fn authenticated(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
@@ -525,50 +564,45 @@ fn authenticated(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<T
         && entry.value().is_bool()
     {
         let negated = !flag(entry, &mut compiler.errors);
-        return Some(Test::new(negated, Condition::Authenticated(any_user())));
+        return Some(Test::new(negated, any_user()));
     }
     match setting.text("users, \"*\" for any", &mut compiler.errors)? {
         // Compile this as a negated condition. A list with the item `!*` would be empty and never
         // match.
-        "!*" => Some(Test::new(true, Condition::Authenticated(any_user()))),
-        _ => {
-            let list = compiler.list_of(Kind::LocalParts, setting);
-            Some(Test::new(false, Condition::Authenticated(list)))
-        }
+        "!*" => Some(Test::new(true, any_user())),
+        _ => in_list(Member::User, setting, compiler),
     }
 }
 
-fn any_user() -> List {
-    List { items: vec![Item::new("*", Matcher::Glob(NamePattern::new("*")))] }
+fn any_user() -> Condition {
+    let anybody = Item::new("*", Matcher::Glob(NamePattern::new("*")));
+    Condition::InList(Member::User, List { items: vec![anybody] })
 }
 
-fn services(
-    setting: &Setting<'_>,
-    words: &str,
-    compiler: &mut Compiler<'_>,
-) -> Option<Vec<Service>> {
+fn services(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let (negated, words) = negatable(setting, compiler)?;
     let mut found = Vec::new();
     for word in words.split_whitespace() {
-        match Service::WORDS.iter().find(|(name, _)| *name == word) {
-            Some((_, service)) => found.push(*service),
-            None => {
-                compiler.errors.unknown(
-                    setting.span,
-                    "service",
-                    word,
-                    Service::WORDS.map(|(n, _)| n),
-                );
-                return None;
-            }
-        }
+        let Some((_, service)) = Service::WORDS.iter().find(|(name, _)| *name == word) else {
+            compiler.errors.unknown(setting.span, "service", word, Service::WORDS.map(|(n, _)| n));
+            return None;
+        };
+        found.push(*service);
     }
-    Some(found)
+    Some(Test::new(negated, Condition::Service(found)))
+}
+
+fn reputation(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let (negated, words) = negatable(setting, compiler)?;
+    let wanted = results(setting, words, &Reputation::WORDS, compiler)?;
+    Some(Test::new(negated, Condition::Reputation(wanted)))
 }
 
 /// Compiles results such as `dmarc="reject quarantine"`.
-fn checked(setting: &Setting<'_>, words: &str, compiler: &mut Compiler<'_>) -> Option<Condition> {
-    let (_, check) = CHECKS.into_iter().find(|(name, _)| *name == setting.name)?;
-    results(setting, words, check.words(), compiler).map(|found| Condition::Checked(check, found))
+fn checked(check: Check, setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let (negated, words) = negatable(setting, compiler)?;
+    let wanted = results(setting, words, check.words(), compiler)?;
+    Some(Test::new(negated, Condition::Checked(check, wanted)))
 }
 
 fn results(
@@ -614,20 +648,16 @@ fn variable(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> 
         }
         None => None,
     };
-    Some(Test::new(negated, Condition::Variable { name: name.into(), value }))
+    Some(Test::new(
+        negated,
+        Condition::Variable { name: name.into(), reference: Template::of_variable(name), value },
+    ))
 }
 
 /// The words that `verify` accepts.
 #[cfg(test)]
 pub(crate) fn verify_words() -> impl Iterator<Item = &'static str> {
     VERIFY.into_iter().map(|(word, _)| word)
-}
-
-/// Names of the options of callouts.
-#[cfg(test)]
-pub(crate) fn callout_words() -> impl Iterator<Item = &'static str> {
-    let name = |word: &'static str| word.split('=').next().unwrap_or(word);
-    CALLOUT_WORDS.into_iter().map(name).filter(|word| parse_exim_time(word).is_none())
 }
 
 /// Collects the indexes of the ACLs that a condition calls.

@@ -114,7 +114,6 @@ pub(crate) fn compile(
     setting: &Setting<'_>,
     compiler: &mut Compiler<'_>,
 ) -> Option<(Vec<DnsList>, i32)> {
-    setting.only(&["threshold"], &mut compiler.errors);
     let mut threshold = 1;
     if let Some(entry) = setting.option("threshold") {
         threshold = entry.value().as_integer().and_then(|n| i32::try_from(n).ok()).unwrap_or(0);

@@ -7,6 +7,7 @@ mod authors;
 mod calls;
 mod client_name;
 mod clients;
+mod conditions;
 mod delegation;
 mod expect;
 mod header_checks;
@@ -36,7 +37,6 @@ use ppsw_mail::{
 };
 
 use super::{
-    condition::{Condition, Verify},
     connection::{Connection, Transaction},
     context::Context,
     decision::{Decision, Edit, Stage, Submission, Verdict},
@@ -46,12 +46,11 @@ use super::{
     settings::Settings,
 };
 use crate::{
-    clients::ClientEvent,
     language::{
         definitions::Definitions,
         list::{List, Subject, World},
         personality::Personality,
-        template::{Facts, Placeholder, found},
+        template::{Facts, Placeholder},
     },
     tables::Tables,
 };
@@ -102,7 +101,7 @@ impl<'a> Acls<'a> {
 }
 
 /// One run of the rules of a stage.
-struct Evaluation<'a> {
+pub(super) struct Evaluation<'a> {
     acls: Acls<'a>,
     personality: &'a Personality,
     stage: Stage,
@@ -215,7 +214,7 @@ fn refused() -> Decision {
 }
 
 impl<'a> Evaluation<'a> {
-    fn new(
+    pub(super) fn new(
         acls: Acls<'a>,
         personality: &'a Personality,
         stage: Stage,
@@ -285,7 +284,7 @@ impl Evaluation<'_> {
                 Step::Test(test)
                     if self.notes.is_none()
                         && !self.lacks_name()
-                        && test.condition.is_plain()
+                        && test.is_plain
                         && self.guessed_fact(test).is_none() =>
                 {
                     truth = Truth::of(self.plain(&test.condition) != test.negated);
@@ -414,175 +413,6 @@ impl Evaluation<'_> {
             truth
         }
         .boxed()
-    }
-
-    async fn condition(&mut self, condition: &Condition) -> Truth {
-        match condition {
-            Condition::RateOver(..) | Condition::Greylist(_) if self.context.is_simulation => {
-                Truth::No
-            }
-            Condition::Verify(Verify::Sender | Verify::Helo | Verify::ReverseHost, _)
-                if self.context.is_simulation =>
-            {
-                Truth::Yes
-            }
-            Condition::QueueOver(_) if self.context.is_simulation => Truth::No,
-            Condition::Hosts(list) if self.lacks_name() => {
-                Box::pin(self.hosts_without_name(list)).await
-            }
-            Condition::Lookup(text) | Condition::HasLines(text) | Condition::Matches(text, _)
-                if self.lacks_name() && text.uses(Placeholder::ClientName) =>
-            {
-                Box::pin(self.text_without_name(condition)).await
-            }
-            Condition::Variable { name, .. }
-                if self.lacks_name() && self.connection.variables_without_name.contains(name) =>
-            {
-                Box::pin(self.text_without_name(condition)).await
-            }
-            // Boxed, so that this rare case does not enlarge the future of every condition.
-            Condition::AuthorIsUser => Box::pin(self.author_is_user()).await,
-            Condition::SenderIsUser => Box::pin(self.sender_is_user()).await,
-            Condition::Any(tests) => self.group(tests, Truth::Yes).await,
-            Condition::All(tests) => self.group(tests, Truth::No).await,
-            Condition::Acl(index) => self.acl(*index).await,
-            Condition::Verify(verify, callout) => {
-                let (truth, by_host) = self.verify(*verify, callout.as_ref()).await;
-                self.codes = self.codes_of(*verify, callout.is_some(), truth, by_host).await;
-                truth
-            }
-            Condition::DnsLists(lists, threshold) => {
-                let truth = self.dns_lists(lists, *threshold).await;
-                if truth == Truth::Yes {
-                    self.codes = Codes::default();
-                }
-                truth
-            }
-            Condition::QueueOver(n) => {
-                let facts = &self.context.facts;
-                let waiting =
-                    self.connection.queue_length.get_or_insert_with(|| facts.queue_length());
-                Truth::of(*waiting > *n)
-            }
-            Condition::RateOver(rate, key) => self.rate_over(*rate, key).await,
-            Condition::Reputation(words) => {
-                let (reputation, why) = self.reputation();
-                self.reason = Some(why);
-                Truth::of(words.contains(&reputation.word()))
-            }
-            Condition::Greylist(time) => self.greylist(*time),
-            Condition::Checked(check, words) => self.checked(*check, words).await,
-            Condition::Content(content) => self.contains(content),
-            Condition::Passes(filters) => self.passes(filters).await,
-            Condition::Malware(filters) => {
-                self.has(filters, |filter_result| filter_result.malware).await
-            }
-            Condition::ScoreOver(score, filters) => {
-                let Some(score) = self.score_limit(score) else { return Truth::No };
-                let truth =
-                    self.has(filters, |filter_result| filter_result.score > Some(score)).await;
-                if truth == Truth::Yes {
-                    self.decision.bad_mail.get_or_insert(ClientEvent::Spam);
-                }
-                truth
-            }
-            plain => Truth::of(self.plain(plain)),
-        }
-    }
-
-    /// Evaluates conditions until one has the result `decisive`.
-    async fn group(&mut self, tests: &[Test], decisive: Truth) -> Truth {
-        let mut result = decisive.opposite();
-        for test in tests {
-            let truth = self.test(test).await;
-            if truth == decisive || truth == Truth::Later {
-                return truth;
-            }
-            if truth == Truth::NeedsName {
-                result = truth;
-            }
-        }
-        result
-    }
-
-    /// Evaluates a condition that asks nobody and counts nothing.
-    fn plain(&self, condition: &Condition) -> bool {
-        let connection = &*self.connection;
-        let helo = connection.helo.as_deref().unwrap_or("");
-        match condition {
-            Condition::Hosts(list) => self.holds(list, self.host()),
-            Condition::Senders(list) => {
-                self.holds(list, Subject::Address(&self.transaction.sender))
-            }
-            Condition::SenderDomains(list) => {
-                self.holds(list, Subject::Domain(AddrSpec::new(&self.transaction.sender).domain()))
-            }
-            Condition::Domains(list) => self
-                .recipient()
-                .is_some_and(|(_, domain)| self.holds(list, Subject::Domain(domain))),
-            Condition::LocalParts(list) => self
-                .recipient()
-                .is_some_and(|(local, _)| self.holds(list, Subject::LocalPart(local))),
-            Condition::Service(services) => services.contains(&connection.service),
-            Condition::Authenticated(list) => connection
-                .authenticated
-                .as_deref()
-                .is_some_and(|user| self.holds(list, Subject::LocalPart(user))),
-            Condition::Authors(list) => {
-                let mut authors = self.transaction.authors.addresses().iter();
-                authors.any(|author| self.holds(list, Subject::Address(author)))
-            }
-            Condition::Encrypted => connection.tls.is_some(),
-            Condition::Certificate(list) => connection.verified_certificate().is_some_and(|own| {
-                own.names.iter().any(|name| self.holds(list, Subject::Domain(name)))
-            }),
-            Condition::LoadOver(n) => self.context.facts.load().is_some_and(|load| load > *n),
-            Condition::SizeOver(n) => self
-                .transaction
-                .size
-                .or(self.transaction.size_declared)
-                .is_some_and(|size| size > *n),
-            Condition::RecipientsOver(n) => self.transaction.recipients_accepted as u64 > *n,
-            Condition::Lookup(template) => template.fill(self).is_some_and(|text| found(&text)),
-            Condition::HasLines(name) => name.fill(self).is_some_and(|name| {
-                self.acls.definitions.tables.lines(&name).is_some_and(|lines| !lines.is_empty())
-            }),
-            Condition::Variable { name, value } => {
-                let known = connection.variables.get(&**name).map_or("", String::as_str);
-                match value {
-                    Some(value) => value.fill_reply(self) == known,
-                    None => !known.is_empty(),
-                }
-            }
-            Condition::ClientParameter(name) => self.parameter_of(connection.client.ip(), name),
-            Condition::ServerParameter(name) => self.parameter_of(connection.server.ip(), name),
-            Condition::HeloIsAddress => helo.parse::<IpAddr>().is_ok(),
-            Condition::HeloEquals(template) => template
-                .fill(self)
-                .is_some_and(|text| !text.is_empty() && text.eq_ignore_ascii_case(helo)),
-            Condition::HeloMatches(regex) => regex.is_match(helo),
-            Condition::HeloDomains(list) => self.holds(list, Subject::Domain(helo)),
-            Condition::Matches(text, regex) => text.fill(self).is_some_and(|t| regex.is_match(&t)),
-            Condition::BareRecipient => self.transaction.recipient_was_bare,
-            Condition::DeferralPending => self.checking.if_permit.is_some(),
-            // `condition` handles these.
-            Condition::Any(_)
-            | Condition::All(_)
-            | Condition::Acl(_)
-            | Condition::AuthorIsUser
-            | Condition::SenderIsUser
-            | Condition::Verify(..)
-            | Condition::DnsLists(..)
-            | Condition::QueueOver(_)
-            | Condition::RateOver(..)
-            | Condition::Reputation(_)
-            | Condition::Greylist(_)
-            | Condition::Checked(..)
-            | Condition::Content(_)
-            | Condition::Passes(_)
-            | Condition::Malware(_)
-            | Condition::ScoreOver(..) => false,
-        }
     }
 
     fn host(&self) -> Subject<'_> {

@@ -10,9 +10,9 @@ use ppsw_base::MutexExt as _;
 /// Guesses in one evaluation that can be changed. Later ones keep their defaults.
 const GUESSES_MAX: usize = 64;
 
-/// Something that rules can depend on, and that a log may not show.
+/// Something that rules can depend on, but that a log may not show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fact {
+pub enum Unknown {
     Helo,
     Tls,
     User,
@@ -37,19 +37,19 @@ pub enum Fact {
     Secret,
 }
 
-/// A set of facts.
+/// A set of unknowns.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Facts(u32);
+pub struct Unknowns(u32);
 
-impl Facts {
+impl Unknowns {
     #[must_use]
-    pub fn of(facts: &[Fact]) -> Self {
+    pub fn of(facts: &[Unknown]) -> Self {
         facts.iter().fold(Self::default(), |all, fact| all.with(*fact, true))
     }
 
     /// Adds a fact if `wanted` is true.
     #[must_use]
-    pub fn with(self, fact: Fact, wanted: bool) -> Self {
+    pub fn with(self, fact: Unknown, wanted: bool) -> Self {
         Self(self.0 | u32::from(wanted) << fact as u32)
     }
 
@@ -59,7 +59,7 @@ impl Facts {
     }
 
     #[must_use]
-    pub fn has(self, fact: Fact) -> bool {
+    pub fn has(self, fact: Unknown) -> bool {
         self.0 & 1 << fact as u32 != 0
     }
 }
@@ -70,16 +70,16 @@ pub struct Guesses(Mutex<Search>);
 
 #[derive(Debug, Default)]
 struct Search {
-    unknown: Facts,
+    unknown: Unknowns,
     /// The questions of this evaluation in their order, each with a number for its subject.
-    asked: Vec<(Fact, usize)>,
+    asked: Vec<(Unknown, usize)>,
     /// Which of them do not get the default.
     changed: Vec<bool>,
 }
 
 impl Guesses {
     /// Begins a search. The next evaluation gets all defaults.
-    pub fn begin(&self, unknown: Facts) {
+    pub fn begin(&self, unknown: Unknowns) {
         *self.0.locked() = Search { unknown, ..Search::default() };
     }
 
@@ -97,7 +97,7 @@ impl Guesses {
 
     /// Returns the facts that did not have their defaults in the last evaluation.
     #[must_use]
-    pub fn changed(&self) -> Vec<Fact> {
+    pub fn changed(&self) -> Vec<Unknown> {
         let search = self.0.locked();
         let all = search.asked.iter().zip(&search.changed);
         all.filter(|(_, changed)| **changed).map(|((fact, _), _)| *fact).collect()
@@ -108,17 +108,17 @@ impl Guesses {
     pub fn facts_asked(&self) -> u32 {
         let search = self.0.locked();
         let all =
-            search.asked.iter().fold(Facts::default(), |all, (fact, _)| all.with(*fact, true));
+            search.asked.iter().fold(Unknowns::default(), |all, (fact, _)| all.with(*fact, true));
         all.0.count_ones()
     }
 
-    pub(crate) fn is_unknown(&self, fact: Fact) -> bool {
+    pub(crate) fn is_unknown(&self, fact: Unknown) -> bool {
         self.0.locked().unknown.has(fact)
     }
 
     /// Whether the opposite of the default holds. The same subject gets the same answer throughout
     /// an evaluation.
-    pub(crate) fn differs(&self, fact: Fact, subject: usize) -> bool {
+    pub(crate) fn differs(&self, fact: Unknown, subject: usize) -> bool {
         let mut search = self.0.locked();
         let known = search.asked.iter().position(|asked| *asked == (fact, subject));
         let at = known.unwrap_or(search.asked.len());
@@ -132,7 +132,12 @@ impl Guesses {
     }
 
     /// Chooses one of several possibilities. The first is the default.
-    pub(crate) fn choose<'a, T>(&self, fact: Fact, subject: usize, all: &'a [T]) -> Option<&'a T> {
+    pub(crate) fn choose<'a, T>(
+        &self,
+        fact: Unknown,
+        subject: usize,
+        all: &'a [T],
+    ) -> Option<&'a T> {
         let subject = |number: usize| subject.wrapping_mul(GUESSES_MAX).wrapping_add(number);
         all.get((1..all.len()).take_while(|number| self.differs(fact, subject(*number))).count())
     }
@@ -145,17 +150,17 @@ mod tests {
     #[test]
     fn every_path_is_tried_once() {
         let guesses = Guesses::default();
-        guesses.begin(Facts::of(&[Fact::Helo, Fact::Server]));
+        guesses.begin(Unknowns::of(&[Unknown::Helo, Unknown::Server]));
         let mut paths = Vec::new();
         loop {
-            assert!(!guesses.differs(Fact::Tls, 0), "known facts have no alternative");
-            let helo = guesses.differs(Fact::Helo, 7);
-            assert_eq!(guesses.differs(Fact::Helo, 7), helo);
+            assert!(!guesses.differs(Unknown::Tls, 0), "known facts have no alternative");
+            let helo = guesses.differs(Unknown::Helo, 7);
+            assert_eq!(guesses.differs(Unknown::Helo, 7), helo);
             // The second question is asked only on one branch.
             paths.push(if helo {
                 'x'
             } else {
-                *guesses.choose(Fact::Server, 0, &['a', 'b', 'c']).unwrap()
+                *guesses.choose(Unknown::Server, 0, &['a', 'b', 'c']).unwrap()
             });
             if !guesses.advance() {
                 break;

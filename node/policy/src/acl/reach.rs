@@ -1,7 +1,7 @@
 //! Recognises an ACL that accepts mail only from the machine itself.
 
 use super::{
-    condition::Condition,
+    condition::{Condition, Member},
     decision::Stage,
     rule::{Acl, Body, Rule, Step, Verb},
 };
@@ -33,7 +33,7 @@ pub(crate) fn machine_only<'a>(acl: &'a Acl, named: &[List]) -> Option<Vec<&'a L
 fn hosts(rule: &Rule) -> impl Iterator<Item = &List> {
     rule.steps.iter().filter_map(|step| match step {
         Step::Test(test) if !test.negated => match &test.condition {
-            Condition::Hosts(list) => Some(list),
+            Condition::InList(Member::Client, list) => Some(list),
             _ => None,
         },
         _ => None,

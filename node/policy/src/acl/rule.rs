@@ -12,7 +12,7 @@ use ppsw_mail::{
 
 use super::{
     access::source::{self, Check},
-    condition::{self, CONDITIONS, Condition},
+    condition::{self, Condition, Nature},
     decision::{STAGES, Stage},
     field_change::FieldPattern,
     tolerance::Tolerance,
@@ -108,11 +108,14 @@ pub(crate) struct Test {
     pub(crate) text: Box<str>,
     pub(crate) negated: bool,
     pub(crate) condition: Condition,
+    /// The condition is [`Nature::Plain`]. Every evaluation asks for this.
+    pub(crate) is_plain: bool,
 }
 
 impl Test {
     pub(crate) fn new(negated: bool, condition: Condition) -> Self {
-        Self { text: Box::default(), negated, condition }
+        let is_plain = condition.declaration(&[]).nature == Nature::Plain;
+        Self { text: Box::default(), negated, condition, is_plain }
     }
 }
 
@@ -155,6 +158,24 @@ impl Verb {
 }
 
 impl Rule {
+    /// Returns the conditions, with the members of `any`, `all` and `not` in the place of the groups.
+    pub(crate) fn all_tests(&self) -> Vec<&Test> {
+        let mut waiting = Vec::new();
+        for step in self.steps.iter().rev() {
+            if let Step::Test(test) = step {
+                waiting.push(test);
+            }
+        }
+        let mut tests = Vec::new();
+        while let Some(test) = waiting.pop() {
+            match &test.condition {
+                Condition::Any(inner) | Condition::All(inner) => waiting.extend(inner.iter().rev()),
+                _ => tests.push(test),
+            }
+        }
+        tests
+    }
+
     /// The default codes for a refusal, derived from the conditions.
     pub(crate) fn fault(&self) -> Codes {
         let fault = self.steps.iter().find_map(|step| match step {
@@ -569,5 +590,5 @@ pub(crate) fn verbs() -> impl Iterator<Item = &'static str> {
 
 /// All words that a rule may contain, for suggestions.
 pub(crate) fn words() -> impl Iterator<Item = &'static str> {
-    CONDITIONS.into_iter().chain(MODIFIERS)
+    condition::keywords().chain(MODIFIERS)
 }

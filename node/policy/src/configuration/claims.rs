@@ -13,7 +13,7 @@ use crate::{
             restriction::Party,
             source::{Key, Source},
         },
-        condition::Condition,
+        condition::{Condition, Member},
         rule::{Acl, Step, Test},
     },
     language::list::NoFacts,
@@ -99,18 +99,18 @@ impl Configuration {
         let mut texts: Vec<String> = Vec::new();
         for condition in self.all_conditions() {
             match (condition, kind) {
-                (Condition::HeloDomains(list), Key::Helo)
+                (Condition::InList(Member::Helo, list), Key::Helo)
                 | (
-                    Condition::Senders(list) | Condition::SenderDomains(list),
+                    Condition::InList(Member::Sender | Member::SenderDomain, list),
                     Key::Address(Party::Sender),
                 )
-                | (Condition::LocalParts(list), Key::Address(Party::Recipient)) => {
+                | (Condition::InList(Member::LocalPart, list), Key::Address(Party::Recipient)) => {
                     self.add_examples(list, &mut texts);
                 }
                 (Condition::HeloEquals(name), Key::Helo) => {
                     texts.extend(name.fill(&NoFacts(self.tables())));
                 }
-                (Condition::HeloMatches(regex), Key::Helo) => texts.push(example(regex.as_str())),
+                (Condition::Matches(_, regex), Key::Helo) => texts.push(example(regex.as_str())),
                 _ => {}
             }
         }

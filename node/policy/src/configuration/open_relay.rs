@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     acl::{
-        condition::Condition,
+        condition::{Condition, Member},
         connection::{Connection, STRANGERS, unrelated_to},
         decision::Stage,
         rule::{Body, Step},
@@ -236,7 +236,7 @@ impl Configuration {
         let mut domains = vec![self.options().qualify_domain.clone()];
         while let Some(test) = tests.pop() {
             match &test.condition {
-                Condition::Domains(list) | Condition::SenderDomains(list) => {
+                Condition::InList(Member::Domain | Member::SenderDomain, list) => {
                     self.add_examples(list, &mut domains)
                 }
                 Condition::Any(inner) | Condition::All(inner) => tests.extend(inner),

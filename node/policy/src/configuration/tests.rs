@@ -172,7 +172,7 @@ fn personality_at(configuration: &Configuration, server: IpAddr) -> crate::Perso
 fn policy_words() -> impl Iterator<Item = &'static str> {
     let stages = crate::acl::decision::STAGES.map(|(word, _)| word);
     let words = rule::words().chain(rule::verbs()).chain(stages).chain(options::NAMES);
-    let words = words.chain(condition::callout_words()).chain(condition::verify_words());
+    let words = words.chain(crate::acl::callout::callout_words()).chain(condition::verify_words());
     words.chain(rewrite::WORDS).chain(template::placeholders())
 }
 

@@ -135,6 +135,24 @@ impl List {
         Some(inner.map_or_else(|| text.to_owned(), |inner| format!("{text} → {inner}")))
     }
 
+    /// Returns the items, with those of the named lists in the place of the references to them.
+    pub(crate) fn all_items<'a>(&'a self, named: &'a [Self]) -> Vec<&'a Item> {
+        let mut items = Vec::new();
+        let mut seen = vec![false; named.len()];
+        let mut waiting: Vec<&Item> = self.items.iter().rev().collect();
+        while let Some(item) = waiting.pop() {
+            let Matcher::Named(index) = item.matcher else {
+                items.push(item);
+                continue;
+            };
+            if seen.get(index) == Some(&false) {
+                seen[index] = true;
+                waiting.extend(named[index].items.iter().rev());
+            }
+        }
+        items
+    }
+
     /// Indexes of the named lists that this one refers to.
     pub(crate) fn named(&self) -> impl Iterator<Item = usize> {
         self.items.iter().filter_map(|item| match item.matcher {
@@ -151,6 +169,14 @@ impl Matcher {
             Self::Table { name, .. } => std::slice::from_ref(name),
             Self::Search(search) => &search.tables,
             _ => &[],
+        }
+    }
+
+    /// The template of an item that is a placeholder.
+    pub(crate) const fn template(&self) -> Option<&Template> {
+        match self {
+            Self::Placeholder(template) => Some(template),
+            _ => None,
         }
     }
 
@@ -176,7 +202,7 @@ impl Matcher {
     }
 
     /// Quotes must not get an address past an item that names it.
-    fn matches(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
+    pub(crate) fn matches(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
         if self.matches_as_written(subject, world) {
             return true;
         }

@@ -3,7 +3,10 @@
 
 use std::borrow::Cow;
 
-use super::masked;
+use super::{
+    fact::{Fact, FactSet},
+    masked,
+};
 use crate::{
     limits,
     tables::{Found, Hit, Order, Search, Tables},
@@ -20,7 +23,7 @@ pub(crate) struct Template {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Piece {
+pub(crate) enum Piece {
     Text(Box<str>),
     Placeholder(Placeholder),
     Variable(Box<str>),
@@ -40,49 +43,56 @@ enum Piece {
 }
 
 macro_rules! placeholders {
-    ($($(#[$doc:meta])* $variant:ident $name:literal $place:ident;)*) => {
+    ($($(#[$doc:meta])* $variant:ident $name:literal $place:ident [$($fact:ident)?];)*) => {
         /// A value that a template can contain.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(crate) enum Placeholder { $($(#[$doc])* $variant),* }
         const PLACEHOLDERS: &[(&str, Placeholder, Place)] = &[$(($name, Placeholder::$variant, Place::$place)),*];
+
+        impl Placeholder {
+            /// The fact of a session that this stands for. The policy itself provides the others.
+            pub(crate) fn facts(self) -> FactSet {
+                match self { $(Self::$variant => FactSet::of(&[$(Fact::$fact)?])),* }
+            }
+        }
     };
 }
 
 placeholders! {
     /// Domain of the address that is checked or routed.
-    Domain "domain" Both;
+    Domain "domain" Both [Recipient];
     /// Its local part, without the prefix and suffix that a router has removed.
-    LocalPart "local_part" Both;
+    LocalPart "local_part" Both [Recipient];
     /// The prefix that a router has removed.
-    Prefix "prefix" Router;
+    Prefix "prefix" Router [Recipient];
     /// The suffix that a router has removed.
-    Suffix "suffix" Router;
+    Suffix "suffix" Router [Recipient];
     /// The whole address.
-    Address "address" Both;
-    QualifyDomain "qualify_domain" Both;
-    Sender "sender" Message;
-    SenderDomain "sender_domain" Message;
-    SenderLocalPart "sender_local_part" Message;
-    Helo "helo" Rule;
+    Address "address" Both [Recipient];
+    QualifyDomain "qualify_domain" Both [];
+    Sender "sender" Message [Sender];
+    SenderDomain "sender_domain" Message [Sender];
+    SenderLocalPart "sender_local_part" Message [Sender];
+    Helo "helo" Rule [Helo];
     /// IP address of the client.
-    Client "client" Rule;
-    ClientName "client_name" Rule;
+    Client "client" Rule [Client];
+    ClientName "client_name" Rule [ClientName];
     /// IP address of the server.
-    Server "server" Rule;
-    User "user" Rule;
+    Server "server" Rule [Server];
+    User "user" Rule [User];
     /// The first address in `From`.
-    Author "author" Rule;
-    AuthorDomain "author_domain" Rule;
+    Author "author" Rule [Content];
+    AuthorDomain "author_domain" Rule [Content];
     /// Subject of the client's verified certificate.
-    TlsPeer "tls_peer" Rule;
+    TlsPeer "tls_peer" Rule [Certificate];
     /// Name of the personality.
-    Name "name" Rule;
+    Name "name" Rule [Server];
     /// The reason why the last verification or auxiliary ACL refused.
-    Reason "reason" Rule;
+    Reason "reason" Rule [Finding];
     /// The DNS list that matched.
-    DnsList "dnslist" Rule;
+    DnsList "dnslist" Rule [Finding];
     /// The TXT record of the DNS list.
-    DnsText "text" Rule;
+    DnsText "text" Rule [Finding];
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -259,14 +269,88 @@ impl Template {
         each.max()
     }
 
+    /// Creates a template without placeholders.
+    pub(crate) fn of_text(text: &str) -> Self {
+        let piece = (!text.is_empty()).then(|| Piece::Text(text.into()));
+        Self { pieces: piece.into_iter().collect() }
+    }
+
+    /// Creates a template that stands for a variable.
+    pub(crate) fn of_variable(name: &str) -> Self {
+        Self { pieces: Box::new([Piece::Variable(name.into())]) }
+    }
+
+    pub(crate) fn pieces(&self) -> &[Piece] {
+        &self.pieces
+    }
+
+    /// Returns the pieces, together with those in the names and keys of lookups.
+    pub(crate) fn all_pieces(&self) -> Vec<&Piece> {
+        let mut all = Vec::new();
+        for piece in &self.pieces {
+            all.push(piece);
+            if let Piece::Table { table, .. } = piece {
+                all.extend(table.all_pieces());
+            }
+            if let Piece::Table { key, .. } | Piece::Search { key, .. } = piece {
+                all.extend(key.all_pieces());
+            }
+        }
+        all
+    }
+
     /// Whether the template contains this placeholder.
     pub(crate) fn uses(&self, wanted: Placeholder) -> bool {
-        self.pieces.iter().any(|piece| match piece {
-            Piece::Placeholder(placeholder) => *placeholder == wanted,
-            Piece::Table { table, key } => table.uses(wanted) || key.uses(wanted),
-            Piece::Search { key, .. } => key.uses(wanted),
-            _ => false,
+        self.all_pieces().contains(&&Piece::Placeholder(wanted))
+    }
+
+    /// The facts that the template reads, not counting those behind its variables.
+    pub(crate) fn facts(&self) -> FactSet {
+        let mut facts = FactSet::default();
+        for piece in self.all_pieces() {
+            facts = facts.union(match piece {
+                Piece::Placeholder(placeholder) => placeholder.facts(),
+                Piece::Parameter(_) => FactSet::of(&[Fact::Server]),
+                Piece::Setting(_) => FactSet::of(&[Fact::Settings]),
+                Piece::Text(_)
+                | Piece::Variable(_)
+                | Piece::Wildcard(_)
+                | Piece::Table { .. }
+                | Piece::Search { .. } => continue,
+            });
+        }
+        facts
+    }
+
+    /// The names of the variables that the template reads.
+    pub(crate) fn variables(&self) -> impl Iterator<Item = &str> {
+        self.all_pieces().into_iter().filter_map(|piece| match piece {
+            Piece::Variable(name) => Some(&**name),
+            _ => None,
         })
+    }
+
+    /// Returns a copy in which these variables are replaced by the templates that they were set to.
+    pub(crate) fn with_variables(&self, values: &[(&str, &Self)]) -> Self {
+        let mut pieces = Vec::new();
+        for piece in &self.pieces {
+            match piece {
+                Piece::Variable(name) => match values.iter().find(|(known, _)| **known == **name) {
+                    Some((_, value)) => pieces.extend(value.pieces.iter().cloned()),
+                    None => pieces.push(piece.clone()),
+                },
+                Piece::Table { table, key } => pieces.push(Piece::Table {
+                    table: table.with_variables(values),
+                    key: key.with_variables(values),
+                }),
+                Piece::Search { search, key } => pieces.push(Piece::Search {
+                    search: search.clone(),
+                    key: key.with_variables(values),
+                }),
+                _ => pieces.push(piece.clone()),
+            }
+        }
+        Self { pieces: pieces.into() }
     }
 
     /// The tables that the template uses, except those whose names contain placeholders.

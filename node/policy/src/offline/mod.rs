@@ -19,7 +19,7 @@ pub use session::Session;
 pub use simulator::{Client, Envelope, Fate, Outcome, Recipient, Simulator};
 pub use zone::{ASSUMED_ADDRESS, Zone, assumed_mx, describe, is_discarded};
 
-pub use crate::acl::guess::{Fact, Facts, Guesses};
+pub use crate::acl::guess::{Guesses, Unknown, Unknowns};
 
 #[cfg(test)]
 mod tests;

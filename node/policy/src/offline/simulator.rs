@@ -21,7 +21,7 @@ use crate::{
     Place, Question, Service, Stage,
     acl::{
         access::service::{PolicyService, ServiceAnswer},
-        guess::{Fact, Guesses},
+        guess::{Guesses, Unknown},
     },
     clients::Clients,
     configuration::simulated::Good,
@@ -192,7 +192,7 @@ impl Simulator {
             None => {
                 let mut all = [Service::Smtp, Service::Submission, Service::Submissions];
                 all.rotate_left(client.user.is_some().into());
-                guesses.choose(Fact::Service, 0, &all).copied().unwrap_or(Service::Smtp)
+                guesses.choose(Unknown::Service, 0, &all).copied().unwrap_or(Service::Smtp)
             }
         });
         let port = client.port.unwrap_or_else(|| {
@@ -203,16 +203,16 @@ impl Simulator {
             };
             let others = self.ports.iter().copied().filter(|port| *port != usual);
             let all: Vec<u16> = [usual].into_iter().chain(others).collect();
-            guesses.choose(Fact::Service, 1, &all).copied().unwrap_or(usual)
+            guesses.choose(Unknown::Service, 1, &all).copied().unwrap_or(usual)
         });
         let server =
-            client.server.or_else(|| guesses.choose(Fact::Server, 0, &self.servers).copied());
+            client.server.or_else(|| guesses.choose(Unknown::Server, 0, &self.servers).copied());
         let server = SocketAddr::new(server.unwrap_or(ANY_SERVER), port);
         let tls = client.tls
             || client.user.is_some()
             || client.certificate.is_some()
             || service == Service::Submissions
-            || (guesses.is_unknown(Fact::Tls) && !guesses.differs(Fact::Tls, 0));
+            || (guesses.is_unknown(Unknown::Tls) && !guesses.differs(Unknown::Tls, 0));
         let certificate = client.certificate.as_ref().map(|name| ClientCertificate {
             subject: format!("CN={name}"),
             names: vec![name.to_ascii_lowercase()],
@@ -316,7 +316,7 @@ impl Simulator {
             envelope.faulty_name.as_ref().map(|name| if name.is_empty() { own } else { name });
         *self.dns.faulty.locked() = faulty.cloned();
         let mut client = envelope.client.clone();
-        if client.user.is_none() && self.guesses().differs(Fact::User, 0) {
+        if client.user.is_none() && self.guesses().differs(Unknown::User, 0) {
             client.user = Some(envelope.sender.clone());
         }
         self.session(&client).await
@@ -466,12 +466,12 @@ impl Callouts for Unasked {
         let subject = BuildHasherDefault::<DefaultHasher>::default().hash_one(question.address);
         let text = || "the host was not asked offline".to_owned();
         let all = [Answer::Yes, Answer::No(text()), Answer::Later(text())];
-        self.0.choose(Fact::Callout, subject as usize, &all).cloned().unwrap_or(Answer::Yes)
+        self.0.choose(Unknown::Callout, subject as usize, &all).cloned().unwrap_or(Answer::Yes)
     }
 
     async fn ask_service(&self, service: &PolicyService, _: &str) -> ServiceAnswer {
         let all = ["", "REJECT guessed", "DEFER guessed", "OK", "HOLD", "DISCARD"];
-        match self.0.choose(Fact::PolicyService, std::ptr::from_ref(service).addr(), &all) {
+        match self.0.choose(Unknown::PolicyService, std::ptr::from_ref(service).addr(), &all) {
             None | Some(&"") => ServiceAnswer::NotAsked,
             Some(action) => ServiceAnswer::Action((*action).to_owned()),
         }

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use ppsw_base::MutexExt as _;
 
 use crate::{
-    acl::guess::{Fact, Guesses},
+    acl::guess::{Guesses, Unknown},
     dns::{Dns, DnsError, FixedDns, Mx},
     route::{Host, Protocol, RouteResult, Target},
 };
@@ -59,7 +59,7 @@ impl OfflineDns {
     fn fault(&self, name: &str) -> Option<Fault> {
         self.faulty.locked().as_ref().filter(|faulty| faulty.eq_ignore_ascii_case(name))?;
         self.guesses
-            .choose(Fact::Dns, 0, &[Fault::Missing, Fault::NoAnswer, Fault::NullMx])
+            .choose(Unknown::Dns, 0, &[Fault::Missing, Fault::NoAnswer, Fault::NullMx])
             .copied()
     }
 

@@ -236,7 +236,7 @@ impl Evaluation<'_> {
     /// Whether a rule looks at the spam score of a message, and at nothing else in it.
     pub(super) fn is_about_spam(&self, rule: &Rule) -> bool {
         let tests = rule.steps.iter().filter_map(|step| match step {
-            Step::Test(test) if !test.condition.is_plain() => Some(test),
+            Step::Test(test) if !test.is_plain => Some(test),
             _ => None,
         });
         let mut scores =

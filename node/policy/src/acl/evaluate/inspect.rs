@@ -9,7 +9,7 @@ use crate::{
     acl::{
         access::source::Source,
         check::{Check, FilterResult},
-        condition::{self, Condition, ScoreLimit},
+        condition::{self, Condition, Member, ScoreLimit},
         content::{Content, attachment},
         decision::{Edit, STAGES, Stage, Verdict},
         rule::{Body, Control, Rule, Step, Test},
@@ -199,16 +199,11 @@ pub(crate) fn switches_dkim(acls: Acls<'_>, acl: &str) -> bool {
 
 /// Returns the lists in which the rules of an ACL look for the client.
 pub(crate) fn host_lists<'a>(acls: Acls<'a>, acl: &str) -> Vec<&'a List> {
-    let all = STAGES.iter().flat_map(|(_, stage)| steps(acls, acl, *stage));
-    let mut tests: Vec<&Test> = all
-        .filter_map(|step| if let Step::Test(test) = step { Some(test) } else { None })
-        .collect();
+    let all = STAGES.iter().flat_map(|(_, stage)| rules(acls, acl, *stage));
     let mut lists = Vec::new();
-    while let Some(test) = tests.pop() {
-        match &test.condition {
-            Condition::Hosts(list) => lists.push(list),
-            Condition::Any(inner) | Condition::All(inner) => tests.extend(inner),
-            _ => {}
+    for test in all.flat_map(Rule::all_tests) {
+        if let Condition::InList(Member::Client, list) = &test.condition {
+            lists.push(list);
         }
     }
     lists

@@ -8,13 +8,16 @@ use std::sync::Arc;
 use super::{Acls, Evaluation};
 use crate::{
     acl::{
-        condition::Condition,
+        condition::{Condition, Member},
         connection::{Connection, Transaction},
         context::Context,
         decision::Stage,
         rule::{Body, Rule, Step, Test, Verb},
     },
-    language::filter::{Filter, Protocol},
+    language::{
+        fact::Fact,
+        filter::{Filter, Protocol},
+    },
 };
 
 /// Returns the milters that must accept every message of this client.
@@ -74,15 +77,21 @@ impl Evaluation<'_> {
 
     /// Returns the result of a test if it cannot change before the end of the next message.
     fn known(&self, test: &Test) -> Option<bool> {
-        let is_known = match test.condition {
-            Condition::Hosts(ref list) => self.has_client(list).is_some(),
-            Condition::Service(_)
-            | Condition::ClientParameter(_)
-            | Condition::ServerParameter(_) => true,
-            Condition::Authenticated(_) | Condition::Encrypted | Condition::Certificate(_) => {
-                self.stage >= Stage::Mail
+        let is_known = match &test.condition {
+            Condition::InList(Member::Client, list) => self.has_client(list).is_some(),
+            condition => {
+                let declaration = condition.declaration(&self.acls.definitions.lists);
+                let is_settled = |fact| match fact {
+                    Fact::Client | Fact::Server => true,
+                    Fact::User | Fact::Tls | Fact::Certificate => self.stage >= Stage::Mail,
+                    _ => false,
+                };
+                let reads = declaration.reads;
+                test.is_plain
+                    && declaration.texts.is_empty()
+                    && !reads.is_empty()
+                    && reads.iter().all(is_settled)
             }
-            _ => false,
         };
         is_known.then(|| self.plain(&test.condition) != test.negated)
     }

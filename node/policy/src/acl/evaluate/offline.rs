@@ -6,12 +6,12 @@ use super::{Evaluation, Truth};
 use crate::{
     acl::{
         access::source::Key,
-        condition::{Condition, Verify},
+        condition::Condition,
         decision::Verdict,
-        guess::Fact,
+        guess::Unknown,
         rule::{Rule, Test, Verb},
     },
-    language::diagnostic::Place,
+    language::{diagnostic::Place, fact::Fact},
     tables::Search,
 };
 
@@ -47,36 +47,14 @@ impl Evaluation<'_> {
     }
 
     /// Returns the fact that a condition depends on, if this evaluation has to guess it.
-    pub(super) fn guessed_fact(&self, test: &Test) -> Option<Fact> {
+    pub(super) fn guessed_fact(&self, test: &Test) -> Option<Unknown> {
         self.connection.guesses.as_ref().filter(|_| !self.context.is_simulation)?;
-        Some(match &test.condition {
-            Condition::HeloIsAddress
-            | Condition::HeloEquals(_)
-            | Condition::HeloMatches(_)
-            | Condition::HeloDomains(_)
-            | Condition::Verify(Verify::Helo, _) => Fact::Helo,
-            Condition::Lookup(_) | Condition::Matches(..) if test.text.contains("{helo}") => {
-                Fact::Helo
-            }
-            Condition::Certificate(_) | Condition::Verify(Verify::Certificate, _) => Fact::Tls,
-            Condition::Verify(Verify::ReverseHost, _) => Fact::ClientName,
-            Condition::DnsLists(..) => Fact::DnsList,
-            Condition::SizeOver(_) => Fact::Size,
-            Condition::QueueOver(_)
-            | Condition::LoadOver(_)
-            | Condition::RateOver(..)
-            | Condition::Reputation(_)
-            | Condition::Greylist(_)
-            | Condition::RecipientsOver(_) => Fact::History,
-            Condition::Authors(_)
-            | Condition::AuthorIsUser
-            | Condition::Checked(..)
-            | Condition::Content(_)
-            | Condition::Passes(_)
-            | Condition::Malware(_)
-            | Condition::ScoreOver(..) => Fact::Content,
-            _ => return None,
-        })
+        let declaration = test.condition.declaration(&self.acls.definitions.lists);
+        // Even if a log has the name that is looked up, it lacks the answer of the list.
+        if declaration.reads.has(Fact::DnsList) {
+            return Some(Unknown::DnsList);
+        }
+        declaration.reads.iter().chain(declaration.facts().iter()).find_map(to_guess)
     }
 
     /// Guesses the action of an access table whose key this evaluation does not know. `None`: the
@@ -85,17 +63,17 @@ impl Evaluation<'_> {
         let guesses = self.connection.guesses.as_ref().filter(|_| !self.context.is_simulation)?;
         let subject = std::ptr::from_ref(rule).addr();
         match key {
-            Key::Helo if guesses.is_unknown(Fact::Helo) => guesses
-                .choose(Fact::Helo, subject, &["DUNNO", "OK"])
+            Key::Helo if guesses.is_unknown(Unknown::Helo) => guesses
+                .choose(Unknown::Helo, subject, &["DUNNO", "OK"])
                 .map(|action| (*action).to_owned()),
             Key::ReverseClient if self.connection.client_name.is_some() => None,
-            Key::ReverseClient | Key::Mx(_) if guesses.differs(Fact::Dns, subject) => {
+            Key::ReverseClient | Key::Mx(_) if guesses.differs(Unknown::Dns, subject) => {
                 let tables = &self.acls.definitions.tables;
                 let entries = search.tables.iter().flat_map(|table| tables.values(table));
                 let actions: BTreeSet<&str> =
                     entries.take(ENTRIES_MAX).map(|(_, action, _)| action).collect();
                 guesses
-                    .choose(Fact::Dns, subject, &Vec::from_iter(actions))
+                    .choose(Unknown::Dns, subject, &Vec::from_iter(actions))
                     .map(|action| (*action).to_owned())
             }
             _ => None,
@@ -103,7 +81,7 @@ impl Evaluation<'_> {
     }
 
     /// Evaluates a condition that depends on `fact`, and reverses the result if the guess says so.
-    pub(super) async fn guess(&mut self, condition: &Condition, fact: Fact) -> Truth {
+    pub(super) async fn guess(&mut self, condition: &Condition, fact: Unknown) -> Truth {
         let truth = match condition {
             // These would count the evaluations themselves.
             Condition::RateOver(..) | Condition::Greylist(_) => Truth::No,
@@ -115,5 +93,28 @@ impl Evaluation<'_> {
             true => Truth::of(truth != Truth::Yes),
             false => truth,
         }
+    }
+}
+
+/// Returns the unknown that stands for a fact if conditions on it are guessed. For the other facts,
+/// the caller has a value or tries several.
+const fn to_guess(fact: Fact) -> Option<Unknown> {
+    match fact {
+        Fact::Helo => Some(Unknown::Helo),
+        Fact::Certificate => Some(Unknown::Tls),
+        Fact::ReverseDns => Some(Unknown::ClientName),
+        Fact::DnsList => Some(Unknown::DnsList),
+        Fact::Size => Some(Unknown::Size),
+        Fact::History | Fact::RecipientCount => Some(Unknown::History),
+        Fact::Content => Some(Unknown::Content),
+        Fact::Client
+        | Fact::ClientName
+        | Fact::Server
+        | Fact::Tls
+        | Fact::User
+        | Fact::Sender
+        | Fact::Recipient
+        | Fact::Settings
+        | Fact::Finding => None,
     }
 }

@@ -8,7 +8,7 @@ use super::Evaluation;
 use crate::{
     Role, Service, Tolerance,
     acl::{
-        condition::Condition,
+        condition::{Condition, Member},
         decision::{Stage, Verdict},
         rule::{Control, Rule, Step, Verb},
     },
@@ -102,7 +102,7 @@ impl Evaluation<'_> {
 fn may_do_without_name(rule: &Rule) -> bool {
     let needs_login = |step: &Step| {
         matches!(step, Step::Test(test)
-            if !test.negated && matches!(test.condition, Condition::Authenticated(_)))
+            if !test.negated && matches!(test.condition, Condition::InList(Member::User, _)))
     };
     let is_harmless = match rule.verb {
         Verb::Deny | Verb::Drop | Verb::Defer | Verb::Discard | Verb::Require => true,

@@ -1,0 +1,361 @@
+//! Evaluates conditions, and explains their results.
+
+use std::net::IpAddr;
+
+use ppsw_mail::{AddrSpec, smtp::codes::Codes};
+
+use super::{Evaluation, Truth};
+use crate::{
+    acl::{
+        condition::{Condition, Member, Verify},
+        connection::Service,
+        rule::Test,
+    },
+    clients::ClientEvent,
+    language::{
+        list::{List, Matcher, Subject},
+        template::{Placeholder, found},
+    },
+};
+
+impl Evaluation<'_> {
+    pub(super) async fn condition(&mut self, condition: &Condition) -> Truth {
+        match condition {
+            Condition::RateOver(..) | Condition::Greylist(_) if self.context.is_simulation => {
+                Truth::No
+            }
+            Condition::Verify(Verify::Sender | Verify::Helo | Verify::ReverseHost, _)
+                if self.context.is_simulation =>
+            {
+                Truth::Yes
+            }
+            Condition::QueueOver(_) if self.context.is_simulation => Truth::No,
+            Condition::InList(Member::Client, list) if self.lacks_name() => {
+                Box::pin(self.hosts_without_name(list)).await
+            }
+            Condition::Lookup(text) | Condition::HasLines(text) | Condition::Matches(text, _)
+                if self.lacks_name() && text.uses(Placeholder::ClientName) =>
+            {
+                Box::pin(self.text_without_name(condition)).await
+            }
+            Condition::Variable { name, .. }
+                if self.lacks_name() && self.connection.variables_without_name.contains(name) =>
+            {
+                Box::pin(self.text_without_name(condition)).await
+            }
+            // Boxed, so that this rare case does not enlarge the future of every condition.
+            Condition::AuthorIsUser => Box::pin(self.author_is_user()).await,
+            Condition::SenderIsUser => Box::pin(self.sender_is_user()).await,
+            Condition::Any(tests) => self.group(tests, Truth::Yes).await,
+            Condition::All(tests) => self.group(tests, Truth::No).await,
+            Condition::Acl(index) => self.acl(*index).await,
+            Condition::Verify(verify, callout) => {
+                let (truth, by_host) = self.verify(*verify, callout.as_ref()).await;
+                self.codes = self.codes_of(*verify, callout.is_some(), truth, by_host).await;
+                truth
+            }
+            Condition::DnsLists(lists, threshold) => {
+                let truth = self.dns_lists(lists, *threshold).await;
+                if truth == Truth::Yes {
+                    self.codes = Codes::default();
+                }
+                truth
+            }
+            Condition::QueueOver(n) => {
+                let facts = &self.context.facts;
+                let waiting =
+                    self.connection.queue_length.get_or_insert_with(|| facts.queue_length());
+                Truth::of(*waiting > *n)
+            }
+            Condition::RateOver(rate, key) => self.rate_over(*rate, key).await,
+            Condition::Reputation(words) => {
+                let (reputation, why) = self.reputation();
+                self.reason = Some(why);
+                Truth::of(words.contains(&reputation.word()))
+            }
+            Condition::Greylist(time) => self.greylist(*time),
+            Condition::Checked(check, words) => self.checked(*check, words).await,
+            Condition::Content(content) => self.contains(content),
+            Condition::Passes(filters) => self.passes(filters).await,
+            Condition::Malware(filters) => {
+                self.has(filters, |filter_result| filter_result.malware).await
+            }
+            Condition::ScoreOver(score, filters) => {
+                let Some(score) = self.score_limit(score) else { return Truth::No };
+                let truth =
+                    self.has(filters, |filter_result| filter_result.score > Some(score)).await;
+                if truth == Truth::Yes {
+                    self.decision.bad_mail.get_or_insert(ClientEvent::Spam);
+                }
+                truth
+            }
+            Condition::InList(..)
+            | Condition::Service(_)
+            | Condition::Encrypted
+            | Condition::LoadOver(_)
+            | Condition::SizeOver(_)
+            | Condition::RecipientsOver(_)
+            | Condition::Lookup(_)
+            | Condition::HasLines(_)
+            | Condition::Variable { .. }
+            | Condition::ClientParameter(_)
+            | Condition::ServerParameter(_)
+            | Condition::HeloIsAddress
+            | Condition::HeloEquals(_)
+            | Condition::Matches(..)
+            | Condition::BareRecipient
+            | Condition::DeferralPending => Truth::of(self.plain(condition)),
+        }
+    }
+
+    /// Evaluates conditions until one has the result `decisive`.
+    async fn group(&mut self, tests: &[Test], decisive: Truth) -> Truth {
+        let mut result = decisive.opposite();
+        for test in tests {
+            let truth = self.test(test).await;
+            if truth == decisive || truth == Truth::Later {
+                return truth;
+            }
+            if truth == Truth::NeedsName {
+                result = truth;
+            }
+        }
+        result
+    }
+
+    /// Evaluates a condition that asks nobody and counts nothing.
+    pub(in crate::acl) fn plain(&self, condition: &Condition) -> bool {
+        let connection = &*self.connection;
+        let helo = connection.helo.as_deref().unwrap_or("");
+        match condition {
+            Condition::InList(member, list) => {
+                self.any_subject(*member, |subject| self.holds(list, subject))
+            }
+            Condition::Service(services) => services.contains(&connection.service),
+            Condition::Encrypted => connection.tls.is_some(),
+            Condition::LoadOver(n) => self.context.facts.load().is_some_and(|load| load > *n),
+            Condition::SizeOver(n) => self
+                .transaction
+                .size
+                .or(self.transaction.size_declared)
+                .is_some_and(|size| size > *n),
+            Condition::RecipientsOver(n) => self.transaction.recipients_accepted as u64 > *n,
+            Condition::Lookup(template) => template.fill(self).is_some_and(|text| found(&text)),
+            Condition::HasLines(name) => name.fill(self).is_some_and(|name| {
+                self.acls.definitions.tables.lines(&name).is_some_and(|lines| !lines.is_empty())
+            }),
+            Condition::Variable { name, value, .. } => {
+                let known = connection.variables.get(&**name).map_or("", String::as_str);
+                match value {
+                    Some(value) => value.fill_reply(self) == known,
+                    None => !known.is_empty(),
+                }
+            }
+            Condition::ClientParameter(name) => self.parameter_of(connection.client.ip(), name),
+            Condition::ServerParameter(name) => self.parameter_of(connection.server.ip(), name),
+            Condition::HeloIsAddress => helo.parse::<IpAddr>().is_ok(),
+            Condition::HeloEquals(template) => template
+                .fill(self)
+                .is_some_and(|text| !text.is_empty() && text.eq_ignore_ascii_case(helo)),
+            Condition::Matches(text, regex) => text.fill(self).is_some_and(|t| regex.is_match(&t)),
+            Condition::BareRecipient => self.transaction.recipient_was_bare,
+            Condition::DeferralPending => self.checking.if_permit.is_some(),
+            // `condition` handles these.
+            Condition::Any(_)
+            | Condition::All(_)
+            | Condition::Acl(_)
+            | Condition::AuthorIsUser
+            | Condition::SenderIsUser
+            | Condition::Verify(..)
+            | Condition::DnsLists(..)
+            | Condition::QueueOver(_)
+            | Condition::RateOver(..)
+            | Condition::Reputation(_)
+            | Condition::Greylist(_)
+            | Condition::Checked(..)
+            | Condition::Content(_)
+            | Condition::Passes(_)
+            | Condition::Malware(_)
+            | Condition::ScoreOver(..) => false,
+        }
+    }
+
+    /// Whether a subject that `member` stands for has a property. A stage may have none.
+    fn any_subject(&self, member: Member, mut has: impl FnMut(Subject<'_>) -> bool) -> bool {
+        let connection = &*self.connection;
+        let sender = &self.transaction.sender;
+        match member {
+            Member::Client => has(self.host()),
+            Member::Helo => has(Subject::Domain(connection.helo.as_deref().unwrap_or(""))),
+            Member::User => {
+                connection.authenticated.as_deref().map(Subject::LocalPart).is_some_and(has)
+            }
+            Member::Certificate => connection
+                .verified_certificate()
+                .is_some_and(|own| own.names.iter().any(|name| has(Subject::Domain(name)))),
+            Member::Sender => has(Subject::Address(sender)),
+            Member::SenderDomain => has(Subject::Domain(AddrSpec::new(sender).domain())),
+            Member::Domain => self.recipient().is_some_and(|(_, it)| has(Subject::Domain(it))),
+            Member::LocalPart => {
+                self.recipient().is_some_and(|(it, _)| has(Subject::LocalPart(it)))
+            }
+            Member::Author => {
+                let mut authors = self.transaction.authors.addresses().iter();
+                authors.any(|author| has(Subject::Address(author)))
+            }
+        }
+    }
+
+    /// Whether one item of a list matches.
+    pub(in crate::acl) fn matches_item(&self, member: Member, matcher: &Matcher) -> bool {
+        self.any_subject(member, |subject| matcher.matches(subject, &self.world()))
+    }
+
+    /// Describes the facts behind the result of a condition.
+    pub(super) fn why(&self, condition: &Condition) -> String {
+        let connection = &*self.connection;
+        let client = connection.client.ip().to_canonical();
+        let helo = connection.helo.as_deref().unwrap_or("");
+        let reason = || self.reason.clone().unwrap_or_default().replace('\n', " | ");
+        match condition {
+            Condition::InList(member, list) => self.why_listed(*member, list),
+            Condition::Service(_) => match connection.service {
+                Service::Smtp => "smtp".to_owned(),
+                Service::Submission => "submission".to_owned(),
+                Service::Submissions => "submissions".to_owned(),
+            },
+            Condition::Encrypted => connection.tls.clone().unwrap_or_else(|| "in clear".to_owned()),
+            Condition::Verify(Verify::Certificate, _) => self.certificate_shown(),
+            Condition::QueueOver(_) => {
+                let untried = connection.queue_length.unwrap_or(0);
+                format!("{untried} waited for their first attempt when it was first asked")
+            }
+            Condition::LoadOver(_) => match self.context.facts.load() {
+                Some(load) => format!("the load is {}.{:02}", load / 100, load % 100),
+                None => "the load is not known".to_owned(),
+            },
+            Condition::SizeOver(_) => match (self.transaction.size, self.transaction.size_declared)
+            {
+                (Some(size), _) => format!("the message has {size} bytes"),
+                (None, Some(size)) => format!("{size} bytes are announced"),
+                (None, None) => "no size is announced".to_owned(),
+            },
+            Condition::RecipientsOver(_) => {
+                format!("{} were accepted", self.transaction.recipients_accepted)
+            }
+            Condition::Lookup(template) => match template.fill(self) {
+                Some(text) => format!("found {text:?}"),
+                None => "a table has no such entry".to_owned(),
+            },
+            Condition::Matches(text, _) => format!("the text is {:?}", text.fill_reply(self)),
+            Condition::BareRecipient => String::new(),
+            Condition::DeferralPending => {
+                self.checking.if_permit.as_ref().map(|reply| reply.text.clone()).unwrap_or_default()
+            }
+            Condition::HasLines(name) => {
+                let name = name.fill(self).unwrap_or_default();
+                let lines = self.acls.definitions.tables.lines(&name).map_or(0, <[String]>::len);
+                format!("{name} has {lines} lines")
+            }
+            Condition::Variable { name, .. } => match connection.variables.get(&**name) {
+                Some(value) => format!("{name} is {value:?}"),
+                None => format!("{name} is not set"),
+            },
+            Condition::ClientParameter(name) => self.parameter_shown(client, name),
+            Condition::ServerParameter(name) => {
+                self.parameter_shown(connection.server.ip().to_canonical(), name)
+            }
+            Condition::HeloIsAddress => format!("the name is {helo:?}"),
+            Condition::HeloEquals(template) => {
+                format!("the name is {helo:?}, not {:?}", template.fill(self).unwrap_or_default())
+                    .replace(&format!(", not {helo:?}"), "")
+            }
+            Condition::Content(_) => match &self.reason {
+                Some(found) => format!("found {found:?}"),
+                None => "not found".to_owned(),
+            },
+            Condition::Verify(Verify::Helo, _) => format!("the name is {helo:?}"),
+            Condition::Verify(Verify::ReverseHost, _) => {
+                connection.client_name.clone().unwrap_or_else(|| format!("{client} has no name"))
+            }
+            Condition::DnsLists(..) => match &self.listed {
+                Some((zone, text)) if self.reason.is_some() => format!("listed at {zone}: {text}"),
+                _ => "listed nowhere".to_owned(),
+            },
+            Condition::Verify(..)
+            | Condition::Acl(_)
+            | Condition::AuthorIsUser
+            | Condition::SenderIsUser
+            | Condition::RateOver(..)
+            | Condition::Reputation(_)
+            | Condition::Greylist(_)
+            | Condition::Checked(..) => reason(),
+            Condition::Passes(_) | Condition::Malware(_) | Condition::ScoreOver(..) => {
+                self.filter_results.clone()
+            }
+            Condition::Any(_) | Condition::All(_) => String::new(),
+        }
+    }
+
+    /// Describes why a list does or does not contain a member of the session.
+    fn why_listed(&self, member: Member, list: &List) -> String {
+        let connection = &*self.connection;
+        if member == Member::User {
+            return match &connection.authenticated {
+                Some(user) => format!("the user is {user}"),
+                None => "nobody authenticated".to_owned(),
+            };
+        }
+        let mut places = Vec::new();
+        self.any_subject(member, |subject| {
+            let shown = match subject {
+                Subject::Host(client, name, _) => {
+                    let missing =
+                        if connection.is_name_unavailable { "DNS failure" } else { "no name" };
+                    format!("{} ({})", client.to_canonical(), name.unwrap_or(missing))
+                }
+                Subject::Address(sender) if member == Member::Sender => format!("<{sender}>"),
+                Subject::Address(text) | Subject::Domain(text) | Subject::LocalPart(text) => {
+                    text.to_owned()
+                }
+            };
+            places.push(self.place_in(list, subject, &shown));
+            false
+        });
+        if member == Member::Certificate && places.is_empty() {
+            return self.certificate_shown();
+        }
+        places.join("; ")
+    }
+
+    /// Describes the item of a list that matched.
+    fn place_in(&self, list: &List, subject: Subject<'_>, shown: &str) -> String {
+        match list.decider(subject, &self.world()) {
+            Some(item) => format!("{shown}: {item}"),
+            None => format!("{shown} matches no item"),
+        }
+    }
+
+    fn certificate_shown(&self) -> String {
+        let connection = &*self.connection;
+        let (client, name) = (connection.client.ip(), connection.client_name.as_deref());
+        match &connection.certificate {
+            Some(own) => match &own.refused {
+                Some(why) => format!("{}: {why}", own.subject),
+                None => own.subject.clone(),
+            },
+            None if connection.tls.is_none() => "in clear".to_owned(),
+            None if self.acls.definitions.asks_certificate(client, name) => {
+                "none was shown".to_owned()
+            }
+            None => "not asked for: the client is not in tls_try_verify_hosts".to_owned(),
+        }
+    }
+
+    fn parameter_shown(&self, address: IpAddr, name: &str) -> String {
+        match self.acls.definitions.personalities.parameter(address, name) {
+            Some(value) => format!("{address} has {name}={value}"),
+            None => format!("{address} has no {name}"),
+        }
+    }
+}
