@@ -452,10 +452,13 @@ proptest! {
                 Step::Up => cluster.down.clear(),
             }
         }
+        // A node without tokens that reaches no other lets the first event through. With a rate of
+        // one, there are two such nodes.
+        let on_credit = if times == 1 { 2.0 } else { 1.0 };
         for (number, since) in passed.iter().enumerate() {
             for (later, until) in passed.iter().enumerate().skip(number) {
                 let time = until.saturating_duration_since(*since).as_secs_f64();
-                let most = 1.3 * f64::from(times) + time / seconds as f64 * f64::from(times) + 1.0;
+                let most = (1.3 + time / seconds as f64) * f64::from(times) + on_credit;
                 let count = later - number + 1;
                 prop_assert!(count as f64 <= most, "{} events in {} s", count, time);
             }
