@@ -25,7 +25,7 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
     if let Ok(files) = &files {
         warn_of_hashes(files);
     }
-    for entry in loaded.iter().flat_map(|configuration| configuration.surprising_entries()) {
+    for entry in loaded.iter().flat_map(|configuration| configuration.warnings()) {
         note!("warning: {entry}");
     }
     let mut faults = import.errors;

@@ -24,6 +24,7 @@ use crate::{
         list::{Kind, List, Subject},
         source::{Setting, flag, place, text},
         template::{Facts, Placeholder, Scope, Template},
+        text_syntax,
     },
     return_path::{ReturnPaths, TagKind},
     tables::{Search, Tables},
@@ -528,6 +529,8 @@ fn replacement(
     }
     if template.literal().is_some_and(|text| mailbox_fault(text).is_some()) {
         compiler.errors.at(span, format!("{text:?} is not an address; expected local-part@domain"));
+    } else {
+        compiler.warn(span, text, text_syntax::address_fault(&template));
     }
     Some(template)
 }

@@ -29,6 +29,7 @@ use crate::{
         list::{Item, Kind, List, Matcher, NamePattern},
         source::{Setting, duration, flag, load, number, score, size, text},
         template::{Placeholder, Scope, Template, is_name},
+        text_syntax,
     },
     limits,
     rate::Rate,
@@ -301,9 +302,9 @@ const KEYWORDS: &[(&str, &[&str], Compile)] = &[
     ("authenticated", &[], authenticated),
     ("matches", &[], content::matches),
     ("helo-matches", &[], helo_matches),
-    ("lookup", &[], |s, c| with_template(Condition::Lookup, s, c)),
-    ("has-lines", &[], |s, c| with_template(Condition::HasLines, s, c)),
-    ("helo-equals", &[], |s, c| with_template(Condition::HeloEquals, s, c)),
+    ("lookup", &[], lookup),
+    ("has-lines", &[], has_lines),
+    ("helo-equals", &[], helo_equals),
     ("var", &[], variable),
     ("bare-recipient", &[], |s, c| boolean(Condition::BareRecipient, s, c)),
     ("author-is-user", &[], |s, c| boolean(Condition::AuthorIsUser, s, c)),
@@ -415,6 +416,17 @@ fn group(
 
 fn in_list(member: Member, setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let list = compiler.list_of(member.kind(), setting);
+    // A list of local parts may also be one of logins, which can have domains.
+    for item in list.items.iter().filter(|_| member == Member::LocalPart) {
+        let is_address = item.text.contains("*@") || item.text.contains("@*");
+        if is_address
+            && matches!(item.matcher, Matcher::Glob(_))
+            && item.text.contains(char::is_alphanumeric)
+        {
+            let what = "a local part has no domain; put that into the condition `domains`";
+            compiler.warn(setting.span, &item.text, Some(what.to_owned()));
+        }
+    }
     Some(Test::new(false, Condition::InList(member, list)))
 }
 
@@ -431,14 +443,36 @@ fn negatable<'a>(setting: &Setting<'a>, compiler: &mut Compiler<'_>) -> Option<(
     setting.text("a text", &mut compiler.errors).map(opposite)
 }
 
-fn with_template(
-    condition: fn(Template) -> Condition,
+/// Compiles a negatable template, and warns if `fault` finds something wrong with it.
+fn template(
     setting: &Setting<'_>,
     compiler: &mut Compiler<'_>,
-) -> Option<Test> {
+    fault: impl FnOnce(&Template) -> Option<String>,
+) -> Option<(bool, Template)> {
     let (negated, text) = negatable(setting, compiler)?;
     let template = compiler.template(setting.span, text, Scope::Rule)?;
-    Some(Test::new(negated, condition(template)))
+    compiler.warn(setting.span, text, fault(&template));
+    Some((negated, template))
+}
+
+fn lookup(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let (negated, text) = template(setting, compiler, text_syntax::constant_lookup)?;
+    Some(Test::new(negated, Condition::Lookup(text)))
+}
+
+fn has_lines(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let tables = compiler.tables;
+    let fault = |name: &Template| {
+        let name = name.literal().filter(|name| tables.lines(name).is_none())?;
+        Some(format!("there is no list table {name}; expected a name like lists/NAME/members"))
+    };
+    let (negated, name) = template(setting, compiler, fault)?;
+    Some(Test::new(negated, Condition::HasLines(name)))
+}
+
+fn helo_equals(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let (negated, name) = template(setting, compiler, text_syntax::literal_star)?;
+    Some(Test::new(negated, Condition::HeloEquals(name)))
 }
 
 fn parameter(

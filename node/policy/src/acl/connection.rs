@@ -92,7 +92,7 @@ pub struct Connection {
 }
 
 /// Variables with this prefix belong to a message, as in Exim.
-const MESSAGE_VARIABLE: &str = "acl_m";
+pub(super) const MESSAGE_VARIABLE: &str = "acl_m";
 
 impl Connection {
     /// Puts the usual login into the key of a rate, so that all names of a user share one count.

@@ -41,6 +41,14 @@ pub(crate) fn compile(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Opt
             let words = setting.text("names or types such as \"*.exe\"", errors)?;
             let (negated, words) = opposite(words);
             let globs: Vec<NamePattern> = words.split_whitespace().map(NamePattern::new).collect();
+            for word in words.split_whitespace() {
+                if word.contains([':', ',', ';'])
+                    || word.starts_with(['.', '!']) && !word.contains('*')
+                {
+                    let what = "expected patterns like *.exe, separated by spaces only";
+                    errors.warn(setting.span, format!("{word:?}: {what}"));
+                }
+            }
             if globs.is_empty() {
                 errors.at(setting.span, "expected names or types such as \"*.exe\"");
             }

@@ -7,6 +7,8 @@ use std::{
     ops::RangeInclusive,
 };
 
+use ppsw_mail::smtp::address::is_domain;
+
 use crate::language::{
     compiler::Compiler,
     source::{Setting, text},
@@ -144,6 +146,9 @@ pub(crate) fn compile(
             if zone.contains('*') {
                 let what = format!("expected a weight like *2 or *-1, but found {zone:?}");
                 compiler.errors.doubt(entry.span(), what);
+            } else if !is_domain(zone.trim_end_matches('.')) {
+                let what = "expected the zone of a DNS list; separate zones by spaces only";
+                compiler.warn(entry.span(), word, Some(what.to_owned()));
             }
             let filter = filter_of(filter, entry.span(), compiler);
             found.push(DnsList { zone: zone.into(), subject, filter, weight });

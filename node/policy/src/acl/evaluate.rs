@@ -295,7 +295,7 @@ impl Evaluation<'_> {
                 step => self.modify(rule, step),
             }
             needs_name |= truth == Truth::NeedsName;
-            if matches!(truth, Truth::No | Truth::Later) {
+            if matches!(truth, Truth::No | Truth::Later) || self.checking.discards {
                 break;
             }
         }
@@ -315,7 +315,7 @@ impl Evaluation<'_> {
                 }
                 Some(Verdict::Accept)
             }
-            (Verb::Discard, Truth::Yes) => Some(Verdict::Discard),
+            (Verb::Discard, Truth::Yes) => Some(self.discard()),
             (Verb::Accept | Verb::Discard, Truth::No) if endpass => {
                 Some(Verdict::Deny(self.refuse(Some(rule), Class::Never)))
             }

@@ -23,6 +23,7 @@ use crate::{
         diagnostic::Place,
         source::{Setting, flag, place, text},
         template::{Scope, Template, is_name},
+        text_syntax,
     },
     rate::Rate,
     rewrite::RuleSet,
@@ -483,7 +484,9 @@ fn modifier(
             if !address.contains('@') && !address.contains('{') {
                 compiler.errors.at(setting.span, "expected an address with its domain");
             }
-            compiler.template(setting.span, address, Scope::Rule).map(Step::Redirect)
+            let template = compiler.template(setting.span, address, Scope::Rule)?;
+            compiler.warn(setting.span, address, text_syntax::address_fault(&template));
+            Some(Step::Redirect(template))
         }
         _ => control(setting, stage, compiler).map(Step::Control),
     }

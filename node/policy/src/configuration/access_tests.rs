@@ -259,6 +259,49 @@ async fn policy_services_give_the_same_actions() {
 }
 
 #[tokio::test]
+async fn verdicts_survive_calls_of_subroutines() {
+    let subroutines = r#"
+        acl "inner" { discard senders="noisy@x"; drop senders="rude@x"; accept; }
+        acl "outer" { accept acl="inner"; }"#;
+    for (rules, for_rude) in [
+        (r#"accept acl="outer""#, "drop"),
+        (r#"accept acl="inner""#, "drop"),
+        (r#"require acl="inner"; accept"#, "drop"),
+        (r#"deny acl="!inner"; accept"#, "drop"),
+        (r#"warn acl="inner"; accept"#, "250"),
+        (r#"accept { any { acl "inner"; hosts "*" } }"#, "250"),
+    ] {
+        let configuration = load(&(with_rules(rules) + subroutines), &[]);
+        let cases = format!(
+            "10.0.0.1 h noisy@x b@y => discard
+             10.0.0.1 h rude@x b@y => {for_rude}
+             10.0.0.1 h a@x b@y => 250"
+        );
+        expect(&configuration, &cases).await;
+    }
+}
+
+#[tokio::test]
+async fn discard_before_mail_applies_to_the_messages_of_the_connection() {
+    for rules in [r#"discard hosts="10.0.0.1"; accept"#, r#"require acl="noisy"; accept"#] {
+        let policy = format!(
+            r#"acl "noisy" {{ discard hosts="10.0.0.1"; accept; }}
+            acl "local" {{ connect {{ {rules}; }}; rcpt {{ accept; }} }}"#
+        );
+        let configuration = load(&policy, &[]);
+        for (client, expected) in [("10.0.0.1", "discard"), ("10.0.0.2", "250")] {
+            let mut connection = connection(client, "h");
+            configuration
+                .check(Stage::Connect, &mut connection, &Transaction::default(), &world())
+                .await;
+            connection.forget_message();
+            let found = reply(&configuration, &mut connection, ("a@x", "b@y"), &world()).await;
+            assert_eq!(found, expected, "{rules}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn claims_of_strangers_are_open_relays() {
     for (rule, path, entries, is_open) in [
         ("sender-access", "tables/t", "friend@a.example OK", true),

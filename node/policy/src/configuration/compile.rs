@@ -22,7 +22,7 @@ use crate::{
     retry::rules::{self, RetryRules},
     rewrite::{self, Rewrites},
     route::{self, router::Routing},
-    tables::Tables,
+    tables::{TableError, Tables},
 };
 
 /// The compiled contents of `policy.kdl`.
@@ -38,8 +38,10 @@ pub(super) struct Compiled {
     pub(super) routing: Routing,
     pub(super) rewrites: Rewrites,
     pub(super) retry: RetryRules,
-    /// Warnings, which do not prevent the policy from being used.
+    /// Faults that fail `policy check`, but do not prevent the policy from being used.
     pub(super) doubts: Vec<PolicyError>,
+    /// Those that `policy check` only mentions.
+    pub(super) warnings: Vec<TableError>,
     pub(super) table_uses: Uses,
     pub(super) uses_dns_text: bool,
 }
@@ -187,6 +189,7 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
         rewrites,
         retry,
         doubts: Vec::new(),
+        warnings: compiler.errors.take_warnings(),
         table_uses: std::mem::take(&mut compiler.table_uses),
         uses_dns_text: compiler.uses_dns_text,
     }

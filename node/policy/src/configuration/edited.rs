@@ -49,6 +49,7 @@ impl Configuration {
             retry: Arc::clone(&self.retry),
             needs: Arc::clone(&self.needs),
             doubts: Arc::clone(&self.doubts),
+            warnings: Arc::clone(&self.warnings),
             table_uses: Arc::clone(&self.table_uses),
         }
     }

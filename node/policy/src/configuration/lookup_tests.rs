@@ -141,6 +141,6 @@ fn partial_wildcard_matches_its_own_domain_with_a_warning() {
     for (domain, is_found) in [("a.example", true), ("xa.example", false), ("test", false)] {
         assert_eq!(policy.tables().get_partial("t", domain).is_some(), is_found, "{domain}");
     }
-    let lines: Vec<_> = policy.surprising_entries().iter().map(|entry| entry.line).collect();
+    let lines: Vec<_> = policy.warnings().iter().map(|entry| entry.line).collect();
     assert_eq!(lines, [1]);
 }

@@ -4,13 +4,13 @@
 mod accounts;
 mod actions;
 pub(crate) mod callouts;
-mod claims;
 pub(crate) mod compile;
 pub(crate) mod decoy;
 pub(crate) mod delivery;
 mod demo;
 mod destinations;
 mod edited;
+mod examples;
 mod grants;
 mod identity;
 pub(crate) mod open_relay;
@@ -30,6 +30,8 @@ pub(crate) mod spam_limits;
 mod trust;
 mod turnover;
 mod verifier;
+#[cfg(test)]
+mod warning_tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,6 +51,7 @@ use crate::{
         explanation::Explanation,
         reach::machine_only,
         rule::Acl,
+        stage_check,
     },
     clients::Clients,
     dns::Dns,
@@ -89,8 +92,10 @@ pub struct Configuration {
     retry: Arc<RetryRules>,
     /// In the order of `acls`. Each session and each message asks for them.
     needs: Arc<[AclNeeds]>,
-    /// Warnings, which do not prevent the policy from being used.
+    /// Faults that fail `policy check`, but do not prevent the policy from being used.
     doubts: Arc<[PolicyError]>,
+    /// Those that `policy check` only mentions.
+    warnings: Arc<[TableError]>,
     table_uses: Arc<Uses>,
 }
 
@@ -182,6 +187,7 @@ impl Configuration {
             rewrites,
             retry,
             doubts,
+            warnings,
             table_uses,
             uses_dns_text,
         } = compiled;
@@ -221,6 +227,7 @@ impl Configuration {
             retry: retry.into(),
             needs,
             doubts: doubts.into(),
+            warnings: warnings.into(),
             table_uses: table_uses.into(),
         };
         let missing = configuration.missing_acls();
@@ -250,9 +257,15 @@ impl Configuration {
         }
     }
 
-    /// Returns warnings about valid entries that may match more than their author expects.
-    pub fn surprising_entries(&self) -> Vec<TableError> {
-        self.table_uses.wide_wildcards(self.tables())
+    /// Returns warnings about statements and entries that do not mean what they seem to.
+    pub fn warnings(&self) -> Vec<TableError> {
+        let mut warnings = self.warnings.to_vec();
+        warnings.extend(stage_check::warnings(self.acls()));
+        warnings.sort_by_key(|warning| warning.line);
+        warnings.dedup();
+        warnings.extend(self.table_uses.wide_wildcards(self.tables()));
+        warnings.extend(self.table_uses.unreachable_keys(self.tables()));
+        warnings
     }
 
     /// Runs the rules of the connection's personality for one stage.

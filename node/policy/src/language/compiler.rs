@@ -10,13 +10,16 @@ use ppsw_mail::AddrSpec;
 
 use super::{
     dead_items,
-    dead_keys::{Use, Uses},
+    dead_keys::Uses,
     diagnostic::Errors,
     filter::Filter,
+    item_syntax,
     list::{Item, Kind, List, Matcher, NamePattern},
+    lookup::Use,
     people_tables::RouterReferences,
     source::{Setting, flag, text},
     template::{Key, Placeholder, Scope, Template},
+    text_syntax,
 };
 use crate::tables::{Expression, Order, Search, Tables, line::net};
 
@@ -163,9 +166,17 @@ impl<'t> Compiler<'t> {
                 self.errors.at(child.span, "this order is for addresses; write search=\"domain\"");
                 return None;
             }
-            return Some(Item::new(&shown, Matcher::Search(self.search(order, name, span)?)));
+            let search = self.existing_tables(order, name, span)?;
+            for table in &search.tables {
+                self.table_uses.add_list(table, kind, Use::Search(order));
+            }
+            return Some(Item::new(&shown, Matcher::Search(search)));
         }
         self.table_for(Use::List { kind, partial }, name, span)?;
+        self.table_uses.add_list(name, kind, Use::List { kind, partial });
+        if self.tables.lines(name).is_some() {
+            self.errors.warn(span, text_syntax::list_table(name));
+        }
         if kind == Kind::Hosts && !self.tables.is_nets(name) {
             let what = format!("table {name:?} has keys that are neither addresses nor networks");
             self.errors.help(child.span, what, "to match host names too, add search=\"host\"");
@@ -184,6 +195,14 @@ impl<'t> Compiler<'t> {
 
     /// Compiles a search of the tables with these names, which must exist.
     pub(crate) fn search(&mut self, order: Order, names: &str, span: SourceSpan) -> Option<Search> {
+        let search = self.existing_tables(order, names, span)?;
+        for table in &search.tables {
+            self.table_uses.add_search(table, order);
+        }
+        Some(search)
+    }
+
+    fn existing_tables(&mut self, order: Order, names: &str, span: SourceSpan) -> Option<Search> {
         let search = Search::new(order, names);
         if search.tables.is_empty() {
             self.errors.at(span, "expected the names of tables, separated by spaces");
@@ -250,9 +269,18 @@ impl<'t> Compiler<'t> {
         let Some(all) = text(entry, "a list", &mut self.errors) else { return };
         if all.trim().is_empty() {
             items.push(Item::new("", Matcher::Glob(NamePattern::new(""))));
+            if kind == Kind::Hosts {
+                let what = "an empty item matches no client; for this machine, write \"@[]\"";
+                self.errors.warn(entry.span(), what.to_owned());
+            }
         }
-        for word in all.split_whitespace() {
+        let mut words = all.split_whitespace().peekable();
+        while let Some(word) = words.next() {
             let (_, plain) = negation(word);
+            // Alone, it means everything but the empty text, such as the sender of a bounce.
+            if plain.is_empty() && (words.peek().is_some() || kind != Kind::Addresses) {
+                self.errors.warn(entry.span(), item_syntax::lone_negation(words.peek().copied()));
+            }
             let matcher = match plain.strip_prefix('+') {
                 Some(name) => self.reference(kind, name, entry.span()),
                 None => self.literal(kind, plain, entry),
@@ -300,11 +328,18 @@ impl<'t> Compiler<'t> {
                 let what = format!("{word:?} never matches: a host list cannot have a placeholder");
                 self.errors.doubt(entry.span(), what);
             }
-            return self.template(entry.span(), word, Scope::Rule).map(Matcher::Placeholder);
+            let template = self.template(entry.span(), word, Scope::Rule)?;
+            let fault = text_syntax::literal_star(&template);
+            self.warn(entry.span(), word, fault);
+            return Some(Matcher::Placeholder(template));
         }
         let is_known = word == "@[]" || word.starts_with('^') || net(word).is_some();
         if let Some(what) = (!is_known).then(|| dead_items::fault(kind, word)).flatten() {
             self.errors.doubt(entry.span(), what);
+        } else if !word.is_empty()
+            && let Some(what) = item_syntax::fault(kind, word)
+        {
+            self.errors.warn(entry.span(), what);
         }
         match kind {
             Kind::Domains | Kind::Hosts if word == "@[]" => Some(Matcher::Own),
@@ -347,6 +382,8 @@ impl<'t> Compiler<'t> {
                     };
                     self.note_use(name, usage);
                 }
+                self.table_uses.add_lookups(&template);
+                self.warn(span, source, text_syntax::fault(&template, scope, self.tables));
                 self.uses_dns_text |= template.uses(Placeholder::DnsText);
                 Some(template)
             }
@@ -359,6 +396,13 @@ impl<'t> Compiler<'t> {
                 }
                 None
             }
+        }
+    }
+
+    /// Adds a warning about a text, if it has a fault.
+    pub(crate) fn warn(&mut self, span: SourceSpan, text: &str, fault: Option<String>) {
+        if let Some(fault) = fault {
+            self.errors.warn(span, format!("{text:?}: {fault}"));
         }
     }
 

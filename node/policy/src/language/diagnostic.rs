@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use miette::{NamedSource, SourceSpan};
 
-use crate::limits;
+use crate::{limits, tables::TableError};
 
 /// Maximum length of a rule or condition in an explanation, in characters.
 const PLACE_CHARS_MAX: usize = 300;
@@ -80,12 +80,19 @@ pub(crate) struct Errors {
     built_in: Option<&'static str>,
     found: Vec<PolicyError>,
     doubts: Vec<PolicyError>,
+    warnings: Vec<TableError>,
 }
 
 impl Errors {
     pub(crate) fn new(file: &str, text: &str) -> Self {
-        let (found, doubts) = (Vec::new(), Vec::new());
-        Self { file: file.to_owned(), text: text.into(), built_in: None, found, doubts }
+        Self {
+            file: file.to_owned(),
+            text: text.into(),
+            built_in: None,
+            found: Vec::new(),
+            doubts: Vec::new(),
+            warnings: Vec::new(),
+        }
     }
 
     pub(crate) fn at(&mut self, span: SourceSpan, what: impl Into<String>) {
@@ -96,13 +103,25 @@ impl Errors {
         self.push(span, what.into(), Some(help.to_owned()));
     }
 
-    /// Adds a warning about a statement that is valid, but probably not what the author meant. Only
-    /// checks report warnings.
+    /// Reports a statement that loads, but is probably not what the author meant. `policy check`
+    /// fails because of it.
     pub(crate) fn doubt(&mut self, span: SourceSpan, what: String) {
         if self.doubts.len() < limits::CONFIGURATION_ERRORS_MAX {
             let error = self.error(span, what, None);
             self.doubts.push(error);
         }
+    }
+
+    /// Like [`Self::doubt`], but `policy check` still succeeds, as it did in released versions.
+    pub(crate) fn warn(&mut self, span: SourceSpan, what: String) {
+        if self.warnings.len() < limits::CONFIGURATION_ERRORS_MAX {
+            let (line, _) = self.line_and_column(span);
+            self.warnings.push(TableError { file: self.file.clone(), line, what });
+        }
+    }
+
+    pub(crate) fn take_warnings(&mut self) -> Vec<TableError> {
+        std::mem::take(&mut self.warnings)
     }
 
     /// Reports an unknown word and suggests one of `known`.
@@ -142,7 +161,7 @@ impl Errors {
         self.found.is_empty()
     }
 
-    /// Returns errors and warnings, sorted by position.
+    /// Returns errors and doubts, sorted by position.
     pub(crate) fn into_found(mut self) -> Vec<PolicyError> {
         self.found.append(&mut self.doubts);
         self.found.sort_by_key(|error| error.span.offset());

@@ -77,6 +77,11 @@ facts! {
 }
 
 impl Fact {
+    /// Whether a stranger has a say in the fact.
+    pub(crate) fn is_chosen(self) -> bool {
+        self.chooser() != Chooser::Site
+    }
+
     pub(crate) fn is_known_in(self, stage: Stage) -> bool {
         self.stages().contains(&stage)
     }
@@ -110,7 +115,7 @@ impl FactSet {
     /// Returns the facts that a stranger chooses, and that this stage knows.
     pub(crate) fn chosen_in(self, stage: Stage) -> Self {
         let known = self.iter().filter(|fact| fact.is_known_in(stage));
-        known.filter(|fact| fact.chooser() != Chooser::Site).collect()
+        known.filter(|fact| fact.is_chosen()).collect()
     }
 }
 

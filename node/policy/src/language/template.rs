@@ -269,15 +269,17 @@ impl Template {
         each.max()
     }
 
-    /// Creates a template without placeholders.
-    pub(crate) fn of_text(text: &str) -> Self {
-        let piece = (!text.is_empty()).then(|| Piece::Text(text.into()));
-        Self { pieces: piece.into_iter().collect() }
+    pub(crate) fn of_pieces(pieces: Vec<Piece>) -> Self {
+        Self { pieces: pieces.into() }
+    }
+
+    pub(crate) fn of_piece(piece: Piece) -> Self {
+        Self::of_pieces(vec![piece])
     }
 
     /// Creates a template that stands for a variable.
     pub(crate) fn of_variable(name: &str) -> Self {
-        Self { pieces: Box::new([Piece::Variable(name.into())]) }
+        Self::of_piece(Piece::Variable(name.into()))
     }
 
     pub(crate) fn pieces(&self) -> &[Piece] {
@@ -331,7 +333,7 @@ impl Template {
     }
 
     /// Returns a copy in which these variables are replaced by the templates that they were set to.
-    pub(crate) fn with_variables(&self, values: &[(&str, &Self)]) -> Self {
+    pub(crate) fn with_variables(&self, values: &[(&str, Self)]) -> Self {
         let mut pieces = Vec::new();
         for piece in &self.pieces {
             match piece {

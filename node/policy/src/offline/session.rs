@@ -245,6 +245,13 @@ impl<'a> Session<'a> {
         Ok(mail.decide(self, &mut header, size, checks, None).await)
     }
 
+    /// Whether the current message will be delivered to a recipient.
+    #[cfg(test)]
+    pub(crate) fn has_recipient(&self, address: &str) -> bool {
+        let mail = self.mail.as_ref().filter(|mail| !mail.is_discarded());
+        mail.is_some_and(|mail| mail.recipients.iter().any(|it| it.address == address))
+    }
+
     /// Whether a new client gets a recipient accepted, and not discarded. The names are not parsed,
     /// so that a made-up one cannot hide an acceptance by its syntax.
     pub(crate) async fn admits(mut self, helo: &str, sender: &str, recipient: &str) -> bool {

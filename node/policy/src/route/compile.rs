@@ -21,10 +21,11 @@ use super::{
     },
 };
 use crate::language::{
-    compiler::Compiler,
+    compiler::{Compiler, negation},
     list::{Kind as ListKind, List},
     source::{Setting, flag, number, place, text},
     template::{Scope, Template},
+    text_syntax,
 };
 
 /// Maximum for `fraction`: no useful sample is smaller than one message in a million.
@@ -452,12 +453,15 @@ fn precondition(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Pr
         return Some(Precondition::ListApproved(setting.flag(&mut compiler.errors)));
     }
     let source = setting.text("a text", &mut compiler.errors)?;
-    let (negated, source) = source.strip_prefix('!').map_or((false, source), |s| (true, s));
+    let (negated, source) = negation(source);
     if setting.name == "personality" {
         let names = source.split_whitespace().map(str::to_owned).collect();
         return Some(Precondition::Personality { negated, names });
     }
     let text = compiler.template(setting.span, source, Scope::Router)?;
+    if setting.name == "lookup" {
+        compiler.warn(setting.span, source, text_syntax::constant_lookup(&text));
+    }
     Some(match setting.name {
         "lookup" => Precondition::Lookup { negated, text },
         "has-table" => Precondition::HasTable { negated, name: text },
@@ -468,7 +472,11 @@ fn precondition(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Pr
 
 fn template(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Template> {
     let source = setting.text("a text", &mut compiler.errors)?;
-    compiler.template(setting.span, source, Scope::Router)
+    let template = compiler.template(setting.span, source, Scope::Router)?;
+    if matches!(setting.name, "to" | "errors-to") {
+        compiler.warn(setting.span, source, text_syntax::redirection_fault(&template));
+    }
+    Some(template)
 }
 
 /// Compiles an option that only one kind of router has.

@@ -130,6 +130,12 @@ impl Expression {
             && self.regex.is_match(text)
     }
 
+    /// Returns the expression and its assertions in the syntax of the crate `regex`.
+    pub(crate) fn sources(&self) -> impl Iterator<Item = &str> {
+        let guards = self.guards.iter().map(|(guard, _)| guard);
+        std::iter::once(&self.regex).chain(guards).map(Regex::as_str)
+    }
+
     /// Returns the groups for a text that matches.
     pub(super) fn captures<'t>(&self, text: &'t str) -> Option<Captures<'t>> {
         self.regex.captures(text.as_bytes())

@@ -194,6 +194,11 @@ impl Tables {
         self.entries(table).chain(self.patterns(table).into_iter().flat_map(Patterns::values))
     }
 
+    /// Returns the regular expressions of a pattern table.
+    pub(crate) fn expressions(&self, table: &str) -> Vec<patterns::RuleExpression<'_>> {
+        self.patterns(table).map(Patterns::expressions).unwrap_or_default()
+    }
+
     /// Returns a key in the form in which a table compares it.
     pub(crate) fn key<'k>(&self, table: &str, key: &'k str) -> Cow<'k, str> {
         self.map(table).map_or_else(|| key.into(), |map| map.form(key))

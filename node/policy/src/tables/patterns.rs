@@ -67,6 +67,17 @@ enum Piece {
     Group(usize),
 }
 
+/// A regular expression in a pattern table.
+pub(crate) struct RuleExpression<'a> {
+    pub(crate) expression: &'a Expression,
+    /// The patterns of its rule as they are written.
+    pub(crate) text: &'a str,
+    pub(crate) line: usize,
+    pub(crate) is_negated: bool,
+    /// A key has to match other expressions too.
+    pub(crate) is_combined: bool,
+}
+
 /// The reason why a line is invalid.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BadRule {
@@ -203,6 +214,26 @@ impl Patterns {
             Then::Value { text, .. } => Some((&*rule.text, &**text, rule.line as usize)),
             Then::Block { .. } => None,
         })
+    }
+
+    /// Returns the regular expressions of all rules.
+    pub(super) fn expressions(&self) -> Vec<RuleExpression<'_>> {
+        let mut found = Vec::new();
+        for rule in &self.rules {
+            for test in &rule.tests {
+                if let Pattern::Expression(expression) = &test.pattern {
+                    found.push(RuleExpression {
+                        expression,
+                        text: &rule.text,
+                        line: rule.line as usize,
+                        is_negated: test.negated,
+                        is_combined: rule.tests.len() > 1
+                            || matches!(rule.then, Then::Block { .. }),
+                    });
+                }
+            }
+        }
+        found
     }
 
     pub(super) const fn len(&self) -> usize {

@@ -98,21 +98,28 @@ impl Evaluation<'_> {
 
     /// Returns the texts to search for, in order.
     async fn keys(&self, key: Key) -> Vec<String> {
-        let address = self.connection.client.ip().to_canonical();
+        match key {
+            Key::ReverseClient => {
+                let name = self.reverse_name().await.unwrap_or_else(|_| UNKNOWN.to_owned());
+                vec![name, self.connection.client.ip().to_canonical().to_string()]
+            }
+            Key::Mx(party) => self.mail_hosts(party).await,
+            Key::Client | Key::Helo | Key::Address(_) | Key::Login => self.given_keys(key),
+        }
+    }
+
+    /// Like [`Self::keys`], but empty for the keys that have to be looked up in the DNS.
+    pub(in crate::acl) fn given_keys(&self, key: Key) -> Vec<String> {
         let one = |text: Option<&str>| text.map(str::to_owned).into_iter().collect();
         match key {
             Key::Client => {
                 let name = self.connection.client_name.as_deref().unwrap_or(UNKNOWN);
-                vec![name.to_owned(), address.to_string()]
-            }
-            Key::ReverseClient => {
-                let name = self.reverse_name().await.unwrap_or_else(|_| UNKNOWN.to_owned());
-                vec![name, address.to_string()]
+                vec![name.to_owned(), self.connection.client.ip().to_canonical().to_string()]
             }
             Key::Helo => one(self.connection.helo.as_deref()),
             Key::Address(party) => one(self.party(party)),
             Key::Login => one(self.connection.authenticated.as_deref()),
-            Key::Mx(party) => self.mail_hosts(party).await,
+            Key::ReverseClient | Key::Mx(_) => Vec::new(),
         }
     }
 

@@ -111,8 +111,7 @@ impl Evaluation<'_> {
                 if self.stage < Stage::Data {
                     self.connection.pending.record(self.stage, |actions| actions.discards = true);
                 }
-                // The stages before `MAIL` also guard logins, so their rules are not skipped.
-                self.checking.discards = self.stage >= Stage::Mail;
+                self.end_with_discard();
                 return Some(Verdict::Discard);
             }
         }

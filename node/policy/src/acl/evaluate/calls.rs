@@ -155,11 +155,22 @@ impl Evaluation<'_> {
                 (self.reason, self.codes) = (None, Codes::default());
                 Truth::NeedsName
             }
-            Verdict::Accept | Verdict::Discard => {
+            Verdict::Accept => {
                 (self.reason, self.codes) = (None, Codes::default());
                 Truth::Yes
             }
-            Verdict::Deny(text) | Verdict::Drop(text) => {
+            // No result of a condition can stand for this verdict, so it ends the callers too.
+            Verdict::Discard if self.withholds() => Truth::Later,
+            Verdict::Discard => {
+                self.end_with_discard();
+                Truth::Yes
+            }
+            Verdict::Deny(text) => {
+                self.reason = Some(text);
+                Truth::No
+            }
+            Verdict::Drop(text) => {
+                self.checking.hangs_up = true;
                 self.reason = Some(text);
                 Truth::No
             }
@@ -168,6 +179,24 @@ impl Evaluation<'_> {
                 Truth::Later
             }
         }
+    }
+
+    /// Returns the verdict of a `discard` rule that matches.
+    pub(super) fn discard(&mut self) -> Verdict {
+        // These stages have no message yet, so the verdict has to wait for one.
+        if self.stage < Stage::Mail {
+            if self.withholds() {
+                return self.defer_for_name();
+            }
+            self.connection.pending.record(self.stage, |actions| actions.discards = true);
+        }
+        Verdict::Discard
+    }
+
+    /// Makes the rules that have called the current one discard too.
+    pub(super) fn end_with_discard(&mut self) {
+        // The stages before `MAIL` also guard logins, so their rules are not skipped.
+        self.checking.discards = self.stage >= Stage::Mail;
     }
 
     /// Runs the ACL that an action names, as if its rules stood in the place of the current one.

@@ -113,7 +113,7 @@ impl Evaluation<'_> {
         let mut result = decisive.opposite();
         for test in tests {
             let truth = self.test(test).await;
-            if truth == decisive || truth == Truth::Later {
+            if truth == decisive || truth == Truth::Later || self.checking.discards {
                 return truth;
             }
             if truth == Truth::NeedsName {

@@ -1,0 +1,413 @@
+//! Derives the texts that could answer a question from the lists, tables and patterns that it reads.
+//!
+//! It produces too many candidates rather than too few, because the caller tests each of them.
+
+use super::question::{Question, Ruling, Slot, Stranger, Topic};
+use crate::{
+    acl::condition::{Condition, Member},
+    language::{
+        example::Example,
+        fact::Fact,
+        list::{Item, Matcher},
+        template::{Piece, Placeholder, Template},
+    },
+    tables::{Expression, NULL_SENDER, Tables},
+};
+
+/// Domains that no policy names, below different top-level domains.
+const DOMAINS: [&str; 8] = [
+    "relay-test.example",
+    "ppswitch-relay-test.com",
+    "ppswitch-relay-test.net",
+    "ppswitch-relay-test.org",
+    "mail.x7-relay-test.de",
+    "relay-test.co.nz",
+    "relay-test.museum",
+    "[9.9.9.9]",
+];
+
+const LOCAL_PARTS: [&str; 2] = ["victim", "x7"];
+
+const SENDERS: [&str; 5] = [
+    "stranger@sender-test.example",
+    "",
+    "x7@mail.ppswitch-sender-test.com",
+    "First.Last+7@x7-sender-test.de",
+    "stranger@[9.9.9.9]",
+];
+
+/// Maximum number of fragments into which the literal parts of a template cut one text.
+const FRAGMENTS_MAX: usize = 32;
+
+/// The part of a fact that a question compares.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Part {
+    Whole,
+    Local,
+    Domain,
+}
+
+/// Returns the texts that a stranger can give without knowing the policy.
+pub(super) fn defaults(fact: Fact, stranger: &Stranger<'_>) -> Vec<Example> {
+    let client = stranger.connection.client.ip();
+    let tag = if client.is_ipv6() { "IPv6:" } else { "" };
+    let names = DOMAINS[..DOMAINS.len() - 1].iter().map(|domain| format!("client.{domain}"));
+    let texts: Vec<String> = match fact {
+        Fact::Sender | Fact::Recipient => default_addresses(fact),
+        Fact::Helo => {
+            names.chain(["x7".to_owned(), client.to_string(), format!("[{tag}{client}]")]).collect()
+        }
+        _ => names.chain([String::new()]).collect(),
+    };
+    let example =
+        |text: &String| if text.is_empty() { Example::default() } else { Example::chosen(text) };
+    texts.iter().map(example).collect()
+}
+
+fn default_addresses(fact: Fact) -> Vec<String> {
+    if fact == Fact::Sender {
+        return SENDERS.map(str::to_owned).into();
+    }
+    let with_domains = |local_part| DOMAINS.map(|domain| format!("{local_part}@{domain}"));
+    LOCAL_PARTS.into_iter().flat_map(with_domains).collect()
+}
+
+/// Passes the candidates for a question to `visit` until that returns false. Returns whether they
+/// represent all texts for which the answer is yes.
+pub(super) fn visit(
+    question: &Question<'_>,
+    slot: Slot,
+    stranger: &Stranger<'_>,
+    visit: &mut dyn FnMut(&Example) -> bool,
+) -> bool {
+    let mut visitor = Visitor::new(slot, &stranger.acls.definitions.tables, visit);
+    visitor.qualify_domain = &stranger.acls.definitions.options.qualify_domain;
+    for example in defaults(slot.fact, stranger) {
+        visitor.pass(&example);
+    }
+    match question.topic {
+        Topic::Item(member, matcher) => {
+            visitor.part = part_of_member(member);
+            visitor.matcher(matcher);
+            visitor.is_complete &=
+                question.texts.iter().all(|it| it.facts().chosen_in(question.stage).is_empty());
+            visitor.texts(question, stranger);
+        }
+        Topic::Entry(_, search, ruling) => {
+            for table in &search.tables {
+                visitor.table(table, ruling);
+            }
+        }
+        Topic::Condition(condition) => visitor.condition(condition, question, stranger),
+        Topic::OtherHostsName => visitor.is_complete = false,
+    }
+    visitor.is_complete && !visitor.has_stopped
+}
+
+/// Returns the default senders or foreign recipients, and up to `count` others that these items of
+/// lists may match.
+pub(crate) fn addresses(
+    member: Member,
+    items: &[&Item],
+    tables: &Tables,
+    count: usize,
+) -> Vec<String> {
+    let is_foreign = member == Member::Domain;
+    let fact = if is_foreign { Fact::Recipient } else { Fact::Sender };
+    let mut found = default_addresses(fact);
+    let max = found.len() + count;
+    let mut visit = |example: &Example| {
+        if !found.iter().any(|known| known.eq_ignore_ascii_case(example.text())) {
+            found.push(example.text().to_owned());
+        }
+        found.len() < max
+    };
+    let mut visitor = Visitor::new(Slot { fact, number: 0, is_foreign }, tables, &mut visit);
+    visitor.part = part_of_member(member);
+    for item in items {
+        visitor.matcher(&item.matcher);
+    }
+    found
+}
+
+const fn part_of_member(member: Member) -> Part {
+    match member {
+        Member::Domain | Member::SenderDomain => Part::Domain,
+        Member::LocalPart => Part::Local,
+        _ => Part::Whole,
+    }
+}
+
+const fn part_of_placeholder(placeholder: Placeholder) -> Part {
+    match placeholder {
+        Placeholder::Domain | Placeholder::SenderDomain => Part::Domain,
+        Placeholder::LocalPart | Placeholder::SenderLocalPart => Part::Local,
+        _ => Part::Whole,
+    }
+}
+
+struct Visitor<'v> {
+    slot: Slot,
+    part: Part,
+    tables: &'v Tables,
+    qualify_domain: &'v str,
+    /// The literal parts of the templates, which surround the stranger's text in a key.
+    separators: Vec<&'v str>,
+    visit: &'v mut dyn FnMut(&Example) -> bool,
+    has_stopped: bool,
+    is_complete: bool,
+}
+
+impl<'v> Visitor<'v> {
+    fn new(slot: Slot, tables: &'v Tables, visit: &'v mut dyn FnMut(&Example) -> bool) -> Self {
+        Self {
+            slot,
+            part: Part::Whole,
+            tables,
+            qualify_domain: "",
+            separators: Vec::new(),
+            visit,
+            has_stopped: false,
+            is_complete: true,
+        }
+    }
+
+    fn condition(
+        &mut self,
+        condition: &Condition,
+        question: &'v Question<'_>,
+        stranger: &Stranger<'_>,
+    ) {
+        let mut parts = Vec::new();
+        for piece in question.texts.iter().flat_map(Template::all_pieces) {
+            match piece {
+                Piece::Text(text) => self.separators.push(text),
+                Piece::Placeholder(it) if it.facts().has(self.slot.fact) => {
+                    parts.push(part_of_placeholder(*it));
+                }
+                _ => {}
+            }
+        }
+        if let Some(first) = parts.first().filter(|first| parts.iter().all(|it| it == *first)) {
+            self.part = *first;
+        }
+        // Two places could need values from different entries, which are not combined.
+        self.is_complete &= match condition {
+            Condition::Lookup(_)
+            | Condition::Matches(..)
+            | Condition::HasLines(_)
+            | Condition::Variable { .. } => parts.len() == 1,
+            Condition::HeloEquals(_) => parts.is_empty(),
+            _ => false,
+        };
+        match condition {
+            Condition::Matches(_, regex) => {
+                self.regex(regex.as_str(), &|text| regex.is_match(text))
+            }
+            Condition::HasLines(_) => self.table_names(),
+            _ => {}
+        }
+        self.texts(question, stranger);
+    }
+
+    /// Visits the texts with which templates could compare the fact, or in which they look it up.
+    fn texts(&mut self, question: &Question<'_>, stranger: &Stranger<'_>) {
+        let is_known = |text: &Template| text.facts().chosen_in(question.stage).is_empty();
+        for text in &question.texts {
+            if is_known(text) {
+                let value = stranger.fill(question.stage, text).unwrap_or_default();
+                self.found(&Example::fixed(&value), true);
+                continue;
+            }
+            for piece in text.all_pieces() {
+                match piece {
+                    Piece::Table { table, .. } if !is_known(table) => self.table_names(),
+                    Piece::Table { table, key } if !is_known(key) => {
+                        let name = stranger.fill(question.stage, table).unwrap_or_default();
+                        self.table(&name, None);
+                    }
+                    Piece::Search { search, key } if !is_known(key) => {
+                        search.tables.iter().for_each(|table| self.table(table, None));
+                    }
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    fn matcher(&mut self, matcher: &Matcher) {
+        match matcher {
+            Matcher::Glob(pattern) => self.glob(&pattern.example("*")),
+            Matcher::Address(local, domain) => {
+                self.glob(&format!("{}@{}", local.example("*"), domain.example("*")));
+            }
+            Matcher::Expression(expression) => self.expression(expression),
+            Matcher::Table { .. } | Matcher::Search(_) => {
+                matcher.tables().iter().for_each(|table| self.table(table, None));
+            }
+            // These name only the site's own domains, but they are not spelled out here.
+            Matcher::Own | Matcher::Created(_) => self.is_complete = false,
+            Matcher::Net(_) | Matcher::Named(_) | Matcher::Placeholder(_) => {}
+        }
+    }
+
+    fn table_names(&mut self) {
+        for name in self.tables.names() {
+            if self.has_stopped {
+                return;
+            }
+            self.found(&Example::fixed(name), true);
+        }
+    }
+
+    fn table(&mut self, table: &str, ruling: Option<Ruling<'_>>) {
+        for rule in self.tables.expressions(table) {
+            self.is_complete &= !rule.is_combined;
+            self.expression(rule.expression);
+        }
+        for (key, value, _) in self.tables.entries(table) {
+            if self.has_stopped {
+                return;
+            }
+            if self.may_fit(key) && ruling.is_none_or(|ruling| ruling == Ruling::of(value)) {
+                self.key(key);
+            }
+        }
+    }
+
+    /// Quickly rules out the keys that name the site's own domains, of which there may be millions.
+    fn may_fit(&self, key: &str) -> bool {
+        if !self.slot.is_foreign || self.part == Part::Local || !self.separators.is_empty() {
+            return true;
+        }
+        if key.contains('@') {
+            return key.ends_with('@');
+        }
+        let below = Example::fixed(&format!(".{}", key.trim_start_matches(['*', '.'])));
+        key == "*" || Example::chosen("x").then(&below).is_foreign()
+    }
+
+    /// Visits what a key may stand for in any kind of search.
+    fn key(&mut self, key: &str) {
+        if key == NULL_SENDER {
+            return;
+        }
+        let name = key.trim_start_matches(['*', '.']);
+        self.found(&Example::fixed(name), !self.slot.is_foreign);
+        if self.part != Part::Local && !name.contains('@') {
+            for below in Example::of_glob(&format!("*.{name}")) {
+                self.found(&below, false);
+            }
+        }
+    }
+
+    fn glob(&mut self, pattern: &str) {
+        for example in Example::of_glob(pattern) {
+            self.found(&example, false);
+        }
+    }
+
+    fn expression(&mut self, expression: &Expression) {
+        for source in expression.sources() {
+            self.regex(source, &|text| expression.is_match(text));
+        }
+    }
+
+    fn regex(&mut self, source: &str, matches: &dyn Fn(&str) -> bool) {
+        if self.has_stopped {
+            return;
+        }
+        let (examples, is_complete) = Example::of_regex(source);
+        self.is_complete &= is_complete && examples.iter().any(|example| matches(example.text()));
+        for example in &examples {
+            self.found(example, true);
+        }
+    }
+
+    /// Visits a text and its fragments. `may_be_local_part`: a word in it need not be a domain.
+    fn found(&mut self, example: &Example, may_be_local_part: bool) {
+        let mut fragments = vec![example.clone()];
+        for separator in &self.separators {
+            let pieces: Vec<Example> =
+                fragments.iter().flat_map(|it| split(it, separator)).collect();
+            fragments.extend(pieces);
+            fragments.truncate(FRAGMENTS_MAX);
+        }
+        for fragment in fragments.iter().filter(|fragment| !fragment.text().is_empty()) {
+            self.complete(fragment, may_be_local_part);
+        }
+    }
+
+    /// Makes whole names or addresses of a text.
+    fn complete(&mut self, example: &Example, may_be_local_part: bool) {
+        if !matches!(self.slot.fact, Fact::Sender | Fact::Recipient) {
+            return self.spellings(example);
+        }
+        let length = example.text().len();
+        match (self.part, example.text().rfind('@')) {
+            (Part::Local, _) => self.with_domains(example),
+            (Part::Domain, _) => self.with_local_parts(example),
+            (Part::Whole, Some(at)) if at + 1 == length => self.with_domains(&example.slice(0..at)),
+            (Part::Whole, Some(0)) => self.with_local_parts(&example.slice(1..length)),
+            (Part::Whole, Some(at)) => {
+                self.spellings(example);
+                // A search also finds an address with a suffix.
+                let tagged = example.slice(0..at).then(&Example::chosen("+x7"));
+                self.pass(&tagged.then(&example.slice(at..length)));
+            }
+            (Part::Whole, None) => {
+                self.with_local_parts(example);
+                if may_be_local_part {
+                    self.with_domains(example);
+                }
+            }
+        }
+    }
+
+    fn with_local_parts(&mut self, domain: &Example) {
+        let rest = Example::fixed("@").then(domain);
+        for local_part in LOCAL_PARTS {
+            self.spellings(&Example::chosen(local_part).then(&rest));
+        }
+    }
+
+    fn with_domains(&mut self, local_part: &Example) {
+        if local_part.text().is_empty() {
+            return;
+        }
+        let start = local_part.then(&Example::fixed("@"));
+        for domain in DOMAINS {
+            self.spellings(&start.then(&Example::chosen(domain)));
+        }
+        self.pass(&start.then(&Example::fixed(self.qualify_domain)));
+    }
+
+    /// Lists and tables ignore case, but a regular expression may not.
+    fn spellings(&mut self, example: &Example) {
+        self.pass(example);
+        if self.slot.fact != Fact::ClientName {
+            self.pass(&example.in_upper_case());
+        }
+    }
+
+    fn pass(&mut self, example: &Example) {
+        let fits = !self.slot.is_foreign || example.text().is_empty() || example.is_foreign();
+        if fits && !self.has_stopped {
+            self.has_stopped = !(self.visit)(example);
+        }
+    }
+}
+
+/// Returns the texts around the occurrences of a separator, or nothing if it does not occur.
+fn split(example: &Example, separator: &str) -> Vec<Example> {
+    let mut pieces = Vec::new();
+    let mut start = 0;
+    for (at, _) in example.text().match_indices(separator) {
+        pieces.push(example.slice(start..at));
+        start = at + separator.len();
+    }
+    if start > 0 {
+        pieces.push(example.slice(start..example.text().len()));
+    }
+    pieces
+}

@@ -1,0 +1,316 @@
+//! Splits a stranger's sessions by a condition, according to its declaration.
+
+use ppsw_base::Glob;
+
+use super::{
+    candidates,
+    question::{Question, Slot, Topic},
+    sets::Set,
+    walk::{Split, Verdicts, Walk},
+};
+use crate::{
+    acl::{
+        condition::{Condition, Declaration, Member, Nature, Verify},
+        rule::Test,
+    },
+    language::{
+        fact::{Fact, FactSet},
+        list::{List, Matcher},
+        template::{Piece, Placeholder, Template},
+    },
+};
+
+impl<'a> Walk<'_, 'a> {
+    pub(super) fn test(&mut self, test: &'a Test, sessions: Set) -> Split {
+        if sessions == Set::NONE {
+            return Split::default();
+        }
+        let split = self.condition(&test.condition, sessions);
+        if test.negated { split.opposite() } else { split }
+    }
+
+    fn condition(&mut self, condition: &'a Condition, sessions: Set) -> Split {
+        let declaration = condition.declaration(&self.stranger.acls.definitions.lists);
+        let has_facts = declaration.reads.iter().all(|fact| fact.is_known_in(self.stage));
+        match condition {
+            Condition::All(tests) => self.group(tests, false, sessions),
+            Condition::Any(tests) => self.group(tests, true, sessions),
+            Condition::Acl(index) => self.subroutine(*index, sessions),
+            Condition::InList(Member::User | Member::Certificate, _) => Split::of(false, sessions),
+            Condition::InList(member, list) if has_facts => self.in_list(*member, list, sessions),
+            Condition::Encrypted => self.encrypted(sessions),
+            Condition::DeferralPending => Split {
+                yes: self.sets.and(sessions, self.deferral),
+                no: self.sets.minus(sessions, self.deferral),
+                later: Set::NONE,
+            },
+            Condition::Verify(Verify::Recipient, _)
+                if self.said.is_relaying && !self.routes_abroad =>
+            {
+                self.never_true(sessions)
+            }
+            Condition::Verify(Verify::Helo, _) if has_facts => {
+                let other_hosts = self.ask(Topic::OtherHostsName, declaration.reads, &[], sessions);
+                let own = self.either(other_hosts.no);
+                Split { no: self.sets.or(own.no, other_hosts.yes), ..own }
+            }
+            _ => self.by_declaration(condition, &declaration, sessions),
+        }
+    }
+
+    fn by_declaration(
+        &mut self,
+        condition: &'a Condition,
+        declaration: &Declaration<'a>,
+        sessions: Set,
+    ) -> Split {
+        let Declaration { reads, texts, nature } = declaration;
+        match nature {
+            Nature::Plain => self.ask(Topic::Condition(condition), *reads, texts, sessions),
+            Nature::NeedsLogin => Split::of(false, sessions),
+            Nature::Asks if reads.has(Fact::Content) && !Fact::Content.is_known_in(self.stage) => {
+                self.never_true(sessions)
+            }
+            Nature::Asks => {
+                // A list that names a foreign domain makes it one of the site's partners.
+                let is_free = |fact| self.said.slot(fact).is_none_or(|slot| !slot.is_foreign);
+                let is_chosen = |text: &&Template| {
+                    text.facts().chosen_in(self.stage).iter().any(is_free)
+                        || text.variables().next().is_some()
+                };
+                let is_open = reads.iter().any(Fact::is_chosen) || texts.iter().any(is_chosen);
+                if is_open { self.any_result(sessions) } else { Split::of(false, sessions) }
+            }
+            Nature::Combines => self.any_result(sessions),
+        }
+    }
+
+    /// Evaluates conditions until one has the result `decisive`.
+    fn group(&mut self, tests: &'a [Test], decisive: bool, sessions: Set) -> Split {
+        let mut result = Split::of(false, sessions);
+        for test in tests {
+            let split = self.test(test, result.no);
+            let split = if decisive { split } else { split.opposite() };
+            self.sets.add(&mut result.yes, split.yes);
+            self.sets.add(&mut result.later, split.later);
+            result.no = split.no;
+        }
+        if decisive { result } else { result.opposite() }
+    }
+
+    fn subroutine(&mut self, index: usize, sessions: Set) -> Split {
+        let mut verdicts = Verdicts::default();
+        let undecided = self.call(&self.stranger.acls.list[index].body, sessions, &mut verdicts);
+        let no = self.sets.or(verdicts.refused, undecided);
+        Split { yes: verdicts.accepted, no, later: verdicts.deferred }
+    }
+
+    fn in_list(&mut self, member: Member, list: &'a List, sessions: Set) -> Split {
+        let mut result = Split::default();
+        let mut unmatched = sessions;
+        for item in &list.items {
+            if self.is_exhausted() {
+                return Split { yes: sessions, no: sessions, later: Set::NONE };
+            }
+            let split = self.item(member, &item.matcher, unmatched);
+            self.sets.add(if item.negated { &mut result.no } else { &mut result.yes }, split.yes);
+            unmatched = split.no;
+        }
+        let default = list.items.last().is_some_and(|item| item.negated);
+        self.sets.add(if default { &mut result.yes } else { &mut result.no }, unmatched);
+        result
+    }
+
+    fn item(&mut self, member: Member, matcher: &'a Matcher, sessions: Set) -> Split {
+        let facts = match (member, matcher) {
+            (_, Matcher::Named(index)) => {
+                let lists = &self.stranger.acls.definitions.lists;
+                return self.in_list(member, &lists[*index], sessions);
+            }
+            (Member::Client, Matcher::Placeholder(_)) => return Split::of(false, sessions),
+            (Member::Client, Matcher::Net(_) | Matcher::Own | Matcher::Table { .. }) => {
+                FactSet::of(&[Fact::Client])
+            }
+            (Member::Client, Matcher::Glob(_) | Matcher::Expression(_)) => {
+                FactSet::of(&[Fact::ClientName])
+            }
+            // The value of a table entry is a domain that the site has named.
+            (Member::Domain, Matcher::Placeholder(text))
+                if self.said.is_relaying
+                    && matches!(text.pieces(), [Piece::Table { .. }])
+                    && !self.uses_patterns(text) =>
+            {
+                return Split::of(false, sessions);
+            }
+            _ => member.facts(),
+        };
+        let texts = Vec::from_iter(matcher.template());
+        self.ask(Topic::Item(member, matcher), facts, &texts, sessions)
+    }
+
+    fn uses_patterns(&self, text: &Template) -> bool {
+        let tables = &self.stranger.acls.definitions.tables;
+        text.table_names().into_iter().any(|table| tables.is_patterns(table))
+    }
+
+    /// Splits by a topic that reads some facts and templates, once for each value of its variables.
+    pub(super) fn ask(
+        &mut self,
+        topic: Topic<'a>,
+        reads: FactSet,
+        texts: &[&'a Template],
+        sessions: Set,
+    ) -> Split {
+        let mut result = Split::default();
+        for case in self.cases(texts, sessions) {
+            let split = match case.values {
+                Some(values) => self.ask_with(topic, reads, texts, &values, case.sessions),
+                None => self.either(case.sessions),
+            };
+            self.sets.add(&mut result.yes, split.yes);
+            self.sets.add(&mut result.no, split.no);
+        }
+        result
+    }
+
+    fn ask_with(
+        &mut self,
+        topic: Topic<'a>,
+        reads: FactSet,
+        texts: &[&'a Template],
+        values: &[(&'a str, usize)],
+        sessions: Set,
+    ) -> Split {
+        let variables = self.variables.templates(values);
+        let texts: Vec<Template> =
+            texts.iter().map(|text| text.with_variables(&variables)).collect();
+        let facts = texts.iter().fold(reads, |facts, text| facts.union(text.facts()));
+        let question = Question { topic, stage: self.stage, variables, texts };
+        let chosen: Vec<Fact> = facts.chosen_in(self.stage).iter().collect();
+        if chosen.is_empty() {
+            return Split::of(self.stranger.answer(&question, None), sessions);
+        }
+        let needs_entries = !matches!(topic, Topic::Condition(Condition::Variable { .. }));
+        if needs_entries && !question.texts.iter().all(|text| self.may_be_filled(text)) {
+            return Split::of(false, sessions);
+        }
+        let Some(slot) = self.said.slot(chosen[0]).filter(|_| chosen.len() == 1) else {
+            return self.either(sessions);
+        };
+        if slot.is_foreign && !self.may_hold(&question, slot, facts) {
+            return Split::of(false, sessions);
+        }
+        let key = (topic.id(), slot, values.iter().map(|(_, value)| *value).collect());
+        let number = self.numbers.get(&key).copied().or_else(|| {
+            let number = self.sets.new_question()?;
+            self.numbers.insert(key, number);
+            self.questions.insert(number, (slot, question));
+            Some(number)
+        });
+        self.split(number, sessions)
+    }
+
+    /// Whether the answer is yes for some name that a stranger can own.
+    fn may_hold(&mut self, question: &Question<'a>, slot: Slot, facts: FactSet) -> bool {
+        let is_general = question.variables.is_empty() && facts.iter().all(|it| it == slot.fact);
+        let key = question.topic.id();
+        if let Some(holds) = self.memory.holds_abroad.get(&key).filter(|_| is_general) {
+            return *holds;
+        }
+        let mut holds = false;
+        candidates::visit(question, slot, self.stranger, &mut |text| {
+            holds = self.stranger.answer(question, Some((slot.fact, text)));
+            !holds
+        });
+        if is_general {
+            self.memory.holds_abroad.insert(key, holds);
+        }
+        holds
+    }
+
+    /// Whether the tables may have all the entries that a template needs, whatever the stranger says.
+    pub(super) fn may_be_filled(&self, text: &Template) -> bool {
+        let tables = &self.stranger.acls.definitions.tables;
+        text.all_pieces().into_iter().all(|piece| {
+            let alone = Template::of_piece(piece.clone());
+            if alone.facts().chosen_in(self.stage).is_empty() {
+                return self.stranger.fill(self.stage, &alone).is_some();
+            }
+            let Piece::Table { table, key } = piece else { return true };
+            let Some(name_pattern) = self.pattern_of(table) else { return false };
+            let key_pattern = self.pattern_of(key);
+            let has_key = |table: &str| match &key_pattern {
+                _ if tables.is_patterns(table) => true,
+                // The table may compare such a key in another form.
+                Some(pattern) if pattern.stars() == 0 => true,
+                Some(pattern) => {
+                    tables.entries(table).any(|(key, ..)| pattern.matches(&key.to_lowercase()))
+                }
+                None => false,
+            };
+            match table.literal() {
+                Some(name) => has_key(name),
+                None => tables.names().filter(|name| name_pattern.matches(name)).any(has_key),
+            }
+        })
+    }
+
+    /// Returns a template as a pattern, with a star for each choice of the stranger. `None`: it
+    /// contains a foreign domain, which no key or name of a table spells out.
+    fn pattern_of(&self, text: &Template) -> Option<Glob> {
+        let mut pattern = String::new();
+        for piece in text.pieces() {
+            let alone = Template::of_piece(piece.clone());
+            match piece {
+                Piece::Placeholder(Placeholder::Domain | Placeholder::Address)
+                    if self.said.is_relaying =>
+                {
+                    return None;
+                }
+                Piece::Placeholder(Placeholder::ClientName) => return None,
+                _ if alone.facts().chosen_in(self.stage).is_empty() => {
+                    pattern += &self.stranger.fill(self.stage, &alone)?.to_lowercase();
+                }
+                _ => pattern.push('*'),
+            }
+        }
+        Some(Glob::new(&pattern))
+    }
+
+    fn encrypted(&mut self, sessions: Set) -> Split {
+        let number = self.tls.get(&self.said.helo).copied().or_else(|| self.sets.new_question());
+        self.tls.extend(number.map(|number| (self.said.helo, number)));
+        self.split(number, sessions)
+    }
+
+    /// Splits by a free choice of the stranger.
+    pub(super) fn either(&mut self, sessions: Set) -> Split {
+        if sessions == Set::NONE {
+            return Split::default();
+        }
+        let number = self.sets.new_question();
+        self.split(number, sessions)
+    }
+
+    /// Like [`Self::either`], for a condition that can also defer.
+    pub(super) fn any_result(&mut self, sessions: Set) -> Split {
+        let failure = self.either(sessions);
+        Split { later: failure.yes, ..self.either(failure.no) }
+    }
+
+    fn never_true(&mut self, sessions: Set) -> Split {
+        let failure = self.either(sessions);
+        Split { yes: Set::NONE, no: failure.no, later: failure.yes }
+    }
+
+    /// Splits by a question. Without a number, every session may have either answer.
+    fn split(&mut self, number: Option<usize>, sessions: Set) -> Split {
+        let Some(number) = number else {
+            return Split { yes: sessions, no: sessions, later: Set::NONE };
+        };
+        let if_true = self.sets.with((number, true));
+        let if_false = self.sets.with((number, false));
+        let yes = self.sets.and(sessions, if_true);
+        Split { yes, no: self.sets.and(sessions, if_false), later: Set::NONE }
+    }
+}

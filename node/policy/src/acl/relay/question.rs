@@ -1,0 +1,159 @@
+//! Questions about one text that a stranger chooses, and their answers for an example.
+
+use crate::{
+    acl::{
+        access::{
+            action::{Action, Effect},
+            source::Key,
+        },
+        condition::{Condition, Member},
+        connection::{Connection, Transaction},
+        context::Context,
+        decision::Stage,
+        evaluate::{Acls, Evaluation},
+    },
+    language::{
+        example::Example,
+        fact::Fact,
+        list::{Matcher, domain_literal},
+        personality::Personality,
+        template::Template,
+    },
+    tables::Search,
+};
+
+/// One text of a session. A client can repeat a command with another text, so they have numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Slot {
+    pub(super) fact: Fact,
+    pub(super) number: u32,
+    /// Only names in domains that a stranger can own count.
+    pub(super) is_foreign: bool,
+}
+
+/// What an entry of an access table says, as far as that matters for relaying.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Ruling<'a> {
+    Accept,
+    Refuse,
+    Defer,
+    DeferIfPermit,
+    DeferIfReject,
+    Discard,
+    GoOn,
+    Restrictions(&'a str),
+}
+
+impl<'a> Ruling<'a> {
+    pub(super) fn of(action: &'a str) -> Self {
+        match Action::parse(action) {
+            Ok(Action::Permit) => Self::Accept,
+            Ok(Action::Reject(_) | Action::Reply(500.., _)) => Self::Refuse,
+            Ok(Action::Defer(_) | Action::Reply(..)) | Err(_) => Self::Defer,
+            Ok(Action::DeferIfPermit(_)) => Self::DeferIfPermit,
+            Ok(Action::DeferIfReject(_)) => Self::DeferIfReject,
+            Ok(Action::Effect(Effect::Discard(_))) => Self::Discard,
+            Ok(Action::Dunno | Action::Effect(_) | Action::Prepend(_)) => Self::GoOn,
+            Ok(Action::Restrictions(list)) => Self::Restrictions(list),
+        }
+    }
+}
+
+/// What a question asks.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Topic<'a> {
+    /// Whether a plain condition holds.
+    Condition(&'a Condition),
+    /// Whether one item of a list matches.
+    Item(Member, &'a Matcher),
+    /// Whether access tables have an entry for a key, and with `Some` whether it gives this ruling.
+    Entry(Key, &'a Search, Option<Ruling<'a>>),
+    /// Whether the HELO name is one that a stranger cannot point at its own address.
+    OtherHostsName,
+}
+
+/// Identifies a topic. Equal topics in different rules count as different.
+pub(super) type TopicId<'a> = (usize, Option<Member>, Option<Ruling<'a>>);
+
+impl<'a> Topic<'a> {
+    pub(super) fn id(self) -> TopicId<'a> {
+        match self {
+            Self::Condition(condition) => (std::ptr::from_ref(condition).addr(), None, None),
+            Self::Item(member, matcher) => (std::ptr::from_ref(matcher).addr(), Some(member), None),
+            Self::Entry(_, search, ruling) => (std::ptr::from_ref(search).addr(), None, ruling),
+            Self::OtherHostsName => (0, None, None),
+        }
+    }
+}
+
+/// A topic in a stage, with the values that its variables have there.
+#[derive(Clone, Debug)]
+pub(super) struct Question<'a> {
+    pub(super) topic: Topic<'a>,
+    pub(super) stage: Stage,
+    pub(super) variables: Vec<(&'a str, Template)>,
+    /// The templates of the topic, with the variables replaced.
+    pub(super) texts: Vec<Template>,
+}
+
+/// A stranger's connection, for which questions are answered by the code that decides real sessions.
+pub(super) struct Stranger<'a> {
+    pub(super) acls: Acls<'a>,
+    pub(super) personality: &'a Personality,
+    pub(super) connection: Connection,
+    pub(super) context: Context<'a>,
+}
+
+impl Stranger<'_> {
+    /// Answers a question. `said` is the one fact that it reads and the stranger chooses, if any.
+    pub(super) fn answer(&self, question: &Question<'_>, said: Option<(Fact, &Example)>) -> bool {
+        let mut connection = self.connection.clone();
+        let mut transaction = Transaction::default();
+        if let Some((fact, example)) = said {
+            let text = example.text().to_owned();
+            match fact {
+                Fact::Helo => connection.helo = Some(text),
+                Fact::Sender => transaction.sender = text,
+                Fact::Recipient => transaction.recipient = Some(text),
+                _ => connection.client_name = Some(text).filter(|name| !name.is_empty()),
+            }
+        }
+        for (name, template) in &question.variables {
+            let evaluation = self.evaluation(question.stage, &mut connection, &transaction);
+            let value = template.fill_reply(&evaluation);
+            connection.variables.insert((*name).to_owned(), value);
+        }
+        let evaluation = self.evaluation(question.stage, &mut connection, &transaction);
+        match question.topic {
+            Topic::Condition(condition) => evaluation.plain(condition),
+            Topic::Item(member, matcher) => evaluation.matches_item(member, matcher),
+            Topic::Entry(key, search, ruling) => {
+                let tables = &self.acls.definitions.tables;
+                let keys = evaluation.given_keys(key);
+                let hit = keys.iter().find_map(|key| tables.search(search, key));
+                hit.is_some_and(|hit| ruling.is_none_or(|it| it == Ruling::of(&hit.found.value)))
+            }
+            Topic::OtherHostsName => {
+                said.is_some_and(|(_, name)| match domain_literal(name.text()) {
+                    Some(address) => address != self.connection.client.ip(),
+                    None => !name.is_foreign(),
+                })
+            }
+        }
+    }
+
+    /// Fills in a template that reads nothing that the stranger chooses.
+    pub(super) fn fill(&self, stage: Stage, template: &Template) -> Option<String> {
+        let mut connection = self.connection.clone();
+        template.fill(&self.evaluation(stage, &mut connection, &Transaction::default()))
+    }
+
+    fn evaluation<'e>(
+        &'e self,
+        stage: Stage,
+        connection: &'e mut Connection,
+        transaction: &'e Transaction,
+    ) -> Evaluation<'e> {
+        Evaluation::new(self.acls, self.personality, stage, connection, transaction, self.context)
+    }
+}

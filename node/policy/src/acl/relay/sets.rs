@@ -1,0 +1,206 @@
+//! Sets of sessions, as binary decision diagrams over questions that are true or false.
+//!
+//! A list of rules has exponentially many paths, but a diagram merges those that lead to the same
+//! place. At its limits, this returns sets that are too large, so that no session is overlooked.
+
+use std::collections::HashMap;
+
+/// Maximum number of questions. An operation recurses once for each.
+const QUESTIONS_MAX: usize = 2_000;
+
+/// Maximum number of partial results. They need about 100 bytes each.
+const RESULTS_MAX: usize = 500_000;
+
+/// A set of sessions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Set(usize);
+
+impl Set {
+    pub(super) const NONE: Self = Self(0);
+    pub(super) const ALL: Self = Self(1);
+}
+
+/// The answer to a question, which is given by its number.
+pub(super) type Answer = (usize, bool);
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Node {
+    question: usize,
+    if_false: Set,
+    if_true: Set,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Operation {
+    And,
+    Or,
+    Minus,
+}
+
+/// The nodes of all sets. Later questions are nearer to the root, so a new condition adds one node.
+#[derive(Default)]
+pub(super) struct Sets {
+    nodes: Vec<Node>,
+    by_node: HashMap<Node, Set>,
+    results: HashMap<(Operation, Set, Set), Set>,
+    questions: usize,
+    /// Some set is too large, so subtracting it would remove too much.
+    has_overflowed: bool,
+}
+
+impl Sets {
+    /// Returns the number of a new question, or `None` if there are too many.
+    pub(super) fn new_question(&mut self) -> Option<usize> {
+        if self.questions >= QUESTIONS_MAX {
+            self.overflow();
+            return None;
+        }
+        self.questions += 1;
+        Some(self.questions - 1)
+    }
+
+    /// Notes that the caller has made a set too large.
+    pub(super) const fn overflow(&mut self) {
+        self.has_overflowed = true;
+    }
+
+    /// Returns the sessions with this answer.
+    pub(super) fn with(&mut self, (question, truth): Answer) -> Set {
+        if truth {
+            self.intern(Node { question, if_false: Set::NONE, if_true: Set::ALL })
+        } else {
+            self.intern(Node { question, if_false: Set::ALL, if_true: Set::NONE })
+        }
+    }
+
+    pub(super) fn and(&mut self, a: Set, b: Set) -> Set {
+        self.apply(Operation::And, a, b)
+    }
+
+    pub(super) fn or(&mut self, a: Set, b: Set) -> Set {
+        self.apply(Operation::Or, a, b)
+    }
+
+    /// Adds the sessions of `more` to a set.
+    pub(super) fn add(&mut self, set: &mut Set, more: Set) {
+        *set = self.or(*set, more);
+    }
+
+    pub(super) fn minus(&mut self, a: Set, b: Set) -> Set {
+        if self.has_overflowed { a } else { self.apply(Operation::Minus, a, b) }
+    }
+
+    /// Returns answers that put a session into the set, preferring false ones.
+    pub(super) fn member(&self, mut set: Set) -> Option<Vec<Answer>> {
+        let mut answers = Vec::new();
+        while let Some(node) = self.node(set) {
+            let truth = node.if_false == Set::NONE;
+            answers.push((node.question, truth));
+            set = if truth { node.if_true } else { node.if_false };
+        }
+        (set == Set::ALL).then_some(answers)
+    }
+
+    /// Returns a test for whether a set contains the session with these answers. Missing answers
+    /// are false.
+    pub(super) fn containing(&self, answers: &[Answer]) -> impl Fn(Set) -> bool + use<> {
+        let mut truths = vec![false; self.questions];
+        for (question, truth) in answers {
+            truths[*question] = *truth;
+        }
+        // Each node comes after those that it refers to.
+        let mut contains = vec![false, true];
+        for node in &self.nodes {
+            let branch = if truths[node.question] { node.if_true } else { node.if_false };
+            contains.push(contains[branch.0]);
+        }
+        move |set| contains[set.0]
+    }
+
+    fn apply(&mut self, operation: Operation, a: Set, b: Set) -> Set {
+        use Operation::{And, Minus, Or};
+        match (operation, a, b) {
+            (And, Set::NONE, _) | (And, _, Set::NONE) => return Set::NONE,
+            (Minus, Set::NONE, _) | (Minus, _, Set::ALL) => return Set::NONE,
+            (Or, Set::ALL, _) | (Or, _, Set::ALL) => return Set::ALL,
+            (And, Set::ALL, other) | (And, other, Set::ALL) => return other,
+            (Or, Set::NONE, other) | (Or | Minus, other, Set::NONE) => return other,
+            (And | Or, ..) if a == b => return a,
+            (Minus, ..) if a == b => return Set::NONE,
+            _ => {}
+        }
+        if let Some(result) = self.results.get(&(operation, a, b)) {
+            return *result;
+        }
+        if self.results.len() >= RESULTS_MAX {
+            self.overflow();
+            return if operation == Or { Set::ALL } else { a };
+        }
+        let roots = [a, b].into_iter().filter_map(|set| self.node(set));
+        let question = roots.map(|node| node.question).max().unwrap_or_default();
+        let (a_if_false, a_if_true) = self.branches(a, question);
+        let (b_if_false, b_if_true) = self.branches(b, question);
+        let if_false = self.apply(operation, a_if_false, b_if_false);
+        let if_true = self.apply(operation, a_if_true, b_if_true);
+        let result = self.intern(Node { question, if_false, if_true });
+        self.results.insert((operation, a, b), result);
+        result
+    }
+
+    fn branches(&self, set: Set, question: usize) -> (Set, Set) {
+        match self.node(set) {
+            Some(node) if node.question == question => (node.if_false, node.if_true),
+            _ => (set, set),
+        }
+    }
+
+    fn node(&self, set: Set) -> Option<Node> {
+        self.nodes.get(set.0.checked_sub(2)?).copied()
+    }
+
+    fn intern(&mut self, node: Node) -> Set {
+        if node.if_false == node.if_true {
+            return node.if_false;
+        }
+        *self.by_node.entry(node).or_insert_with(|| {
+            self.nodes.push(node);
+            Set(self.nodes.len() + 1)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        /// Compares with truth tables over four questions, which fit into 16 bits.
+        #[test]
+        fn operations_agree_with_truth_tables(
+            steps in proptest::collection::vec((0..3, 0..40_usize, 0..40_usize), 1..30),
+        ) {
+            let mut sets = Sets::default();
+            let mut known = vec![(Set::NONE, 0_u16), (Set::ALL, u16::MAX)];
+            for table in [0xAAAA, 0xCCCC, 0xF0F0, 0xFF00] {
+                let question = sets.new_question().unwrap();
+                known.push((sets.with((question, true)), table));
+            }
+            for (operation, first, second) in steps {
+                let (a, in_a) = known[first % known.len()];
+                let (b, in_b) = known[second % known.len()];
+                let (set, table) = match operation {
+                    0 => (sets.and(a, b), in_a & in_b),
+                    1 => (sets.or(a, b), in_a | in_b),
+                    _ => (sets.minus(a, b), in_a & !in_b),
+                };
+                for row in 0..16 {
+                    let answers: Vec<Answer> = (0..4).map(|it| (it, row >> it & 1 == 1)).collect();
+                    assert_eq!(sets.containing(&answers)(set), table >> row & 1 == 1);
+                }
+                assert_eq!(sets.member(set).is_some(), table != 0);
+                assert!(sets.member(set).is_none_or(|answers| sets.containing(&answers)(set)));
+                known.push((set, table));
+            }
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! The values that variables have in a stranger's sessions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{question::Slot, sets::Set, walk::Walk};
+use crate::{
+    acl::connection::MESSAGE_VARIABLE,
+    language::template::{Piece, Template},
+};
+
+/// Maximum number of combinations of values for one condition. Beyond it, any result is possible.
+const CASES_MAX: usize = 64;
+
+/// The value of a variable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Value {
+    /// A template without variables, and the texts that its placeholders stand for.
+    Text(Template, Vec<Slot>),
+    /// Something that the stranger chooses in another way.
+    Any,
+}
+
+/// Sessions in which the variables of some templates have the same values.
+pub(super) struct Case<'a> {
+    pub(super) sessions: Set,
+    /// The number of each value. `None`: one of them may be anything.
+    pub(super) values: Option<Vec<(&'a str, usize)>>,
+}
+
+pub(super) struct Variables<'a> {
+    /// All values by their numbers. The first is the empty text.
+    values: Vec<Value>,
+    /// The values of each variable that has been set, and the sessions in which it has them.
+    set: BTreeMap<&'a str, Vec<(usize, Set)>>,
+    /// The variables that some condition or value has read.
+    pub(super) read: BTreeSet<&'a str>,
+}
+
+impl<'a> Variables<'a> {
+    pub(super) fn new() -> Self {
+        let empty = Value::Text(Template::of_pieces(Vec::new()), Vec::new());
+        Self { values: vec![empty], set: BTreeMap::new(), read: BTreeSet::new() }
+    }
+
+    pub(super) fn templates(&self, values: &[(&'a str, usize)]) -> Vec<(&'a str, Template)> {
+        let template = |(name, number): &(&'a str, usize)| match &self.values[*number] {
+            Value::Text(template, _) => Some((*name, template.clone())),
+            Value::Any => None,
+        };
+        values.iter().filter_map(template).collect()
+    }
+
+    /// Removes the variables that last only for one message.
+    pub(super) fn forget_message(&mut self) {
+        self.set.retain(|name, _| !name.starts_with(MESSAGE_VARIABLE));
+    }
+
+    fn values_of(&self, name: &str) -> Vec<(usize, Set)> {
+        self.set.get(name).cloned().unwrap_or_else(|| vec![(0, Set::ALL)])
+    }
+
+    fn number(&mut self, value: Value) -> usize {
+        self.values.iter().position(|known| *known == value).unwrap_or_else(|| {
+            self.values.push(value);
+            self.values.len() - 1
+        })
+    }
+}
+
+impl<'a> Walk<'_, 'a> {
+    /// Divides sessions by the values of the variables in some templates.
+    pub(super) fn cases(&mut self, texts: &[&'a Template], sessions: Set) -> Vec<Case<'a>> {
+        let names: BTreeSet<&str> = texts.iter().flat_map(|text| text.variables()).collect();
+        let mut cases = vec![Case { sessions, values: Some(Vec::new()) }];
+        for name in names {
+            self.variables.read.insert(name);
+            let mut divided = Vec::new();
+            for case in &cases {
+                for (number, having) in self.variables.values_of(name) {
+                    let mut values = case.values.clone().filter(|_| self.is_current(number));
+                    if let Some(values) = &mut values {
+                        values.push((name, number));
+                    }
+                    divided.push(Case { sessions: self.sets.and(case.sessions, having), values });
+                }
+            }
+            divided.retain(|case| case.sessions != Set::NONE);
+            if divided.len() > CASES_MAX {
+                return vec![Case { sessions, values: None }];
+            }
+            cases = divided;
+        }
+        cases.retain(|case| case.sessions != Set::NONE);
+        cases
+    }
+
+    /// Whether the placeholders in a value still mean what they did when it was set.
+    fn is_current(&self, number: usize) -> bool {
+        let Value::Text(_, slots) = &self.variables.values[number] else { return false };
+        let is_same = |slot: &Slot| self.said.slot(slot.fact) == Some(*slot);
+        slots.iter().all(|slot| is_same(slot) && slot.fact.is_known_in(self.stage))
+    }
+
+    /// Sets a variable in some sessions.
+    pub(super) fn assign(&mut self, name: &'a str, text: &'a Template, sessions: Set) {
+        let mut values = self.variables.values_of(name);
+        for (_, having) in &mut values {
+            *having = self.sets.minus(*having, sessions);
+        }
+        for case in self.cases(&[text], sessions) {
+            let value = match &case.values {
+                Some(known) => {
+                    self.value_of(&text.with_variables(&self.variables.templates(known)))
+                }
+                None => Value::Any,
+            };
+            let number = self.variables.number(value);
+            match values.iter_mut().find(|(known, _)| *known == number) {
+                Some((_, having)) => self.sets.add(having, case.sessions),
+                None => values.push((number, case.sessions)),
+            }
+        }
+        values.retain(|(_, having)| *having != Set::NONE);
+        self.variables.set.insert(name, values);
+    }
+
+    /// Fills in what is known about a template now, and keeps the stranger's choices open.
+    fn value_of(&self, text: &Template) -> Value {
+        /// A variable that is set to itself repeatedly must not grow without end.
+        const PIECES_MAX: usize = 64;
+        let mut pieces = Vec::new();
+        for piece in text.pieces() {
+            let alone = Template::of_piece(piece.clone());
+            if alone.facts().chosen_in(self.stage).is_empty() {
+                let known = self.stranger.fill(self.stage, &alone).unwrap_or_default();
+                pieces.extend((!known.is_empty()).then(|| Piece::Text(known.into())));
+            } else if self.may_be_filled(&alone) {
+                pieces.push(piece.clone());
+            }
+        }
+        let template = Template::of_pieces(pieces);
+        let mut slots = Vec::new();
+        for fact in template.facts().iter().filter(|fact| fact.is_chosen()) {
+            match self.said.slot(fact).filter(|_| fact.is_known_in(self.stage)) {
+                Some(slot) => slots.push(slot),
+                None => return Value::Any,
+            }
+        }
+        if template.all_pieces().len() > PIECES_MAX {
+            return Value::Any;
+        }
+        Value::Text(template, slots)
+    }
+}

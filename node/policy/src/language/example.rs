@@ -1,0 +1,293 @@
+//! Example texts that patterns match. An example records which of its characters the pattern leaves
+//! to the client, because that tells whether a stranger can own such a domain.
+
+use std::ops::Range;
+
+use ppsw_mail::{AddrSpec, smtp::address::is_domain};
+use regex_syntax::{
+    ParserBuilder,
+    hir::{Class, Hir, HirKind, Repetition},
+};
+
+/// Texts for the place of a wildcard. They differ, so that no rule excludes them all by accident.
+const FILLERS: [&str; 5] =
+    ["relay-test", "relay-test.example", "mail.ppswitch-relay-test.com", "x7", "7"];
+
+/// Maximum number of examples for one regular expression, before its open ends are filled.
+const ALTERNATIVES_MAX: usize = 256;
+
+/// A class with at most this many characters counts as a list of alternatives.
+const SMALL_CLASS: usize = 4;
+
+/// No name or address is longer than this.
+const EXAMPLE_BYTES_MAX: usize = 512;
+
+/// A text that a pattern may match.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Example {
+    text: String,
+    /// For each byte, whether the client could have chosen another.
+    chosen: Vec<bool>,
+    /// It stands for other texts too.
+    has_variants: bool,
+}
+
+impl Example {
+    pub(crate) fn fixed(text: &str) -> Self {
+        Self { text: text.to_owned(), chosen: vec![false; text.len()], has_variants: false }
+    }
+
+    pub(crate) fn chosen(text: &str) -> Self {
+        Self { text: text.to_owned(), chosen: vec![true; text.len()], has_variants: true }
+    }
+
+    pub(crate) fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// Whether the example stands only for itself.
+    pub(crate) const fn is_exact(&self) -> bool {
+        !self.has_variants
+    }
+
+    /// Returns the example followed by another.
+    pub(crate) fn then(&self, next: &Self) -> Self {
+        Self {
+            text: [&*self.text, &*next.text].concat(),
+            chosen: [&*self.chosen, &*next.chosen].concat(),
+            has_variants: self.has_variants || next.has_variants,
+        }
+    }
+
+    pub(crate) fn slice(&self, range: Range<usize>) -> Self {
+        let text = self.text[range.clone()].to_owned();
+        Self { text, chosen: self.chosen[range].to_vec(), has_variants: self.has_variants }
+    }
+
+    pub(crate) fn in_upper_case(&self) -> Self {
+        Self { text: self.text.to_ascii_uppercase(), ..self.clone() }
+    }
+
+    /// Returns the end that all texts share for which the example stands.
+    pub(crate) fn fixed_end(&self) -> &str {
+        let start = self.chosen.iter().rposition(|chosen| *chosen).map_or(0, |last| last + 1);
+        &self.text[start..]
+    }
+
+    /// Whether a stranger can own this name, or the domain of this address: the pattern does not
+    /// spell out the name that has to be registered.
+    pub(crate) fn is_foreign(&self) -> bool {
+        let domain = AddrSpec::new(&self.text).parts().map_or(&*self.text, |(_, domain)| domain);
+        let fixed_bytes = self.fixed_end().trim_end_matches('.').len();
+        if domain.starts_with('[') {
+            return fixed_bytes < domain.len();
+        }
+        let domain = domain.trim_end_matches('.').to_ascii_lowercase();
+        registered_bytes(&domain).is_some_and(|bytes| bytes > fixed_bytes) && is_domain(&domain)
+    }
+
+    /// Returns examples for a pattern in which `*` matches any text.
+    pub(crate) fn of_glob(pattern: &str) -> Vec<Self> {
+        if !pattern.contains('*') {
+            return vec![Self::fixed(pattern)];
+        }
+        let mut examples = Vec::new();
+        for filler in FILLERS {
+            let mut parts = pattern.split('*').map(Self::fixed);
+            let first = parts.next().unwrap_or_default();
+            examples
+                .push(parts.fold(first, |all, part| all.then(&Self::chosen(filler)).then(&part)));
+        }
+        examples
+    }
+
+    /// Returns texts that a regular expression probably matches, and whether they represent all its
+    /// alternatives. The caller has to test them, because assertions are ignored.
+    pub(crate) fn of_regex(source: &str) -> (Vec<Self>, bool) {
+        let parse =
+            |unicode| ParserBuilder::new().utf8(false).unicode(unicode).build().parse(source).ok();
+        let Some(tree) = parse(!source.is_ascii()).or_else(|| parse(true)) else {
+            return (Vec::new(), false);
+        };
+        let mut is_complete = true;
+        let mut examples = Vec::new();
+        // An expression without anchors also matches inside of longer texts.
+        let before = Self::chosen(FILLERS[0]);
+        let after = Self::chosen(".relay-test.example");
+        for example in alternatives(&tree, &mut is_complete) {
+            let extended = before.then(&example);
+            let mut longer = vec![example.then(&after), extended.then(&after), extended];
+            if example.text.ends_with('.') {
+                longer.push(example.then(&Self::chosen(FILLERS[1])));
+            }
+            examples.push(example);
+            examples.extend(longer);
+        }
+        (examples, is_complete)
+    }
+}
+
+/// Returns the length of the name that somebody must register to own a domain, if anybody can.
+fn registered_bytes(domain: &str) -> Option<usize> {
+    let top_level = domain.rsplit('.').next()?;
+    let suffix = psl::suffix(domain.as_bytes())?;
+    let suffix_bytes = match suffix.typ() {
+        Some(psl::Type::Icann) => suffix.as_bytes().len(),
+        // Providers list their own domains here, and the mail of those is theirs.
+        Some(psl::Type::Private) => top_level.len(),
+        // It stands for the public top-level domains in examples (RFC 2606).
+        None if top_level == "example" => top_level.len(),
+        None => return None,
+    };
+    let rest = domain.get(..domain.len().checked_sub(suffix_bytes + 1)?)?;
+    Some(rest.rsplit('.').next()?.len() + 1 + suffix_bytes)
+}
+
+fn alternatives(tree: &Hir, is_complete: &mut bool) -> Vec<Example> {
+    let mut examples = match tree.kind() {
+        HirKind::Empty | HirKind::Look(_) => vec![Example::default()],
+        HirKind::Literal(literal) => vec![Example::fixed(&String::from_utf8_lossy(&literal.0))],
+        HirKind::Class(class) => of_class(&characters(class)),
+        HirKind::Capture(group) => alternatives(&group.sub, is_complete),
+        HirKind::Repetition(repetition) => repeated(repetition, is_complete),
+        HirKind::Alternation(branches) => {
+            branches.iter().flat_map(|branch| alternatives(branch, is_complete)).collect()
+        }
+        HirKind::Concat(parts) => {
+            let mut starts = vec![Example::default()];
+            for part in parts {
+                let ends = alternatives(part, is_complete);
+                let joined = starts.iter().flat_map(|start| ends.iter().map(|end| start.then(end)));
+                starts = joined.collect();
+                limit(&mut starts, is_complete);
+            }
+            starts
+        }
+    };
+    limit(&mut examples, is_complete);
+    examples
+}
+
+/// Drops examples beyond the limits. Those that a stranger could own are dropped last.
+fn limit(examples: &mut Vec<Example>, is_complete: &mut bool) {
+    examples.retain(|example| example.text.len() <= EXAMPLE_BYTES_MAX);
+    if examples.len() > ALTERNATIVES_MAX {
+        examples.sort_by_key(|example| (example.is_exact(), example.fixed_end().len()));
+        examples.truncate(ALTERNATIVES_MAX);
+        *is_complete = false;
+    }
+}
+
+/// Returns the visible ASCII characters of a class. A letter that it has in both cases counts once.
+fn characters(class: &Class) -> Vec<char> {
+    let has = |byte: u8| match class {
+        Class::Bytes(class) => {
+            class.iter().any(|range| (range.start()..=range.end()).contains(&byte))
+        }
+        Class::Unicode(class) => {
+            class.iter().any(|range| (range.start()..=range.end()).contains(&char::from(byte)))
+        }
+    };
+    let is_repeated = |byte: u8| byte.is_ascii_uppercase() && has(byte.to_ascii_lowercase());
+    (b' '..=b'~').filter(|byte| has(*byte) && !is_repeated(*byte)).map(char::from).collect()
+}
+
+fn of_class(characters: &[char]) -> Vec<Example> {
+    let text = |character: &char| character.to_string();
+    if characters.len() <= SMALL_CLASS {
+        return characters.iter().map(|it| Example::fixed(&text(it))).collect();
+    }
+    // A lone `.` between the labels of a name is nearly always meant as a dot.
+    if characters.contains(&'.') && characters.contains(&'x') {
+        let other = Example { has_variants: true, ..Example::fixed("x") };
+        return vec![Example::fixed("."), other];
+    }
+    typical(characters).iter().map(|it| Example::chosen(&text(it))).collect()
+}
+
+/// Returns the first and the last letter or digit of a class, or else of all its characters.
+fn typical(characters: &[char]) -> Vec<char> {
+    let mut plain: Vec<char> =
+        characters.iter().copied().filter(char::is_ascii_alphanumeric).collect();
+    if plain.is_empty() {
+        plain = characters.to_vec();
+    }
+    plain.last().into_iter().chain(plain.first()).copied().collect()
+}
+
+fn repeated(repetition: &Repetition, is_complete: &mut bool) -> Vec<Example> {
+    let times = (repetition.min as usize).clamp(1, EXAMPLE_BYTES_MAX);
+    let max = repetition.max.map_or(usize::MAX, |max| max as usize);
+    let mut examples = Vec::new();
+    if repetition.min == 0 {
+        examples.push(Example::default());
+    }
+    if let HirKind::Class(class) = repetition.sub.kind()
+        && let characters = characters(class)
+        && characters.len() > SMALL_CLASS
+        && max > 1
+    {
+        let fits = |filler: &&str| {
+            (times..=max).contains(&filler.len())
+                && filler.chars().all(|it| characters.contains(&it))
+        };
+        examples.extend(FILLERS.into_iter().take(2).filter(fits).map(Example::chosen));
+        for character in typical(&characters) {
+            examples.push(Example::chosen(&character.to_string().repeat(times)));
+        }
+        return examples;
+    }
+    for once in alternatives(&repetition.sub, is_complete) {
+        let copies = std::iter::repeat_n(&once, times);
+        let all = copies.fold(Example::default(), |all, copy| all.then(copy));
+        examples.push(Example { has_variants: all.has_variants || max > 1, ..all });
+    }
+    examples
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn globs_are_foreign_if_they_leave_the_registered_name_open() {
+        for (pattern, expected) in [
+            ("corp.example", false),
+            ("*.corp.example", false),
+            ("mx*.corp.com", false),
+            ("*.cam.ac.uk", false),
+            ("*.internal", false),
+            ("*@corp.example", false),
+            ("*", true),
+            ("*.com", true),
+            ("*.ac.uk", true),
+            ("*corp.example", true),
+            ("mail.*", true),
+            ("postmaster@*", true),
+        ] {
+            let is_foreign = Example::of_glob(pattern).iter().any(Example::is_foreign);
+            assert_eq!(is_foreign, expected, "{pattern}");
+        }
+    }
+
+    #[test]
+    fn expressions_are_foreign_if_they_leave_the_registered_name_open() {
+        for (source, expected) in [
+            (r"^(.*\.)?corp\.example$", false),
+            (r"(?i)^mx[0-9]+\.corp\.(com|de)\.?$", false),
+            (r"@mail.corp.co.uk$", false),
+            (r"^[^.]+$", false),
+            (r"\.corp\.example$", false),
+            (r"corp\.example$", true),
+            (r"\.corp\.example", true),
+            (r"^mail\.", true),
+            (r"^(a|b)\.corp\.example$|^[a-z]+\.org$", true),
+        ] {
+            let regex = regex::Regex::new(source).unwrap();
+            let (mut examples, is_complete) = Example::of_regex(source);
+            examples.retain(|example| regex.is_match(example.text()));
+            assert!(is_complete && !examples.is_empty(), "{source}");
+            assert_eq!(examples.iter().any(Example::is_foreign), expected, "{source}");
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! The grammar of list items and of the names in table keys. Whatever falls outside it never matches.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use ppsw_mail::{
+    AddrSpec,
+    smtp::address::{is_domain, is_literal, mailbox_fault},
+};
+
+use super::{list::Kind, text_syntax};
+
+/// Describes what is wrong with an item that has no placeholder and is no regular expression.
+pub(super) fn fault(kind: Kind, word: &str) -> Option<String> {
+    if is_valid(kind, word) {
+        return None;
+    }
+    Some(format!("{word:?} never matches: {}", remedy(kind, word)))
+}
+
+/// Describes a `!` that a space separates from the item which it is meant to negate.
+pub(super) fn lone_negation(next: Option<&str>) -> String {
+    let item = next.unwrap_or("ITEM");
+    format!("a \"!\" by itself negates nothing; write \"!{item}\" without a space")
+}
+
+pub(super) fn is_valid(kind: Kind, word: &str) -> bool {
+    match kind {
+        Kind::Domains => word == "@[]" || is_domain_pattern(word),
+        Kind::Hosts => word == "@[]" || is_network(word) || is_host_pattern(word),
+        Kind::LocalParts => is_local_pattern(word),
+        Kind::Addresses => match AddrSpec::new(word).parts() {
+            Some((local, domain)) => is_local_pattern(local) && is_domain_pattern(domain),
+            // It stands for a domain, and a single label is far more likely to be meant as a user.
+            None => is_domain_pattern(word) && (word.contains(['.', '*']) || word == "localhost"),
+        },
+    }
+}
+
+/// Whether a pattern only looks for odd characters, as `*%*` does.
+fn is_trap(word: &str) -> bool {
+    word.contains('*') && !word.contains(char::is_alphanumeric) && !word.starts_with(".*")
+}
+
+fn is_domain_pattern(word: &str) -> bool {
+    let name = word.strip_suffix('.').unwrap_or(word).replace('*', "x");
+    let is_literal_pattern = word.starts_with('[') && word.contains('*');
+    is_domain(&name) || is_literal(word) || is_literal_pattern || is_trap(word)
+}
+
+fn is_host_pattern(word: &str) -> bool {
+    let last_label = word.rsplit('.').next().unwrap_or_default();
+    let is_numeric = last_label.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+    is_domain(&word.replace('*', "x")) && !is_numeric
+}
+
+fn is_network(word: &str) -> bool {
+    let address = word.parse::<IpAddr>().ok().or_else(|| Some(word.parse::<IpNet>().ok()?.addr()));
+    // Clients are compared in their canonical form.
+    address.is_some_and(|address| address.to_canonical() == address)
+}
+
+fn is_local_pattern(word: &str) -> bool {
+    // Logins may contain `@`. The other characters are valid, but come from other syntaxes.
+    let is_borrowed =
+        word.starts_with(['!', '/', '$']) || word.starts_with(".*") || word.contains('|');
+    let is_local_part = mailbox_fault(&format!("{}@x", word.replace('@', "x"))).is_none();
+    is_local_part && !is_borrowed || is_trap(word)
+}
+
+fn remedy(kind: Kind, word: &str) -> String {
+    if let Some(remedy) = text_syntax::exim_variable(word, true) {
+        return remedy;
+    }
+    if word.contains(";/") || word.contains("search") && word.contains(';') || word.starts_with('/')
+    {
+        return "put the file into tables/, and name it in a list, as in domains \"NAME\" { table \"FILE\" }"
+            .to_owned();
+    }
+    if word.starts_with("\\N") || word.starts_with(".*") || word.contains(['(', '|', '\\']) {
+        return "a regular expression must begin with ^, and has nothing around it".to_owned();
+    }
+    let address = word.split('/').next().and_then(|it| it.parse::<IpAddr>().ok());
+    if let Some(mapped) = address.filter(|_| kind == Kind::Hosts) {
+        return format!("write the IPv4 form, {}", mapped.to_canonical());
+    }
+    if let Some(items) = separated(kind, word) {
+        return match items.as_str() {
+            "" if kind == Kind::Addresses => {
+                "separate items by spaces; the null sender is an empty text, as in senders=\"\""
+                    .to_owned()
+            }
+            "" => "separate items by spaces only".to_owned(),
+            items => format!("separate items by spaces, as in {items:?}"),
+        };
+    }
+    match (kind, AddrSpec::new(word).parts()) {
+        (Kind::Addresses, Some((_, domain))) if domain.starts_with('+') => format!(
+            "an address cannot name a list of domains; write sender-domains={domain:?}, or spell the domains out"
+        ),
+        (Kind::Addresses, _) if word == "<>" => {
+            "the null sender is an empty text, as in senders=\"\"".to_owned()
+        }
+        (Kind::Addresses, _) if word.starts_with('<') => {
+            format!("write {:?} without angle brackets", word.trim_matches(['<', '>']))
+        }
+        (Kind::Addresses, None) if is_domain(word) => {
+            format!("a word without @ is a domain; for this user in any domain, write \"{word}@*\"")
+        }
+        (Kind::Addresses, _) => {
+            "expected USER@DOMAIN or DOMAIN, in which * matches any text".to_owned()
+        }
+        (Kind::Domains, _) => "expected a domain, in which * matches any text".to_owned(),
+        (Kind::LocalParts, _) => "expected a local part, in which * matches any text".to_owned(),
+        (Kind::Hosts, _) => {
+            "expected an IP address, a network like 192.0.2.0/24, or a host name".to_owned()
+        }
+    }
+}
+
+/// Returns the items of a word in which other characters than spaces separate them.
+fn separated(kind: Kind, word: &str) -> Option<String> {
+    let items =
+        word.trim_start_matches("<;").split([':', ';', ',']).filter(|item| !item.is_empty());
+    let items: Vec<&str> = items.collect();
+    let is_item = |item: &&str| {
+        let item = item.strip_prefix('!').unwrap_or(item);
+        item.starts_with('+') || is_valid(kind, item)
+    };
+    (word.contains([':', ';', ',']) && items.iter().all(is_item)).then(|| items.join(" "))
+}

@@ -1,0 +1,152 @@
+//! Finds texts with placeholders that do not mean what they seem to.
+
+use ppsw_mail::smtp::address::mailbox_fault;
+
+use super::template::{Piece, Scope, Template};
+use crate::tables::Tables;
+
+/// Variables of Exim, and the placeholders that correspond to them.
+const EXIM_VARIABLES: [(&str, &str); 20] = [
+    ("local_part", "local_part"),
+    ("local_part_data", "local_part"),
+    ("original_local_part", "local_part"),
+    ("local_part_prefix", "prefix"),
+    ("local_part_suffix", "suffix"),
+    ("domain", "domain"),
+    ("domain_data", "domain"),
+    ("original_domain", "domain"),
+    ("qualify_domain", "qualify_domain"),
+    ("primary_hostname", "name"),
+    ("sender_address", "sender"),
+    ("sender_address_domain", "sender_domain"),
+    ("sender_address_local_part", "sender_local_part"),
+    ("sender_helo_name", "helo"),
+    ("sender_host_address", "client"),
+    ("sender_host_name", "client_name"),
+    ("authenticated_id", "user"),
+    ("acl_verify_message", "reason"),
+    ("dnslist_domain", "dnslist"),
+    ("dnslist_text", "text"),
+];
+
+/// Says how to write a variable of Exim that a text contains. `is_name`: the text becomes an address
+/// or a key, where any word after a dollar sign is suspicious.
+pub(super) fn exim_variable(text: &str, is_name: bool) -> Option<String> {
+    for (at, _) in text.match_indices('$') {
+        let rest = &text[at + 1..];
+        let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len());
+        let name = &rest[..end];
+        match EXIM_VARIABLES.iter().find(|(known, _)| *known == name) {
+            Some((_, ours)) => {
+                return Some(format!("${name} is no variable here; write {{{ours}}}"));
+            }
+            None if is_name && !name.is_empty() => {
+                return Some(format!("${name} is no variable here; write a placeholder in braces"));
+            }
+            None => {}
+        }
+    }
+    None
+}
+
+/// Describes what is wrong with any template.
+pub(super) fn fault(template: &Template, scope: Scope, tables: &Tables) -> Option<String> {
+    if let Some(fault) = dollar_sign(template, scope == Scope::Rewrite) {
+        return Some(fault);
+    }
+    for piece in template.all_pieces() {
+        let (Piece::Table { key, .. } | Piece::Search { key, .. }) = piece else { continue };
+        if let Some(fault) = dollar_sign(key, true) {
+            return Some(fault);
+        }
+        let sample = sample(key);
+        if sample.trim() != sample {
+            return Some(
+                "the space around the key belongs to it, so no entry matches; remove it".to_owned(),
+            );
+        }
+    }
+    let list = template.table_names().into_iter().find(|name| tables.lines(name).is_some())?;
+    Some(list_table(list))
+}
+
+/// Describes the lookup of a key in a table that has only lines.
+pub(super) fn list_table(name: &str) -> String {
+    format!(
+        "{name:?} is a list table, in which no key is found; put the keys into a file in tables/"
+    )
+}
+
+fn dollar_sign(template: &Template, is_name: bool) -> Option<String> {
+    let pieces = template.pieces();
+    for (at, piece) in pieces.iter().enumerate() {
+        let Piece::Text(text) = piece else { continue };
+        if let Some(fault) = exim_variable(text, is_name) {
+            return Some(fault);
+        }
+        let is_before_placeholder =
+            matches!(pieces.get(at + 1), Some(Piece::Placeholder(_) | Piece::Wildcard(_)));
+        if text.ends_with('$') && is_before_placeholder {
+            return Some(
+                "the dollar sign before a placeholder stays in the text; remove it".to_owned(),
+            );
+        }
+    }
+    None
+}
+
+/// Describes what is wrong with a template that gives one address.
+pub(crate) fn address_fault(template: &Template) -> Option<String> {
+    if let Some(fault) = dollar_sign(template, true) {
+        return Some(fault);
+    }
+    let sample = sample(template);
+    // A placeholder may provide the domain.
+    let address = if sample.contains('@') { sample.clone() } else { format!("{sample}@x") };
+    let is_percent_macro = ["%s", "%u", "%d"].iter().any(|it| sample.contains(it));
+    let fault = mailbox_fault(&address)
+        .or_else(|| is_percent_macro.then(|| "% begins no placeholder".to_owned()))?;
+    Some(format!(
+        "this gives no valid address ({fault}); write a text like \"{{local_part}}@example.org\""
+    ))
+}
+
+/// Describes what is wrong with a template that gives the addresses of a redirection.
+pub(crate) fn redirection_fault(template: &Template) -> Option<String> {
+    let sample = sample(template);
+    // Special items and several addresses are checked when they are known.
+    if sample.is_empty() || sample.starts_with([':', '|', '/']) {
+        return None;
+    }
+    if sample.contains([',', '\n', '<'])
+        || template.literal().is_some_and(|it| !it.contains(['$', '%']))
+    {
+        return dollar_sign(template, true);
+    }
+    address_fault(template)
+}
+
+/// Describes a template that is compared with a name as a whole, although it looks like a pattern.
+pub(crate) fn literal_star(template: &Template) -> Option<String> {
+    let what = "* is no wildcard here; use a list without placeholders, or `matches`";
+    sample(template).contains('*').then(|| what.to_owned())
+}
+
+/// Describes a `lookup` whose result is always the same.
+pub(crate) fn constant_lookup(template: &Template) -> Option<String> {
+    let text = template
+        .literal()
+        .filter(|text| !["", "0", "1", "no", "yes", "false", "true"].contains(text))?;
+    Some(format!(
+        "this looks nothing up, and is always true; write \"{{table:{text}:KEY}}\" with a placeholder for KEY"
+    ))
+}
+
+/// Returns the text of a template with a letter for each placeholder.
+fn sample(template: &Template) -> String {
+    let text = |piece: &'_ Piece| match piece {
+        Piece::Text(text) => text.to_string(),
+        _ => "x".to_owned(),
+    };
+    template.pieces().iter().map(text).collect()
+}
