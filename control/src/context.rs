@@ -278,6 +278,7 @@ impl Context {
                 .collect(),
             unconfigured,
             lacks_policy,
+            open_relays: self.hooks.open_relays(),
             clock_offset_ms,
             clock_in_doubt: self.confirmed_clock().is_none(),
             drain: Some(self.drain_progress.borrow().clone()),

@@ -96,6 +96,10 @@ pub trait StatusHooks: Send + Sync + 'static {
     fn unconfigured(&self) -> Unconfigured {
         Unconfigured::default()
     }
+    /// Returns the ways in which the running policy is an open relay.
+    fn open_relays(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// Returns the results of deliveries since the process started. The spool counts accepted messages.
     fn delivered(&self) -> pb::Totals;
     /// Returns the certificates that mail clients see, and the CAs for theirs.

@@ -1,5 +1,7 @@
 //! `status` and `node list`.
 
+use std::collections::BTreeSet;
+
 use comfy_table::{Table, presets};
 use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::{expiry, kept, no_leader, state::Survival, unknown_partitions};
@@ -29,6 +31,7 @@ pub(crate) async fn status(admin: &mut Admin, as_json: bool) -> Result<(), Failu
     status.soft_bounce.iter().for_each(|rule| say!("{}", soft_bounce_text(rule)));
     status.push_grace.iter().for_each(|rule| say!("{}", impact::grace_text(rule)));
     warnings(&status.certificates).for_each(|text| say!("{text}"));
+    open_relays(&status).iter().for_each(|text| say!("warning: {text}"));
     if let Some(busiest) = status.busy.as_ref().and_then(busiest) {
         say!("{busiest}");
     }
@@ -52,6 +55,12 @@ pub(crate) async fn nodes(admin: &mut Admin, as_json: bool) -> Result<(), Failur
     }
     warn_of_control(&status);
     Ok(())
+}
+
+/// Returns what the nodes have found out about the policy, which is usually the same on all.
+fn open_relays(status: &StatusReply) -> BTreeSet<&str> {
+    let reports = status.nodes.iter().filter_map(|node| node.report.as_ref());
+    reports.flat_map(|report| &report.open_relays).map(String::as_str).collect()
 }
 
 /// Only the control group knows for sure which nodes and partitions there are.
@@ -144,6 +153,7 @@ fn to_json(status: &StatusReply) -> Value {
         "busy": busy_json(status.busy.as_ref()),
         "soft_bounce": status.soft_bounce.as_ref().map(soft_bounce_json),
         "push_grace": status.push_grace.as_ref().map(impact::grace_json),
+        "open_relays": open_relays(status),
     })
 }
 

@@ -54,7 +54,6 @@ pub(super) async fn configured(
         }
     }
     let configuration = load(config).await?;
-    warn_of_open_relays(&configuration).await;
     live.run_own(configuration);
     live.watch().ok_or_else(|| "no policy is loaded".into())
 }
@@ -69,7 +68,6 @@ pub(super) async fn reload(config: &NodeConfig, plane: &Plane, live: &Live) {
     }
     match load(config).await {
         Ok(configuration) => {
-            warn_of_open_relays(&configuration).await;
             live.run_own(configuration);
             tracing::info!("configuration reloaded");
         }
@@ -85,14 +83,6 @@ async fn load(config: &NodeConfig) -> Result<Arc<Configuration>, Failure> {
         let all: Vec<String> = reports.iter().map(|report| format!("{report:?}")).collect();
         format!("{} errors in {}:\n{}", all.len(), config.config.display(), all.join("\n")).into()
     })
-}
-
-/// Logs an error for each personality that relays for everybody. The policy is still used, because
-/// that may be intended where strangers cannot connect.
-async fn warn_of_open_relays(configuration: &Arc<Configuration>) {
-    for relay in super::live::open_relays(configuration).await {
-        tracing::error!("{relay}");
-    }
 }
 
 /// Returns warnings about the listeners and certificates that the policy and tables need, for a node

@@ -138,6 +138,10 @@ impl StatusHooks for Hooks {
         self.live.unconfigured()
     }
 
+    fn open_relays(&self) -> Vec<String> {
+        self.live.open_relays()
+    }
+
     fn slowed(&self) -> Vec<pb::SlowedDestination> {
         self.parts.get().map(|(_, deliverer)| deliverer.destinations().slowed()).unwrap_or_default()
     }

@@ -2752,6 +2752,9 @@ pub struct NodeReport {
     pub returns_at_ms: ::core::option::Option<u64>,
     #[prost(message, repeated, tag = "100")]
     pub detours: ::prost::alloc::vec::Vec<Detour>,
+    /// The ways in which the policy that it runs is an open relay.
+    #[prost(string, repeated, tag = "101")]
+    pub open_relays: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeFault {

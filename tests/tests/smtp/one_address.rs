@@ -177,6 +177,31 @@ fn open_relay_needs_a_flag(site: &Site) {
 }
 
 #[test]
+fn status_warns_while_a_table_opens_the_relay() {
+    let site = Site::start();
+    let policy = format!(
+        r#"personality "open" name="{NAME}" ports=26
+        acl "open" {{ rcpt {{ accept lookup="{{table:partners:{{sender_domain}}}}" }} }}"#
+    );
+    let warns = |expected: bool| {
+        let (code, text) = site.cluster.ctl(&["status"]);
+        (code == 0 && text.contains("warning: OPEN RELAY") == expected).then_some(text)
+    };
+    let partners = site.dir.join("tables/partners");
+    fs::write(&partners, "partner.example yes\n").unwrap();
+    let (code, text) = site.push(&policy, &[]);
+    assert!(code == 1 && text.contains("{table:partners:{sender_domain}}"), "{text}");
+    assert!(warns(false).is_some());
+    assert_eq!(site.push(&policy, &["--allow-open-relay"]).0, 0);
+    let text = wait_for("the warning", PATIENCE, || warns(true));
+    assert!(text.contains("@partner.example>"), "{text}");
+    assert_eq!(site.cluster.ctl_json(&["status"])["open_relays"].as_array().unwrap().len(), 1);
+    fs::write(&partners, "partner.example no\n").unwrap();
+    assert_eq!(site.push(&policy, &[]).0, 0);
+    wait_for("the end of the warning", PATIENCE, || warns(false));
+}
+
+#[test]
 fn starter_policy_completes_and_signs_the_mail_of_cron() {
     let site = Site::start();
     site.add_dkim_key();

@@ -3,6 +3,7 @@
 
 mod listeners;
 mod look_up;
+mod open_relays;
 
 use std::{
     any::Any,
@@ -56,6 +57,8 @@ struct Running {
     listeners: Listeners,
     /// The gaps in the configuration of the listeners.
     unconfigured: Unconfigured,
+    /// The findings of the last open-relay check.
+    open_relays: Vec<String>,
 }
 
 impl Running {
@@ -262,7 +265,7 @@ impl Compiled for Prepared {
     }
 
     async fn objections(&self) -> Vec<String> {
-        open_relays(&self.configuration).await
+        open_relays::find(&self.configuration).await
     }
 
     fn look_up(&self, table: &str, key: &str, search: &str) -> Option<pb::GetReply> {
@@ -384,14 +387,6 @@ impl Side {
         let text = String::from_utf8_lossy(content);
         Self { lines: text.lines().map(str::to_owned).collect(), ..Self::default() }
     }
-}
-
-/// Describes the open relays of a policy. The simulation never waits, so it runs on a thread of its
-/// own: the node must go on answering its peers.
-pub(super) async fn open_relays(configuration: &Arc<Configuration>) -> Vec<String> {
-    let configuration = Arc::clone(configuration);
-    let search = move || futures::executor::block_on(configuration.open_relays());
-    crate::sys::blocking::run(search).await.iter().map(ToString::to_string).collect()
 }
 
 #[cfg(test)]

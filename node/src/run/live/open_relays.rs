@@ -1,0 +1,53 @@
+//! Checks whether a configuration is an open relay, before a push and while it runs.
+
+use std::{sync::Arc, time::Duration};
+
+use ppsw_policy::Configuration;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+use super::Live;
+
+/// Tables are edited all day, so each check is followed by a pause that is this many times as long.
+const PAUSE_FACTOR: u32 = 100;
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// Describes the open relays of a policy. The check never waits, so it runs on a thread of its
+/// own: the node must go on answering its peers.
+pub(super) async fn find(configuration: &Arc<Configuration>) -> Vec<String> {
+    let configuration = Arc::clone(configuration);
+    let search = move || futures::executor::block_on(configuration.open_relays());
+    crate::sys::blocking::run(search).await.iter().map(ToString::to_string).collect()
+}
+
+impl Live {
+    pub(in crate::run) fn open_relays(&self) -> Vec<String> {
+        self.lock().open_relays.clone()
+    }
+
+    /// Checks each configuration that the node runs, because a new table entry can open the relay
+    /// too. An open policy is still used: that may be intended where strangers cannot connect.
+    pub(in crate::run) async fn watch_for_open_relays(
+        self,
+        mut running: watch::Receiver<Arc<Configuration>>,
+    ) {
+        loop {
+            let started = Instant::now();
+            let configuration = Arc::clone(&running.borrow_and_update());
+            let found = find(&configuration).await;
+            // It may hold large tables that the next version has replaced.
+            drop(configuration);
+            let known = std::mem::replace(&mut self.lock().open_relays, found.clone());
+            for relay in found.iter().filter(|relay| !known.contains(relay)) {
+                tracing::error!("{relay}");
+            }
+            sleep((started.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            if running.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
