@@ -169,6 +169,7 @@ async fn what_a_stranger_can_bring_about_opens_the_relay() {
         r#"rcpt { accept var="ok"; accept domains="+local" }; data { accept { set "ok" "1" } }"#,
         r#"helo { warn { set "h" "{helo}" }; deny helo-equals="partner.example"; accept }
            rcpt { accept lookup="{table:partners:{var:h}}" }"#,
+        r#"connect { accept { set "ok" "" } }; rcpt { accept var="ok"; warn { set "ok" "1" } }"#,
         r#"rcpt { accept var="b"; warn var="a" { set "b" "1" }; warn { set "a" "1" } }"#,
     ] {
         assert_eq!(with_acl(stages).open_relays().await.len(), 1, "{stages}");

@@ -29,10 +29,10 @@ use super::{
 };
 use crate::{language::fact::Fact, tables::Search};
 use question::{Ruling, Slot, Stranger, TopicId};
-use sets::{Answer, Set, Sets};
+use sets::{Answer, Set};
 use solve::{Demand, Outcome, Problem};
 use variables::Variables;
-use walk::{Said, Walk};
+use walk::Walk;
 
 /// Maximum number of earlier commands of each kind that may prepare variables for the last one.
 const REPETITIONS_MAX: usize = 4;
@@ -71,24 +71,16 @@ pub(crate) fn find<'a>(
 ) -> Option<Path<'a>> {
     let personality = acls.definitions.personality(connection.ends());
     let stranger = Stranger { acls, personality, connection: connection.clone(), context };
-    let mut walk = Walk {
-        stranger: &stranger,
-        memory,
-        sets: Sets::default(),
-        stage: Stage::Connect,
-        said: Said::default(),
-        variables: Variables::new(),
-        deferral: Set::NONE,
-        questions: HashMap::new(),
-        numbers: HashMap::new(),
-        tls: HashMap::new(),
-        events: Vec::new(),
-        routes_abroad,
-        steps: 0,
-        depth: 0,
-        warns_only: false,
-    };
-    let accepted = walk.session(repetitions(acls));
+    let repetitions = repetitions(acls);
+    // Most policies are closed whatever their variables contain, which is much quicker to show.
+    if repetitions > 0 {
+        let mut walk = Walk::new(&stranger, memory, Variables::unknown(), routes_abroad);
+        if walk.session(0) == Set::NONE {
+            return None;
+        }
+    }
+    let mut walk = Walk::new(&stranger, memory, Variables::unset(), routes_abroad);
+    let accepted = walk.session(repetitions);
     walk.path(accepted)
 }
 

@@ -3,7 +3,7 @@
 //! A list of rules has exponentially many paths, but a diagram merges those that lead to the same
 //! place. At its limits, this returns sets that are too large, so that no session is overlooked.
 
-use std::collections::HashMap;
+use foldhash::HashMap;
 
 /// Maximum number of questions. An operation recurses once for each.
 const QUESTIONS_MAX: usize = 2_000;

@@ -28,7 +28,7 @@ pub(super) struct Case<'a> {
 }
 
 pub(super) struct Variables<'a> {
-    /// All values by their numbers. The first is the empty text.
+    /// All values by their numbers. The first is that of a variable which no rule has set.
     values: Vec<Value>,
     /// The values of each variable that has been set, and the sessions in which it has them.
     set: BTreeMap<&'a str, Vec<(usize, Set)>>,
@@ -37,9 +37,18 @@ pub(super) struct Variables<'a> {
 }
 
 impl<'a> Variables<'a> {
-    pub(super) fn new() -> Self {
-        let empty = Value::Text(Template::of_pieces(Vec::new()), Vec::new());
-        Self { values: vec![empty], set: BTreeMap::new(), read: BTreeSet::new() }
+    /// Returns the variables of a new connection.
+    pub(super) fn unset() -> Self {
+        Self::with_default(Value::Text(Template::of_pieces(Vec::new()), Vec::new()))
+    }
+
+    /// Returns variables that earlier commands may have set to anything.
+    pub(super) fn unknown() -> Self {
+        Self::with_default(Value::Any)
+    }
+
+    fn with_default(default: Value) -> Self {
+        Self { values: vec![default], set: BTreeMap::new(), read: BTreeSet::new() }
     }
 
     pub(super) fn templates(&self, values: &[(&'a str, usize)]) -> Vec<(&'a str, Template)> {
@@ -48,6 +57,13 @@ impl<'a> Variables<'a> {
             Value::Any => None,
         };
         values.iter().filter_map(template).collect()
+    }
+
+    /// Forgets unknown variables again, because other commands may have run since the last stage.
+    pub(super) fn begin_stage(&mut self) {
+        if self.values[0] == Value::Any {
+            self.set.clear();
+        }
     }
 
     /// Removes the variables that last only for one message.

@@ -116,13 +116,39 @@ pub(super) struct Walk<'w, 'a> {
     pub(super) warns_only: bool,
 }
 
-impl<'a> Walk<'_, 'a> {
+impl<'w, 'a> Walk<'w, 'a> {
+    pub(super) fn new(
+        stranger: &'w Stranger<'a>,
+        memory: &'w mut Memory<'a>,
+        variables: Variables<'a>,
+        routes_abroad: bool,
+    ) -> Self {
+        Self {
+            stranger,
+            memory,
+            sets: Sets::default(),
+            stage: Stage::Connect,
+            said: Said::default(),
+            variables,
+            deferral: Set::NONE,
+            questions: HashMap::new(),
+            numbers: HashMap::new(),
+            tls: HashMap::new(),
+            events: Vec::new(),
+            routes_abroad,
+            steps: 0,
+            depth: 0,
+            warns_only: false,
+        }
+    }
+
     /// Runs the rules of a stage, and returns the sessions in which they accept.
     pub(super) fn stage(&mut self, stage: Stage, sessions: Set) -> Set {
         let acl = self.stranger.acls.get(&self.stranger.personality.acl);
         let Some(Body::Stages(stages)) = acl.map(|acl| &acl.body) else { return Set::NONE };
         let Some(rules) = stages.get(&stage) else { return sessions };
         self.stage = stage;
+        self.variables.begin_stage();
         self.deferral = Set::NONE;
         let mut verdicts = Verdicts::default();
         self.rules(rules, sessions, &mut verdicts);
