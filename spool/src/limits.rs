@@ -471,6 +471,13 @@ pub const REPAIR_PERIOD: Duration = Duration::from_secs(5);
 /// Pause before the other nodes are asked again for an entry that a group waits for.
 pub const REPAIR_PAUSE: Duration = Duration::from_millis(500);
 
+/// How long a new leader may take to apply its log, before it concludes that no checkpoint can replace
+/// a damaged entry.
+pub const REPAIR_APPLY_MAX: Duration = Duration::from_secs(10);
+
+/// How long a leader waits for such a checkpoint, before it asks the other nodes for the entry again.
+pub const REPAIR_CHECKPOINT_MAX: Duration = Duration::from_secs(2);
+
 /// Time between two log lines about an entry that a group waits for.
 pub const REPAIR_TOLD_AFTER: Duration = Duration::from_secs(60);
 

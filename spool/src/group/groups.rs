@@ -139,7 +139,7 @@ impl Groups {
         }
         self.start_background();
         let inner = &self.inner;
-        let sources = Sources::new(inner.node, inner.dial.clone());
+        let sources = Sources::new(inner.node, inner.dial.clone(), self.downgrade());
         let store = Store::new(inner.log.clone(), id).with(sources);
         let probation = Probation::new(store.has_vote(), inner.clock.instant(), inner.timing);
         let adapter = Adapter::new(machine.clone(), store.clone())?;
@@ -389,8 +389,12 @@ impl Groups {
         let _ = tokio::task::spawn_blocking(move || ends.store()).await;
     }
 
+    fn downgrade(&self) -> WeakGroups {
+        WeakGroups(Arc::downgrade(&self.inner))
+    }
+
     fn start_background(&self) {
-        let groups = WeakGroups(Arc::downgrade(&self.inner));
+        let groups = self.downgrade();
         self.background().get_or_insert_with(|| tokio::spawn(background::run(groups)));
     }
 

@@ -4,7 +4,7 @@
 //! transfers are single calls on the control connection, which entries cannot delay.
 
 use std::{
-    future::Future,
+    future::{Future, ready},
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -243,6 +243,13 @@ impl Peer {
         // Wait for the first request before connecting, because `input` waits out openraft's
         // back-off. Otherwise a connection that fails would be tried again at once, for ever.
         let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty())) };
+        // openraft turns to the checkpoint only after a stream has failed. So a stream ends before a
+        // damaged entry that the checkpoint has replaced, and the next one fails.
+        if needs_checkpoint(&self.of.store, &first) {
+            return Err(unreachable(format!("node {} needs the checkpoint", self.node)));
+        }
+        let store = self.of.store.clone();
+        let input = input.take_while(move |request| ready(!needs_checkpoint(&store, request)));
         if faults::active(Fault::OneVoterMajority) && !first.entries.is_empty() {
             return Ok(self.believe(first));
         }
@@ -475,6 +482,12 @@ pub(super) async fn ask_trim(
         Ok(Err(status)) => Err(format!("{}: {}", status.code(), status.message())),
         Err(_) => Err(format!("node {leader} does not answer")),
     }
+}
+
+/// Whether a request has no entries because a checkpoint has replaced the next ones.
+fn needs_checkpoint(store: &Store, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+    let next = request.prev_log_id.map_or(0, |previous| previous.index.saturating_add(1));
+    request.entries.is_empty() && store.is_replaced(next)
 }
 
 /// The properties of a request that decide how fast it may be sent.

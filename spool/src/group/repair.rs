@@ -6,12 +6,15 @@
 use std::{
     fmt,
     future::{Future, pending},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures::{StreamExt, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use ppsw_base::NodeId;
 use ppsw_proto::raft::{self as wire, raft_client::RaftClient};
 use tokio::{
@@ -20,9 +23,11 @@ use tokio::{
 };
 use tonic::Code;
 
-use super::{Dial, GroupId, PeerChannel, network::PROTOCOL_VERSION, store::Store, types};
+use super::{
+    Dial, GroupId, PeerChannel, groups::WeakGroups, network::PROTOCOL_VERSION, store::Store, types,
+};
 use crate::{
-    limits::{self, REPAIR_PAUSE, REPAIR_TOLD_AFTER},
+    limits::{self, REPAIR_APPLY_MAX, REPAIR_PAUSE, REPAIR_TOLD_AFTER},
     log::{Entry, LogError, Position},
 };
 
@@ -33,6 +38,10 @@ const CONTROL: GroupId = 0;
 pub(crate) struct Sources {
     node: NodeId,
     dial: Option<Arc<dyn Dial>>,
+    /// Leads to the replica itself, whose checkpoint can replace an entry.
+    groups: Option<WeakGroups>,
+    /// The index after the last damaged entry that a checkpoint has replaced; 0 if there is none.
+    replaced_end: AtomicU64,
     /// Whether the replica was stopped. Then nobody waits for an entry any longer.
     stopped: watch::Sender<bool>,
 }
@@ -42,10 +51,39 @@ pub(crate) struct Sources {
 pub(crate) enum Repair {
     /// The entry can be read again, or has been purged.
     Done,
-    /// These nodes may have it, and do not answer.
-    Silent(Vec<NodeId>),
-    /// No other node has it, except perhaps these, whose programs are too old to send it.
-    Nobody { old: Vec<NodeId> },
+    /// No other node has it, except perhaps those that do not answer, or whose programs are too old
+    /// to send it.
+    Failed { silent: Vec<NodeId>, old: Vec<NodeId> },
+}
+
+/// What a group needs an entry for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    /// For this replica.
+    Own,
+    /// For a follower, which could use a checkpoint instead.
+    Follower,
+}
+
+/// How a group goes on after it has met a damaged entry.
+pub(super) enum Recovered {
+    /// It reads the entry again.
+    Repaired,
+    /// It does not send the entry. Only for [`Need::Follower`].
+    Withheld,
+    /// It uses this empty entry, because no node has the real one.
+    Skipped(Entry),
+}
+
+/// Whether a leader can serve its followers without an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Dispensable {
+    Yes,
+    /// That may change in a moment, because the replica has not caught up with its log.
+    NotYet,
+    /// The checkpoint is still being taken.
+    Unknown,
+    No,
 }
 
 /// Answer of one node.
@@ -57,13 +95,14 @@ enum Answer {
 }
 
 impl Sources {
-    pub(crate) fn new(node: NodeId, dial: Arc<dyn Dial>) -> Self {
-        Self { node, dial: Some(dial), stopped: watch::Sender::default() }
+    pub(super) fn new(node: NodeId, dial: Arc<dyn Dial>, groups: WeakGroups) -> Self {
+        Self { node, dial: Some(dial), groups: Some(groups), ..Self::none() }
     }
 
     /// No other nodes.
     pub(crate) fn none() -> Self {
-        Self { node: 0, dial: None, stopped: watch::Sender::default() }
+        let (replaced_end, stopped) = (AtomicU64::new(0), watch::Sender::default());
+        Self { node: 0, dial: None, groups: None, replaced_end, stopped }
     }
 
     pub(crate) fn stop(&self) {
@@ -145,53 +184,101 @@ impl Store {
         if self.correct(index, true).await? {
             return Ok(Repair::Done);
         }
-        Ok(if silent.is_empty() { Repair::Nobody { old } } else { Repair::Silent(silent) })
+        Ok(Repair::Failed { silent, old })
     }
 
     /// Repairs a damaged entry that the group cannot go on without. Waits for the nodes that may
-    /// have it, however long that takes. `None`: it can be read now. Otherwise no node has it, and it
-    /// is lost: returns an empty entry to use instead.
+    /// have it, however long that takes, unless a checkpoint makes the entry unnecessary.
     ///
-    /// Nothing is written then, so a copy that turns up later is still used after the next start.
+    /// Nothing is written if it is skipped, so a copy that turns up later is still used after the next
+    /// start.
     ///
     /// # Errors
     /// The log has ended. This ends it if the entry may be more than a part of one message, or if
     /// other nodes cannot be asked because their programs are too old.
-    pub(super) async fn recover(&self, index: u64) -> Result<Option<Entry>, LogError> {
-        let mut told: Option<Instant> = None;
+    pub(super) async fn recover(&self, index: u64, need: Need) -> Result<Recovered, LogError> {
+        let (began, mut told) = (Instant::now(), None::<Instant>);
         let group = self.group();
         loop {
-            match self.unless_stopped(self.repair(index)).await? {
-                Repair::Done => return Ok(None),
-                Repair::Silent(nodes) => {
-                    if told.is_none_or(|at| at.elapsed() >= REPAIR_TOLD_AFTER) {
-                        told = Some(Instant::now());
-                        tracing::error!(
-                            group,
-                            index,
-                            ?nodes,
-                            "this group waits for a damaged entry that only these nodes may have: start them, or \
-                             remove those that never come back"
-                        );
-                    }
-                    self.unless_stopped(async {
-                        sleep(REPAIR_PAUSE).await;
-                        Ok(())
-                    })
-                    .await?;
+            let (silent, old) = match self.unless_stopped(self.repair(index)).await? {
+                Repair::Done => return Ok(Recovered::Repaired),
+                Repair::Failed { silent, old } => (silent, old),
+            };
+            let dispensable = match need {
+                Need::Own => Dispensable::No,
+                Need::Follower => self.unless_stopped(self.dispense_with(index).map(Ok)).await?,
+            };
+            let is_needed = match dispensable {
+                Dispensable::Yes => return Ok(Recovered::Withheld),
+                // To catch up, the leader may need the very follower that waits for this entry.
+                Dispensable::NotYet => began.elapsed() >= REPAIR_APPLY_MAX,
+                Dispensable::Unknown => false,
+                Dispensable::No => true,
+            };
+            if is_needed && silent.is_empty() {
+                let payload = self.log().damaged_payload(group, index).unwrap_or_default();
+                let Some(position) = self.log().position(group, index) else {
+                    return Ok(Recovered::Repaired);
+                };
+                if group == CONTROL || !old.is_empty() || !types::is_proposal(&payload) {
+                    return Err(self.log().give_up(group, index));
                 }
-                Repair::Nobody { old } => {
-                    let payload = self.log().damaged_payload(group, index).unwrap_or_default();
-                    let Some(position) = self.log().position(group, index) else { return Ok(None) };
-                    if group == CONTROL || !old.is_empty() || !types::is_proposal(&payload) {
-                        return Err(self.log().give_up(group, index));
-                    }
-                    metrics::counter!("ppsw_log_lost_entries_total").increment(1);
-                    tracing::error!(group, index, "no node has this entry: a message may be lost");
-                    return Ok(Some(Entry { position, payload: types::blank() }));
-                }
+                metrics::counter!("ppsw_log_lost_entries_total").increment(1);
+                tracing::error!(group, index, "no node has this entry: a message may be lost");
+                return Ok(Recovered::Skipped(Entry { position, payload: types::blank() }));
+            }
+            if is_needed && told.is_none_or(|at| at.elapsed() >= REPAIR_TOLD_AFTER) {
+                told = Some(Instant::now());
+                tracing::error!(
+                    group,
+                    index,
+                    nodes = ?silent,
+                    "this group waits for a damaged entry that only these nodes may have: start them, or \
+                     remove those that never come back"
+                );
+            }
+            self.unless_stopped(sleep(REPAIR_PAUSE).map(Ok)).await?;
+        }
+    }
+
+    /// Tries to take a checkpoint behind an entry, which followers then get instead.
+    ///
+    /// Each replica trims its log by itself. So the others often lack an old entry only because it
+    /// no longer matters, and then it does not matter here either.
+    async fn dispense_with(&self, index: u64) -> Dispensable {
+        let sources = self.sources();
+        let Some(groups) = &sources.groups else { return Dispensable::No };
+        let replica = groups.upgrade().and_then(|groups| groups.get(self.group()));
+        // The tasks of a deposed leader must not decide anything. If this one has only just been
+        // elected, they read again.
+        let Some(replica) = replica.filter(|it| it.leader() == Some(sources.node)) else {
+            return Dispensable::Yes;
+        };
+        let has_caught_up = replica.leads();
+        let is_covered = || replica.status().checkpoint_index >= Some(index);
+        if !is_covered() && replica.status().applied_index >= Some(index) {
+            // This hangs while the replica waits for another entry in order to apply it.
+            let taken = timeout(limits::REPAIR_CHECKPOINT_MAX, replica.checkpoint()).await;
+            if !matches!(taken, Ok(Ok(()))) {
+                return Dispensable::Unknown;
             }
         }
+        if !is_covered() {
+            return if has_caught_up { Dispensable::No } else { Dispensable::NotYet };
+        }
+        // openraft forgets at a restart that it wanted to purge up to its checkpoint. This fails only
+        // if the replica has stopped.
+        let _ = replica.raft().trigger().purge_log(index).await;
+        if sources.replaced_end.fetch_max(index + 1, Ordering::AcqRel) <= index {
+            tracing::warn!(group = self.group(), index, "a checkpoint replaces a damaged entry");
+        }
+        Dispensable::Yes
+    }
+
+    /// Whether the log from `next` on has a damaged entry that a checkpoint has replaced.
+    pub(super) fn is_replaced(&self, next: u64) -> bool {
+        next < self.sources().replaced_end.load(Ordering::Acquire)
+            && self.log().state(self.group()).first.is_some_and(|first| first <= next)
     }
 
     /// Repairs a damaged entry for somebody who can try again later.

@@ -17,7 +17,7 @@ use prost::Message;
 use tokio::sync::oneshot;
 
 use super::{
-    repair::Sources,
+    repair::{Need, Recovered, Sources},
     types::{self, Entry, LogId, TypeConfig, Vote, encode_payload, vote_from_wire, vote_to_wire},
 };
 use crate::{
@@ -84,21 +84,22 @@ impl Store {
             .unwrap_or_else(|e| Err(LogError::Disk(format!("reading was cancelled: {e}"))))
     }
 
-    /// Reads the first entries of a range, at least one. Repairs them if they are damaged.
+    /// Reads the first entries of a range, and repairs them if they are damaged. Returns at least
+    /// one, unless it is withheld from a follower.
     async fn read_repaired(
         &self,
         start: u64,
         mut end: u64,
-        bytes_max: usize,
+        need: Need,
     ) -> Result<Vec<log::Entry>, LogError> {
         loop {
-            match self.read(start, end, bytes_max).await {
+            match self.read(start, end, limits::APPEND_BYTES_MAX).await {
                 Err(LogError::DamagedEntry { index, .. }) if index > start => end = index,
-                Err(LogError::DamagedEntry { .. }) => {
-                    if let Some(entry) = self.recover(start).await? {
-                        return Ok(vec![entry]);
-                    }
-                }
+                Err(LogError::DamagedEntry { .. }) => match self.recover(start, need).await? {
+                    Recovered::Repaired => {}
+                    Recovered::Withheld => return Ok(Vec::new()),
+                    Recovered::Skipped(entry) => return Ok(vec![entry]),
+                },
                 read => return read,
             }
         }
@@ -117,21 +118,16 @@ impl Store {
             Some(position) if types::is_proposal(&payload) => {
                 Ok(vec![log::Entry { position, payload: types::blank() }])
             }
-            _ => self.read_repaired(index, index.saturating_add(1), 1).await,
+            _ => self.read_repaired(index, index.saturating_add(1), Need::Own).await,
         }
     }
 
-    /// Like `read`, but ends before the first missing entry. The replication tasks of a deposed
+    /// Reads for a follower, up to the first missing entry. The replication tasks of a deposed
     /// leader stop only after one more read. By then the new leader may have had the entries
     /// truncated, or replaced by a checkpoint.
-    async fn read_present(
-        &self,
-        start: u64,
-        mut end: u64,
-        bytes_max: usize,
-    ) -> Result<Vec<log::Entry>, LogError> {
+    async fn read_present(&self, start: u64, mut end: u64) -> Result<Vec<log::Entry>, LogError> {
         loop {
-            match self.read_repaired(start, end, bytes_max).await {
+            match self.read_repaired(start, end, Need::Follower).await {
                 Err(LogError::Missing { index, .. }) if index > start => end = index,
                 Err(LogError::Missing { .. }) => return Ok(Vec::new()),
                 read => return read,
@@ -300,8 +296,7 @@ impl RaftLogReader<TypeConfig> for Store {
                 if left.is_empty() {
                     return Ok(None);
                 }
-                let read =
-                    store.read_repaired(left.start, left.end, limits::APPEND_BYTES_MAX).await;
+                let read = store.read_repaired(left.start, left.end, Need::Own).await;
                 let entries = Self::entries(read.map_err(io::Error::other)?)?;
                 let next = left.start + entries.len() as u64;
                 Ok::<_, io::Error>(Some((
@@ -318,7 +313,7 @@ impl RaftLogReader<TypeConfig> for Store {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let read = self.read_present(start, end, limits::APPEND_BYTES_MAX).await;
+        let read = self.read_present(start, end).await;
         Self::entries(read.map_err(io::Error::other)?)
     }
 }

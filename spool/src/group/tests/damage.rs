@@ -146,3 +146,85 @@ async fn entry_that_no_node_has_is_skipped() {
     }
     cluster.stop_all().await;
 }
+
+/// The first byte of a proposal in the log. If it is damaged, the entry could be a change of voters.
+const KIND: &str = "\u{11}";
+
+/// Makes three voters of which 1 leads, and has the only copy of "the rotten one": 2 has purged it, and
+/// 3 is gone.
+async fn with_entry_purged_elsewhere() -> Cluster {
+    let mut cluster = Cluster::of_three().await;
+    cluster.lead(1).await;
+    for text in ["whole", "the rotten one", "behind it"] {
+        cluster.say(1, text).await.unwrap();
+    }
+    fill(&cluster, 1).await;
+    cluster.until_all_have("behind it").await;
+    cluster.group(2).checkpoint().await.unwrap();
+    until("2 has purged", || cluster.group(2).status().purged_index.is_some()).await;
+    cluster.stop(3).await;
+    cluster.group(1).remove_voter(3, patient(10 * SECOND)).await.unwrap();
+    cluster
+}
+
+/// Adds node 4, and checks that it has got everything from a leader whose log goes on.
+async fn assert_new_voter_gets_all(cluster: &mut Cluster) {
+    cluster.start(4).await;
+    cluster.group(1).add_voter(4, patient(20 * SECOND)).await.unwrap();
+    cluster.say(1, "the end").await.unwrap();
+    cluster.until_all_have("the end").await;
+    assert!(cluster.node(4).tape.has("the rotten one"));
+    assert!(cluster.node(4).tape.entries() == cluster.node(1).tape.entries());
+    assert_eq!(cluster.node(1).log.damaged_entries(), []);
+    cluster.stop_all().await;
+}
+
+/// The leader must neither skip the entry nor give up its log, without which the group has no majority.
+#[tokio::test(flavor = "multi_thread")]
+async fn checkpoint_replaces_a_damaged_entry_that_the_others_have_purged() {
+    for place in [&format!("{KIND}the rotten one"), "the rotten one"] {
+        let mut cluster = with_entry_purged_elsewhere().await;
+        rot(&cluster, 1, place);
+        assert_new_voter_gets_all(&mut cluster).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_waits_for_no_silent_node_if_a_checkpoint_replaces_the_entry() {
+    let mut cluster = with_entry_purged_elsewhere().await;
+    cluster.start(5).await;
+    cluster.net.cut_off(5);
+    rot(&cluster, 1, "the rotten one");
+    let silent = cluster.nodes[5].take().unwrap();
+    assert_new_voter_gets_all(&mut cluster).await;
+    silent.stop().await;
+}
+
+/// The entry still matters, so the leader waits for the node that has it.
+#[tokio::test(flavor = "multi_thread")]
+async fn checkpoint_that_ends_before_a_damaged_entry_does_not_replace_it() {
+    let mut cluster = Cluster::of_three().await;
+    cluster.lead(1).await;
+    for text in ["whole", "the rotten one"] {
+        cluster.say(1, text).await.unwrap();
+    }
+    let index = cluster.group(1).status().last_index.unwrap();
+    fill(&cluster, 1).await;
+    cluster.until_all_have("the rotten one").await;
+    // The learner's entry is the only one that follows.
+    let last = cluster.group(1).status().last_index.unwrap() + 1;
+    cluster.node(1).tape.leaves.store(last + 1 - index, Ordering::Relaxed);
+    cluster.group(2).checkpoint().await.unwrap();
+    until("2 has purged", || cluster.group(2).status().purged_index.is_some()).await;
+    cluster.net.cut_off(3);
+    rot(&cluster, 1, "the rotten one");
+    cluster.start(4).await;
+    cluster.group(1).raft().add_learner(4, openraft::EmptyNode {}, false).await.unwrap();
+    until("1 has tried a checkpoint", || cluster.group(1).status().checkpoint_index.is_some())
+        .await;
+    assert!(cluster.group(1).status().checkpoint_index < Some(index));
+    assert!(cluster.group(4).status().last_index < Some(index));
+    cluster.net.heal();
+    cluster.until_all_have("the rotten one").await;
+    cluster.stop_all().await;
+}
