@@ -143,6 +143,7 @@ impl Groups {
         let store = Store::new(inner.log.clone(), id).with(sources);
         let probation = Probation::new(store.has_vote(), inner.clock.instant(), inner.timing);
         let adapter = Adapter::new(machine.clone(), store.clone())?;
+        let store = store.restored_upto(adapter.applied_index());
         let config = Arc::new(config(id, inner.timing)?);
         let factory = Factory {
             dial: inner.dial.clone(),

@@ -183,6 +183,11 @@ impl Adapter {
         self.state().saved.as_ref().and_then(Saved::index)
     }
 
+    /// The last entry that the machine contains.
+    pub(super) fn applied_index(&self) -> Option<u64> {
+        self.state().applied.map(|id| id.index)
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.locked()
     }

@@ -31,17 +31,24 @@ pub(crate) struct Store {
     log: Log,
     group: GroupId,
     sources: Arc<Sources>,
+    /// The last entry that the machine contained when the group started.
+    restored: Option<u64>,
 }
 
 impl Store {
     /// The log of a group without other replicas.
     pub(crate) fn new(log: Log, group: GroupId) -> Self {
-        Self { log, group, sources: Arc::new(Sources::none()) }
+        Self { log, group, sources: Arc::new(Sources::none()), restored: None }
     }
 
     /// Adds the nodes that may have other copies of the entries.
     pub(crate) fn with(self, sources: Sources) -> Self {
         Self { sources: Arc::new(sources), ..self }
+    }
+
+    /// Notes the last entry that the machine contains from the start.
+    pub(super) fn restored_upto(self, restored: Option<u64>) -> Self {
+        Self { restored, ..self }
     }
 
     pub(crate) fn sources(&self) -> &Sources {
@@ -107,7 +114,7 @@ impl Store {
 
     /// Reads an entry while the group starts. openraft then looks for the members of the group, and
     /// applies nothing, so a damaged proposal can stay empty. The node that has it may be waiting for
-    /// this one.
+    /// this one. Of an entry that the machine contains already, openraft needs only the term.
     async fn read_at_start(&self, index: u64) -> Result<Vec<log::Entry>, LogError> {
         let read = self.read(index, index.saturating_add(1), 1).await;
         if !matches!(read, Err(LogError::DamagedEntry { .. })) {
@@ -115,7 +122,7 @@ impl Store {
         }
         let payload = self.log.damaged_payload(self.group, index).unwrap_or_default();
         match self.log.position(self.group, index) {
-            Some(position) if types::is_proposal(&payload) => {
+            Some(position) if Some(index) <= self.restored || types::is_proposal(&payload) => {
                 Ok(vec![log::Entry { position, payload: types::blank() }])
             }
             _ => self.read_repaired(index, index.saturating_add(1), Need::Own).await,

@@ -228,3 +228,29 @@ async fn checkpoint_that_ends_before_a_damaged_entry_does_not_replace_it() {
     cluster.until_all_have("the rotten one").await;
     cluster.stop_all().await;
 }
+
+/// openraft reads the first entry of the log, and some others, to find out where the terms begin.
+#[tokio::test(flavor = "multi_thread")]
+async fn start_needs_no_entry_that_the_local_checkpoint_contains() {
+    let mut cluster = Cluster::new().await;
+    cluster.group(1).initialise(&[1]).await.unwrap();
+    until("1 leads", || cluster.group(1).has_lease()).await;
+    cluster.say(1, "whole").await.unwrap();
+    cluster.group(1).checkpoint().await.unwrap();
+    until("1 has purged", || cluster.group(1).status().purged_index.is_some()).await;
+    for text in ["the rotten one", "behind it"] {
+        cluster.say(1, text).await.unwrap();
+    }
+    let note = cluster.group(1).note(cluster.group(1).last().unwrap());
+    cluster.stop_all().await;
+    until("the log is closed", || cluster.disks[&1].strong_count() == 0).await;
+    rot(&cluster, 1, &format!("{KIND}the rotten one"));
+
+    let log = open_log(&cluster.dir.path().join("1"));
+    let dial = Arc::new(Wires { net: cluster.net.clone(), from: 1, channels: Mutex::default() });
+    let groups = Groups::new(1, log, Arc::new(SystemClock), dial, Timing::default());
+    let group = groups.open(GROUP, Arc::new(Tape { note, ..Tape::default() })).await.unwrap();
+    until("1 leads again", || group.has_lease()).await;
+    say(&group, "the end").await.unwrap();
+    groups.shutdown().await;
+}

@@ -58,6 +58,8 @@ struct Tape {
     /// Whether entries were applied while a checkpoint was taken.
     disturbed: AtomicBool,
     changes: Mutex<Vec<Leadership>>,
+    /// The note of a local checkpoint.
+    note: Option<Bytes>,
 }
 
 impl Tape {
@@ -94,6 +96,10 @@ impl Machine for Tape {
         *self.entries.lock().unwrap() =
             entries.map(|e| (upto, Bytes::copy_from_slice(e))).collect();
         self.restored.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn recall(&self, fits: &mut dyn FnMut(&Bytes) -> bool) -> bool {
+        self.note.as_ref().is_some_and(fits)
     }
 
     fn leadership(&self, change: Leadership) {
