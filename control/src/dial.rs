@@ -6,7 +6,7 @@
 //! connections.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{Arc, Mutex},
 };
 
@@ -38,6 +38,8 @@ struct PeerAddresses {
     addresses: BTreeMap<NodeId, String>,
     /// Where nodes were found that are no longer at their recorded address.
     found: BTreeMap<NodeId, String>,
+    /// Members that have rejoined under a new number, or are being removed by force.
+    lost: BTreeSet<NodeId>,
     /// The channel without a kind is not for Raft, but for lookups.
     channels: HashMap<(NodeId, Option<PeerChannel>), Channel>,
 }
@@ -56,6 +58,7 @@ impl Dialer {
             tls: client_tls(identity),
             addresses: BTreeMap::new(),
             found: BTreeMap::new(),
+            lost: BTreeSet::new(),
             channels: HashMap::new(),
         };
         Self { cluster: identity.cluster.clone(), book: Mutex::new(book) }
@@ -77,6 +80,11 @@ impl Dialer {
         channels.retain(|(node, _), _| is_unchanged(node) || used(node) == addresses.get(node));
         found.retain(|node, _| is_unchanged(node));
         *known = addresses;
+    }
+
+    /// Replaces the list of members whose logs are gone for good.
+    pub(crate) fn set_lost(&self, lost: BTreeSet<NodeId>) {
+        self.book.locked().lost = lost;
     }
 
     /// Uses another address for a member, until the recorded one changes.
@@ -172,6 +180,10 @@ impl Dialer {
 impl Dial for Dialer {
     fn nodes(&self) -> Vec<NodeId> {
         self.known()
+    }
+
+    fn is_lost(&self, node: NodeId) -> bool {
+        self.book.locked().lost.contains(&node)
     }
 
     fn channel(&self, node: NodeId, which: PeerChannel) -> Option<Channel> {

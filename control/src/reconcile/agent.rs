@@ -170,6 +170,8 @@ impl Agent {
             self.context.state.send_replace(Arc::clone(&fresh));
         }
         self.context.was_drained.store(false, Ordering::Relaxed);
+        let lost = fresh.removals.keys().copied().filter(|node| fresh.is_lost(*node));
+        self.context.dialer.set_lost(lost.collect());
         self.update_book(&fresh).await;
     }
 

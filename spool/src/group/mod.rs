@@ -156,6 +156,12 @@ pub trait Dial: Send + Sync + 'static {
     fn nodes(&self) -> Vec<NodeId> {
         Vec::new()
     }
+
+    /// Whether a member's log is gone for good, although its removal is not complete yet.
+    fn is_lost(&self, node: NodeId) -> bool {
+        let _ = node;
+        false
+    }
 }
 
 /// Time-outs of the protocol.

@@ -109,6 +109,10 @@ impl Sources {
         self.stopped.send_replace(true);
     }
 
+    fn is_lost(&self, node: NodeId) -> bool {
+        self.dial.as_ref().is_some_and(|dial| dial.is_lost(node))
+    }
+
     async fn stopped(&self) {
         if self.stopped.subscribe().wait_for(|stopped| *stopped).await.is_err() {
             // The sender lives in `self`, so this does not happen.
@@ -215,17 +219,21 @@ impl Store {
                 Dispensable::Unknown => false,
                 Dispensable::No => true,
             };
-            if is_needed && silent.is_empty() {
+            // The removal of a lost node cannot finish while this group waits for it.
+            if is_needed && silent.iter().all(|node| self.sources().is_lost(*node)) {
                 let payload = self.log().damaged_payload(group, index).unwrap_or_default();
                 let Some(position) = self.log().position(group, index) else {
                     return Ok(Recovered::Repaired);
                 };
-                if group == CONTROL || !old.is_empty() || !types::is_proposal(&payload) {
+                if group != CONTROL && old.is_empty() && types::is_proposal(&payload) {
+                    metrics::counter!("ppsw_log_lost_entries_total").increment(1);
+                    tracing::error!(group, index, "no node has this entry: a message may be lost");
+                    return Ok(Recovered::Skipped(Entry { position, payload: types::blank() }));
+                }
+                // The other groups need this node's votes in order to remove a lost one.
+                if silent.is_empty() {
                     return Err(self.log().give_up(group, index));
                 }
-                metrics::counter!("ppsw_log_lost_entries_total").increment(1);
-                tracing::error!(group, index, "no node has this entry: a message may be lost");
-                return Ok(Recovered::Skipped(Entry { position, payload: types::blank() }));
             }
             if is_needed && told.is_none_or(|at| at.elapsed() >= REPAIR_TOLD_AFTER) {
                 told = Some(Instant::now());

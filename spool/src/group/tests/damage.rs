@@ -254,3 +254,26 @@ async fn start_needs_no_entry_that_the_local_checkpoint_contains() {
     say(&group, "the end").await.unwrap();
     groups.shutdown().await;
 }
+
+/// Only a leader that has applied its log can remove the lost node.
+#[tokio::test(flavor = "multi_thread")]
+async fn partition_waits_for_a_silent_node_until_it_is_known_to_be_lost() {
+    let mut cluster = Cluster::new().await;
+    cluster.group(1).initialise(&[1]).await.unwrap();
+    until("1 leads", || cluster.group(1).has_lease()).await;
+    for text in ["whole", "the rotten one", "behind it"] {
+        cluster.say(1, text).await.unwrap();
+    }
+    cluster.stop(1).await;
+    rot(&cluster, 1, "the rotten one");
+    cluster.net.cut_off(3);
+    cluster.start(1).await;
+    until("1 has reached the damage", || cluster.node(1).tape.has("whole")).await;
+    tokio::time::sleep(limits::RPC_ANSWER_MAX + 2 * limits::REPAIR_PAUSE).await;
+    assert_eq!(cluster.node(1).tape.entries(), ["whole"]);
+
+    cluster.net.state.send_modify(|state| state.lost = Some(3));
+    until("1 leads again", || cluster.group(1).has_lease()).await;
+    assert_eq!(cluster.node(1).tape.entries(), ["whole", "behind it"]);
+    cluster.stop_all().await;
+}

@@ -138,6 +138,8 @@ struct NetState {
     deaf: Option<NodeId>,
     /// The requests of this node are lost, but answers to earlier ones arrive.
     mute: Option<NodeId>,
+    /// This node is still a member, but its log is gone for good.
+    lost: Option<NodeId>,
 }
 
 impl Net {
@@ -281,6 +283,10 @@ impl Dial for Wires {
     /// Only those that run: the others count as removed.
     fn nodes(&self) -> Vec<NodeId> {
         self.net.state.borrow().nodes.keys().copied().collect()
+    }
+
+    fn is_lost(&self, node: NodeId) -> bool {
+        self.net.state.borrow().lost == Some(node)
     }
 }
 
