@@ -21,9 +21,10 @@ use crate::{
         compiler::Compiler,
         definitions::Definitions,
         diagnostic::Place,
+        item_syntax,
         list::{Kind, List, Subject},
         source::{Setting, flag, place, text},
-        template::{Facts, Placeholder, Scope, Template},
+        template::{Facts, Piece, Placeholder, Scope, Template},
         text_syntax,
     },
     return_path::{ReturnPaths, TagKind},
@@ -504,7 +505,12 @@ fn pattern(text: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Option<
         Some(name) => {
             DomainPattern::Listed(List { items: vec![compiler.named(Kind::Domains, name, span)?] })
         }
-        None => DomainPattern::Wild(Glob::new(&canonical(domain).to_ascii_lowercase())),
+        None => {
+            if let Some(fault) = item_syntax::fault(Kind::Addresses, text) {
+                compiler.errors.warn(span, fault);
+            }
+            DomainPattern::Wild(Glob::new(&canonical(domain).to_ascii_lowercase()))
+        }
     };
     Some(Pattern::Parts { local: Glob::new(&local.to_ascii_lowercase()), domain })
 }
@@ -529,6 +535,10 @@ fn replacement(
     }
     if template.literal().is_some_and(|text| mailbox_fault(text).is_some()) {
         compiler.errors.at(span, format!("{text:?} is not an address; expected local-part@domain"));
+    } else if matches!(pattern, Pattern::Parts { .. })
+        && matches!(template.pieces(), [Piece::Wildcard(1..)])
+    {
+        compiler.warn(span, text, Some("this gives no domain; write \"{1}@DOMAIN\"".to_owned()));
     } else {
         compiler.warn(span, text, text_syntax::address_fault(&template));
     }

@@ -415,8 +415,10 @@ fn group(
 }
 
 fn in_list(member: Member, setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    compiler.is_list_of_logins = member == Member::User;
     let list = compiler.list_of(member.kind(), setting);
-    // A list of local parts may also be one of logins, which can have domains.
+    compiler.is_list_of_logins = false;
+    // A named list of local parts may also serve as one of logins, which can have domains.
     for item in list.items.iter().filter(|_| member == Member::LocalPart) {
         let is_address = item.text.contains("*@") || item.text.contains("@*");
         if is_address

@@ -46,9 +46,7 @@ impl Configuration {
         match matcher {
             Matcher::Glob(glob) => vec![glob.example("any")],
             Matcher::Expression(expression) => {
-                let examples = expression.sources().flat_map(|it| Example::of_regex(it).0);
-                let mut texts = examples.map(|example| example.text().to_owned());
-                texts.find(|text| expression.is_match(text)).into_iter().collect()
+                Example::of_expression(expression).into_iter().take(1).collect()
             }
             _ => {
                 let entries = matcher.tables().iter().flat_map(|name| self.tables().entries(name));

@@ -311,7 +311,9 @@ fn with_block(rule: &Rule) -> String {
             Step::Test(test) if !rule.place.text.contains(&*test.text) => {
                 block.push(test.text.to_string());
             }
-            Step::Set(name, _) => block.push(format!("set {name:?}")),
+            Step::Set(name, value) => {
+                block.push(format!("set {name:?} {:?}", value.literal().unwrap_or("…")));
+            }
             _ => {}
         }
     }

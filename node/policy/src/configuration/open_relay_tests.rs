@@ -136,6 +136,8 @@ async fn what_a_stranger_can_say_opens_the_relay() {
         r#"accept senders="postmaster@{qualify_domain}""#,
         r#"accept hosts="*corp.example""#,
         r#"accept hosts="mail.*""#,
+        r#"accept hosts="^smtp.partner.com$""#,
+        r#"accept hosts="^mail[.]partner[.][a-z]+$""#,
         r#"accept domains="*.ac.uk" local-parts="postmaster""#,
         r#"deny hosts="*.spam.example"; accept"#,
         r#"deny hosts="192.0.2.0/24 203.0.113.0/24 9.9.9.0/24 2001:db8::/32"; accept"#,
@@ -190,6 +192,7 @@ async fn rules_that_need_a_trusted_client_raise_no_alarm() {
         r#"rcpt { accept { matches "{user} {sender}" "^anna " } }"#,
         r#"rcpt { accept hosts="*.corp.example ^mx[0-9]+[.]corp[.]example$" }"#,
         r#"rcpt { accept domains="{name} *.internal" }"#,
+        r#"rcpt { accept hosts="*.home.arpa" }"#,
         r#"rcpt { accept sender-is-user=#true }"#,
         r#"rcpt { accept verify="certificate"; accept certificate="*" }"#,
         r#"rcpt { accept dnslists="hosts.corp.example" }"#,
@@ -214,6 +217,34 @@ async fn rules_that_need_a_trusted_client_raise_no_alarm() {
     }
 }
 
+async fn is_open_with_patterns(source: &str, patterns: String) -> bool {
+    let policy = format!("acl \"local\" {{ rcpt {{ check {source}=\"patterns/p\" }} }}\n{ROUTERS}");
+    let files =
+        [(POLICY.to_owned(), policy.into_bytes()), ("patterns/p".to_owned(), patterns.into())];
+    !Configuration::from_files(&files.into()).unwrap().open_relays().await.is_empty()
+}
+
+#[tokio::test]
+async fn rules_of_pattern_tables_depend_on_each_other() {
+    for (source, patterns, is_open) in [
+        ("recipient-access", "if /^bounce-/\n/-[0-9]{6}@/ OK\nendif", true),
+        ("recipient-access", "if /@corp[.]example$/\n/^postmaster@/ OK\nendif", false),
+        ("recipient-access", "if !/@corp[.]example$/\n/^postmaster@/ OK\nendif", true),
+        ("recipient-access", "!/@corp[.]example$/ REJECT\n/^postmaster@/ OK", false),
+        ("sender-access", "/^[^@]{1,40}@/ REJECT\n/^[a-z]+[0-9]+@corp[.]example$/ OK", true),
+        ("sender-access", "/^(.*)@partner[.]example$/ $1", true),
+    ] {
+        assert_eq!(is_open_with_patterns(source, patterns.to_owned()).await, is_open, "{patterns}");
+    }
+}
+
+/// It would take minutes to look up each example in the whole table.
+#[tokio::test]
+async fn long_pattern_tables_are_decided() {
+    let rule = |n| format!("/^list{n}-[a-z]+@(.+[.])?corp[.]example$/ OK\n");
+    assert!(!is_open_with_patterns("recipient-access", (0..1_000).map(rule).collect()).await);
+}
+
 #[tokio::test]
 async fn report_names_the_path() {
     let stages = "mail { accept acl=\"partner\" { set \"acl_m_ok\" \"1\" }; accept }\n\
@@ -221,7 +252,7 @@ async fn report_names_the_path() {
     let report = with_acl(stages).open_relays().await[0].to_string();
     let expected = "takes mail from <victim@partner.example> to <victim@relay-test.example> from any \
         client, such as 192.0.2.77; the path is line 5 in the stage mail (accept acl=\"partner\" { set \
-        \"acl_m_ok\" }), then line 6 (require verify=\"recipient\"), then line 7 (accept { var \"acl_m_ok\" });";
+        \"acl_m_ok\" \"1\" }), then line 6 (require verify=\"recipient\"), then line 7 (accept { var \"acl_m_ok\" });";
     assert!(report.contains(expected), "{report}");
 }
 

@@ -75,7 +75,9 @@ async fn items_and_texts_outside_their_grammar_get_the_right_spelling() {
         (r#"senders="!" hosts="@[] 10.0.0.0/8 ::1 *.b.example localhost""#, ""),
         (r#"senders="b.example *@*.b.example a@[192.0.2.1] root@localhost *""#, ""),
         (r#"helo-domains="localhost b.example. [192.0.2.1] [10.*] *_* bücher.example @[]""#, ""),
-        (r#"authenticated="*@b.example""#, ""),
+        (r#"authenticated="*@b.example anna@b.example DOMAIN\\anna""#, ""),
+        (r#"hosts="172.0.0.0/8""#, "the private network is 172.16.0.0/12"),
+        (r#"hosts="^10[.]1[.]2[.][0-9]+$""#, "only the host's name"),
     ] {
         expect(&warnings(&format!("deny {condition}"), "", "", "").await, expected, condition);
     }
@@ -90,6 +92,7 @@ async fn texts_that_become_addresses_are_checked() {
         ("%u@b.example", "no valid address"),
         ("{local_part} @b.example", "no valid address"),
         ("{local_part}@b.example.", "no valid address"),
+        ("{local_part}@{address}", "no valid address"),
         ("{local_part}@{table:t:{domain}}", ""),
         ("{table:t:{local_part}}", ""),
         ("{local_part}@b.example, archive@b.example", ""),
@@ -97,8 +100,18 @@ async fn texts_that_become_addresses_are_checked() {
         let router = format!(r#"redirect "r" domains="+local" to={to:?}"#);
         expect(&warnings("", &router, "", "").await, expected, to);
     }
-    let rewrite = r#"rewrite { address "*@b.example" to="$1@a.example" }"#;
-    expect(&warnings("", "", rewrite, "").await, "$1 is no variable", rewrite);
+    for (statement, expected) in [
+        (r#"rewrite { address "*@b.example" to="$1@a.example" }"#, "a rewriting rule has {1}"),
+        (r#"rewrite { address "*@b.example" to="*@a.example" }"#, "the * stays"),
+        (r#"rewrite { address "*@b.example" to="{1}" }"#, "no domain"),
+        (r#"rewrite { address "*@b.example" to="{0}@a.example" }"#, "no valid address"),
+        (r#"rewrite { address "*@.b.example" to="{1}@a.example" }"#, "never matches"),
+        (r#"rewrite { address "*@*.b.example" to="{1}@a.example" }"#, ""),
+        (r#"errors_reply_to "postmaster@$mydomain""#, "expected an address"),
+        (r#"user_domains "a.example,b.example""#, "expected a domain"),
+    ] {
+        expect(&warnings("", "", statement, "").await, expected, statement);
+    }
 }
 
 #[tokio::test]
@@ -127,6 +140,22 @@ async fn keys_that_a_lookup_cannot_reach_are_reported() {
         (composed, "", "a@b.example x\nb.example x\n", r#"t:2: "b.example" never matches"#),
         (composed, "", "*@b.example x\n", "no wildcard"),
         (patterns, "", "/^spam/ x\n/@b\\.example$/ x\n", "patterns/p:2"),
+        (
+            r#"check sender-access="patterns/p""#,
+            "",
+            "/^b[.]example$/ REJECT\n",
+            "the whole address",
+        ),
+        (
+            r#"check sender-access="patterns/p""#,
+            "",
+            "/^<>$/ REJECT\n/^spam/ REJECT\n/^.*x$/ REJECT\n",
+            "",
+        ),
+        (r#"check client-access="t""#, "", "[192.0.2.1] REJECT\n", "without brackets"),
+        (r#"check client-access="t""#, "", "192.0.2 REJECT\nunknown REJECT\n", ""),
+        (r#"deny lookup="{search:domain:t:{helo}}""#, "", "[gw.example]:587 encrypt\n", ""),
+        (aliases, "", "info: $local_part@b.example\n", "a value has no variables"),
         (patterns, "", "10.0.0.0/8 x\n", "no IP addresses"),
     ] {
         expect(&warnings(rules, "", top, table).await, expected, table);

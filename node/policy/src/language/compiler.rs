@@ -36,6 +36,8 @@ pub(crate) struct Compiler<'t> {
     pub(crate) of_routers: Option<RouterReferences>,
     /// Some template contains `{text}`.
     pub(crate) uses_dns_text: bool,
+    /// Set while the items of `authenticated` are compiled.
+    pub(crate) is_list_of_logins: bool,
     list_names: HashMap<(Kind, String), usize>,
 }
 
@@ -58,6 +60,7 @@ impl<'t> Compiler<'t> {
             table_uses: Uses::default(),
             of_routers: None,
             uses_dns_text: false,
+            is_list_of_logins: false,
             list_names: HashMap::new(),
         }
     }
@@ -316,7 +319,11 @@ impl<'t> Compiler<'t> {
     fn literal(&mut self, kind: Kind, word: &str, entry: &KdlEntry) -> Option<Matcher> {
         if word.starts_with('^') {
             match Expression::new(word) {
-                Ok(expression) => return Some(Matcher::Expression(expression)),
+                Ok(expression) => {
+                    let fault = item_syntax::expression_fault(kind, &expression);
+                    self.warn(entry.span(), word, fault.map(str::to_owned));
+                    return Some(Matcher::Expression(expression));
+                }
                 // Stored policies may contain such an item, and must still load.
                 Err(error) => {
                     self.errors.doubt(entry.span(), format!("{word:?} never matches: {error}"))
@@ -332,6 +339,10 @@ impl<'t> Compiler<'t> {
             let fault = text_syntax::literal_star(&template);
             self.warn(entry.span(), word, fault);
             return Some(Matcher::Placeholder(template));
+        }
+        // Unlike a local part, a login may have a domain, as in `anna@example.org` and `DOMAIN\anna`.
+        if self.is_list_of_logins && item_syntax::is_valid(kind, &word.replace('\\', "@")) {
+            return Some(Matcher::Glob(NamePattern::new(word)));
         }
         let is_known = word == "@[]" || word.starts_with('^') || net(word).is_some();
         if let Some(what) = (!is_known).then(|| dead_items::fault(kind, word)).flatten() {

@@ -9,9 +9,17 @@ use regex_syntax::{
     hir::{Class, Hir, HirKind, Repetition},
 };
 
+use crate::tables::Expression;
+
 /// Texts for the place of a wildcard. They differ, so that no rule excludes them all by accident.
 const FILLERS: [&str; 5] =
     ["relay-test", "relay-test.example", "mail.ppswitch-relay-test.com", "x7", "7"];
+
+/// Further texts for a repeated class, which may stand for a top-level domain.
+const TOP_LEVELS: [&str; 2] = ["com", "de"];
+
+/// The length of a long example for a repeated class, because rules often refuse short texts.
+const LONG_BYTES: usize = 24;
 
 /// Maximum number of examples for one regular expression, before its open ends are filled.
 const ALTERNATIVES_MAX: usize = 256;
@@ -28,17 +36,19 @@ pub(crate) struct Example {
     text: String,
     /// For each byte, whether the client could have chosen another.
     chosen: Vec<bool>,
+    /// The position of the last character that stands for a lone `.` of a regular expression.
+    loose_dot: Option<usize>,
     /// It stands for other texts too.
     has_variants: bool,
 }
 
 impl Example {
     pub(crate) fn fixed(text: &str) -> Self {
-        Self { text: text.to_owned(), chosen: vec![false; text.len()], has_variants: false }
+        Self { text: text.to_owned(), chosen: vec![false; text.len()], ..Self::default() }
     }
 
     pub(crate) fn chosen(text: &str) -> Self {
-        Self { text: text.to_owned(), chosen: vec![true; text.len()], has_variants: true }
+        Self { chosen: vec![true; text.len()], has_variants: true, ..Self::fixed(text) }
     }
 
     pub(crate) fn text(&self) -> &str {
@@ -55,13 +65,22 @@ impl Example {
         Self {
             text: [&*self.text, &*next.text].concat(),
             chosen: [&*self.chosen, &*next.chosen].concat(),
+            loose_dot: next.loose_dot.map(|at| self.text.len() + at).or(self.loose_dot),
             has_variants: self.has_variants || next.has_variants,
         }
     }
 
     pub(crate) fn slice(&self, range: Range<usize>) -> Self {
         let text = self.text[range.clone()].to_owned();
-        Self { text, chosen: self.chosen[range].to_vec(), has_variants: self.has_variants }
+        Self { text, chosen: self.chosen[range].to_vec(), loose_dot: None, ..*self }
+    }
+
+    /// Counts the character for a lone `.` as the client's choice.
+    pub(crate) fn with_open_dot(mut self) -> Self {
+        if let Some(at) = self.loose_dot {
+            self.chosen[at] = true;
+        }
+        self
     }
 
     pub(crate) fn in_upper_case(&self) -> Self {
@@ -101,6 +120,12 @@ impl Example {
         examples
     }
 
+    /// Returns some texts that an expression matches.
+    pub(crate) fn of_expression(expression: &Expression) -> Vec<String> {
+        let examples = expression.sources().flat_map(|source| Self::of_regex(source).0);
+        examples.map(|example| example.text).filter(|text| expression.is_match(text)).collect()
+    }
+
     /// Returns texts that a regular expression probably matches, and whether they represent all its
     /// alternatives. The caller has to test them, because assertions are ignored.
     pub(crate) fn of_regex(source: &str) -> (Vec<Self>, bool) {
@@ -132,6 +157,8 @@ fn registered_bytes(domain: &str) -> Option<usize> {
     let top_level = domain.rsplit('.').next()?;
     let suffix = psl::suffix(domain.as_bytes())?;
     let suffix_bytes = match suffix.typ() {
+        // It is reserved for private networks (RFC 8375).
+        _ if suffix.as_bytes() == b"home.arpa" => return None,
         Some(psl::Type::Icann) => suffix.as_bytes().len(),
         // Providers list their own domains here, and the mail of those is theirs.
         Some(psl::Type::Private) => top_level.len(),
@@ -199,7 +226,7 @@ fn of_class(characters: &[char]) -> Vec<Example> {
     }
     // A lone `.` between the labels of a name is nearly always meant as a dot.
     if characters.contains(&'.') && characters.contains(&'x') {
-        let other = Example { has_variants: true, ..Example::fixed("x") };
+        let other = Example { has_variants: true, loose_dot: Some(0), ..Example::fixed("x") };
         return vec![Example::fixed("."), other];
     }
     typical(characters).iter().map(|it| Example::chosen(&text(it))).collect()
@@ -231,9 +258,11 @@ fn repeated(repetition: &Repetition, is_complete: &mut bool) -> Vec<Example> {
             (times..=max).contains(&filler.len())
                 && filler.chars().all(|it| characters.contains(&it))
         };
-        examples.extend(FILLERS.into_iter().take(2).filter(fits).map(Example::chosen));
-        for character in typical(&characters) {
-            examples.push(Example::chosen(&character.to_string().repeat(times)));
+        let words = FILLERS.into_iter().take(2).chain(TOP_LEVELS);
+        examples.extend(words.filter(fits).map(Example::chosen));
+        let lengths = [times, LONG_BYTES.min(max).max(times)];
+        for (character, length) in typical(&characters).into_iter().zip(lengths) {
+            examples.push(Example::chosen(&character.to_string().repeat(length)));
         }
         return examples;
     }

@@ -8,14 +8,43 @@ use ppsw_mail::{
     smtp::address::{is_domain, is_literal, mailbox_fault},
 };
 
-use super::{list::Kind, text_syntax};
+use super::{example::Example, list::Kind, text_syntax};
+use crate::tables::Expression;
+
+/// Private networks whose prefix lengths are often mistyped (RFC 1918).
+const PRIVATE_NETWORKS: [&str; 3] = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"];
 
 /// Describes what is wrong with an item that has no placeholder and is no regular expression.
-pub(super) fn fault(kind: Kind, word: &str) -> Option<String> {
+pub(crate) fn fault(kind: Kind, word: &str) -> Option<String> {
     if is_valid(kind, word) {
-        return None;
+        return too_wide(word);
     }
     Some(format!("{word:?} never matches: {}", remedy(kind, word)))
+}
+
+/// Describes a network that reaches beyond the private one which it contains.
+fn too_wide(word: &str) -> Option<String> {
+    let network = word.parse::<IpNet>().ok().filter(|network| network.prefix_len() > 1)?;
+    let mut private = PRIVATE_NETWORKS.iter().filter_map(|it| it.parse::<IpNet>().ok());
+    let inner = private.find(|it| network.contains(it) && network.trunc() != *it)?;
+    Some(format!("{word:?} contains public addresses too; the private network is {inner}"))
+}
+
+/// Describes a regular expression that matches nothing which a list of this kind is asked about.
+pub(super) fn expression_fault(kind: Kind, expression: &Expression) -> Option<&'static str> {
+    let examples = Example::of_expression(expression);
+    let all = |has: fn(&str) -> bool| !examples.is_empty() && examples.iter().all(|it| has(it));
+    match kind {
+        Kind::Hosts
+            if all(|text| text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')) =>
+        {
+            Some("an expression sees only the host's name; write a network, like 192.0.2.0/24")
+        }
+        Kind::Domains | Kind::Hosts if all(|text| text.contains('@')) => {
+            Some("this list has names of domains or hosts, not addresses")
+        }
+        _ => None,
+    }
 }
 
 /// Describes a `!` that a space separates from the item which it is meant to negate.

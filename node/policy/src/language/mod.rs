@@ -13,7 +13,7 @@ pub(crate) mod example;
 pub(crate) mod extensions;
 pub(crate) mod fact;
 pub(crate) mod filter;
-mod item_syntax;
+pub(crate) mod item_syntax;
 pub(crate) mod list;
 pub(crate) mod listing;
 pub(crate) mod lookup;

@@ -312,6 +312,7 @@ pub(crate) fn compile(
     compiler: &mut Compiler<'_>,
 ) {
     setting.only(&[], &mut compiler.errors);
+    warn_of_names(setting, compiler);
     match setting.name {
         "hosts_treat_as_local" => {
             lists.local_names = compiler.list_of(Kind::Domains, setting);
@@ -521,6 +522,22 @@ pub(crate) fn compile(
             set(&mut options.qualify_domain, domain.map(|domain| canonical(domain).into_owned()));
         }
         _ => errors.unknown(setting.span, "option", setting.name, NAMES),
+    }
+}
+
+/// Checks the options that take an address or domains without being lists.
+fn warn_of_names(setting: &Setting<'_>, compiler: &mut Compiler<'_>) {
+    let is_address = match setting.name {
+        "errors_reply_to" => true,
+        "qualify_domain"
+        | "srs_domain"
+        | "lists_domain"
+        | "user_domains"
+        | "remote_sort_domains" => false,
+        _ => return,
+    };
+    for text in setting.values.iter().filter_map(|entry| entry.value().as_string()) {
+        compiler.warn(setting.span, text, super::text_syntax::name_fault(text, is_address));
     }
 }
 

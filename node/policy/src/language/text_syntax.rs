@@ -1,8 +1,8 @@
 //! Finds texts with placeholders that do not mean what they seem to.
 
-use ppsw_mail::smtp::address::mailbox_fault;
+use ppsw_mail::smtp::address::{is_domain, mailbox_fault};
 
-use super::template::{Piece, Scope, Template};
+use super::template::{Piece, Placeholder, Scope, Template};
 use crate::tables::Tables;
 
 /// Variables of Exim, and the placeholders that correspond to them.
@@ -39,6 +39,11 @@ pub(super) fn exim_variable(text: &str, is_name: bool) -> Option<String> {
         match EXIM_VARIABLES.iter().find(|(known, _)| *known == name) {
             Some((_, ours)) => {
                 return Some(format!("${name} is no variable here; write {{{ours}}}"));
+            }
+            None if is_name && name.parse::<u8>().is_ok() => {
+                return Some(format!(
+                    "${name} is no variable here; a rewriting rule has {{{name}}}"
+                ));
             }
             None if is_name && !name.is_empty() => {
                 return Some(format!("${name} is no variable here; write a placeholder in braces"));
@@ -101,6 +106,11 @@ pub(crate) fn address_fault(template: &Template) -> Option<String> {
         return Some(fault);
     }
     let sample = sample(template);
+    if sample.starts_with("*@") {
+        return Some(
+            "the * stays in the address; write a placeholder for the local part".to_owned(),
+        );
+    }
     // A placeholder may provide the domain.
     let address = if sample.contains('@') { sample.clone() } else { format!("{sample}@x") };
     let is_percent_macro = ["%s", "%u", "%d"].iter().any(|it| sample.contains(it));
@@ -126,6 +136,20 @@ pub(crate) fn redirection_fault(template: &Template) -> Option<String> {
     address_fault(template)
 }
 
+/// Describes what is wrong with a setting that is an address, or one or more domains.
+pub(crate) fn name_fault(text: &str, is_address: bool) -> Option<String> {
+    if is_address {
+        // A header field may have a display name.
+        let fault = mailbox_fault(text).filter(|_| !text.contains('<'))?;
+        return Some(format!("expected an address like postmaster@example.org ({fault})"));
+    }
+    let is_valid = |word: &str| is_domain(&word.trim_end_matches('.').replace('*', "x"));
+    let word = text.split_whitespace().find(|word| !is_valid(word))?;
+    Some(format!(
+        "expected a domain like example.org, but found {word:?}; only spaces separate several"
+    ))
+}
+
 /// Describes a template that is compared with a name as a whole, although it looks like a pattern.
 pub(crate) fn literal_star(template: &Template) -> Option<String> {
     let what = "* is no wildcard here; use a list without placeholders, or `matches`";
@@ -142,10 +166,13 @@ pub(crate) fn constant_lookup(template: &Template) -> Option<String> {
     ))
 }
 
-/// Returns the text of a template with a letter for each placeholder.
+/// Returns the text of a template with a word or an address for each placeholder.
 fn sample(template: &Template) -> String {
     let text = |piece: &'_ Piece| match piece {
         Piece::Text(text) => text.to_string(),
+        Piece::Placeholder(Placeholder::Address | Placeholder::Sender) | Piece::Wildcard(0) => {
+            "x@x".to_owned()
+        }
         _ => "x".to_owned(),
     };
     template.pieces().iter().map(text).collect()

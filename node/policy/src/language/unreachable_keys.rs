@@ -10,11 +10,16 @@ use super::{
     list::Kind,
     lookup::{Form, Lookup, Use},
     template::{Piece, Placeholder, Template},
+    text_syntax,
 };
 use crate::{
     limits::CONFIGURATION_ERRORS_MAX,
-    tables::{Order, TableError, Tables, line::net},
+    tables::{Expression, NULL_SENDER, Order, TableError, Tables, line::net},
 };
+
+/// The tables in which the nodes look up logins, whatever the policy does with them.
+const READ_BY_NODES: [&str; 4] =
+    ["users/passwd", "users/send_as", "users/settings", "users/helpdesk"];
 
 impl Uses {
     /// Notes that a list of this kind contains a table.
@@ -67,8 +72,9 @@ impl Uses {
             }
             let file = if name.contains('/') { name.to_owned() } else { format!("tables/{name}") };
             let keys = tables.entries(name).filter(|(key, ..)| !self.is_error(name, key));
-            let faults =
-                keys.filter_map(|(key, _, line)| Some((line, key_fault(name, key, &lookups)?)));
+            let faults = keys.filter_map(|(key, value, line)| {
+                Some((line, key_fault(name, key, &lookups).or_else(|| value_fault(value))?))
+            });
             let faults = faults.chain(pattern_faults(tables, name, &lookups)).take(REPORTED_MAX);
             found.extend(faults.map(|(line, what)| TableError { file: file.clone(), line, what }));
         }
@@ -137,8 +143,7 @@ fn reaches(lookup: &Lookup, key: &str) -> bool {
 
 fn key_fault(table: &str, key: &str, lookups: &[&Lookup]) -> Option<String> {
     let form = Form::of(key);
-    // The nodes look up logins in the tables of users themselves.
-    if table.starts_with("users/") && matches!(form, Form::Word | Form::Address | Form::Ip) {
+    if READ_BY_NODES.contains(&table) && matches!(form, Form::Word | Form::Address | Form::Ip) {
         return None;
     }
     let reaching: Vec<&Lookup> = lookups.iter().copied().filter(|it| reaches(it, key)).collect();
@@ -163,12 +168,28 @@ fn key_fault(table: &str, key: &str, lookups: &[&Lookup]) -> Option<String> {
             "{key:?} matches in a list, but the lookup of its value does not find it; {remedy}"
         ));
     }
-    let mut faults = reaching.iter().map(|lookup| syntax_fault(key, form, lookup.subject?));
+    let mut faults = reaching.iter().map(|lookup| syntax_fault(key, form, lookup));
     faults.try_fold(String::new(), |_, fault| fault)
 }
 
 /// Describes why no text of this kind can equal a key.
-fn syntax_fault(key: &str, form: Form, kind: Kind) -> Option<String> {
+fn syntax_fault(key: &str, form: Form, lookup: &Lookup) -> Option<String> {
+    let kind = lookup.subject?;
+    match lookup.usage {
+        // Tables of TLS policies have next hops as keys, such as `[gw.example]:587`.
+        Use::Search(Order::Domain(_)) if !lookup.is_list && key.contains(['[', ':']) => {
+            return None;
+        }
+        Use::Search(Order::Host(_)) if form == Form::Word && !key.contains(['*', '!']) => {
+            let is_start_of_address = key.split('.').all(|octet| octet.parse::<u8>().is_ok());
+            let is_valid = is_start_of_address
+                || key.contains(':') && !key.contains('[')
+                || item_syntax::is_valid(Kind::Hosts, key);
+            let what = "expected a host name, an IP address without brackets, or a network like 192.0.2.0/24";
+            return (!is_valid).then(|| format!("{key:?} never matches: {what}"));
+        }
+        _ => {}
+    }
     let name = match form {
         Form::Word if kind == Kind::LocalParts => {
             let is_pattern = key.contains('*');
@@ -198,33 +219,68 @@ fn syntax_fault(key: &str, form: Form, kind: Kind) -> Option<String> {
         return Some(no_wildcard(key));
     }
     let is_valid = item_syntax::is_valid(Kind::Domains, name);
-    (!is_valid).then(|| format!("{key:?} never matches: expected a domain or host name, but found {name:?}; write one key on each line"))
+    (!is_valid).then(|| format!("{key:?} never matches: expected a domain or host name, one on each line, but found {name:?}"))
 }
 
 fn no_wildcard(key: &str) -> String {
     format!("{key:?} never matches: * is no wildcard here; use a table in patterns/")
 }
 
-/// Finds the rules of a pattern table that need an address or a network, if it is asked about neither.
+/// Finds the rules of a pattern table that match no text of the kinds that it is asked about.
 fn pattern_faults(tables: &Tables, name: &str, lookups: &[&Lookup]) -> Vec<(usize, String)> {
     let may_be = |kinds: &[Kind]| {
-        lookups.iter().any(|it| it.subject.is_none_or(|kind| kinds.contains(&kind)))
+        lookups.iter().any(|lookup| lookup.subject.is_none_or(|kind| kinds.contains(&kind)))
     };
+    let sees_addresses = may_be(&[Kind::Addresses, Kind::LocalParts]);
+    let sees_names = may_be(&[Kind::Domains, Kind::Hosts, Kind::LocalParts]);
+    let is_search =
+        |lookup: &&Lookup| matches!(lookup.usage, Use::Search(order) if order != Order::Exact);
+    let null_sender = if lookups.iter().all(is_search) { NULL_SENDER } else { "" };
     let mut faults = Vec::new();
-    if !may_be(&[Kind::Addresses, Kind::LocalParts]) {
-        for rule in tables.expressions(name).into_iter().filter(|rule| !rule.is_negated) {
-            let (examples, _) =
-                Example::of_regex(rule.expression.sources().next().unwrap_or_default());
-            if !examples.is_empty() && examples.iter().all(|example| example.text().contains('@')) {
-                let what = "the policy looks up no addresses in this table, so remove the @ and what precedes it";
-                faults.push((rule.line, format!("{} never matches: {what}", rule.text)));
+    for rule in tables.pattern_rules(name) {
+        let remedy = match rule.expressions.first() {
+            None if net(rule.text).is_some() && !may_be(&[Kind::Hosts]) => Form::Net.remedy(),
+            Some((expression, true)) if !sees_addresses && needs_at_sign(expression) => {
+                "the policy looks up no addresses in this table, so remove the @ and what precedes it"
             }
-        }
-    }
-    if tables.is_patterns(name) && !may_be(&[Kind::Hosts]) {
-        for (key, _, line) in tables.values(name).filter(|(key, ..)| net(key).is_some()) {
-            faults.push((line, format!("{key:?} never matches: {}", Form::Net.remedy())));
-        }
+            Some((expression, true))
+                if !sees_names && !matches_address(expression, null_sender) =>
+            {
+                "patterns see the whole address, so write /@DOMAIN$/, or /^<>$/ for the null sender"
+            }
+            _ => continue,
+        };
+        faults.push((rule.line, format!("{} never matches: {remedy}", rule.text)));
     }
     faults
+}
+
+fn needs_at_sign(expression: &Expression) -> bool {
+    let examples = Example::of_expression(expression);
+    !examples.is_empty() && examples.iter().all(|example| example.contains('@'))
+}
+
+/// Whether an expression may match an address. It may if no example for it is known.
+fn matches_address(expression: &Expression, null_sender: &str) -> bool {
+    let examples = Example::of_expression(expression);
+    let matches = |text: &String| {
+        text.contains('@')
+            || [format!("x@{text}"), format!("{text}@x")].iter().any(|it| expression.is_match(it))
+    };
+    // A wildcard may stand for the @ too.
+    let has_wildcard = expression.sources().any(|source| source.contains(['*', '+', '{']));
+    has_wildcard
+        || examples.is_empty()
+        || expression.is_match(null_sender)
+        || examples.iter().any(matches)
+}
+
+/// Describes a variable of another mail server in a value, where it would become part of an address.
+fn value_fault(value: &str) -> Option<String> {
+    let is_macro =
+        |word: &str| ["%1", "%2", "%s", "%u"].iter().any(|start| word.starts_with(start));
+    let has_macro = value.split([' ', ',']).any(|word| is_macro(word) && word.contains('@'));
+    let has_variable = text_syntax::exim_variable(value, false).is_some();
+    let what = "a value has no variables; use a router with placeholders, or a table in patterns/";
+    (has_macro || has_variable).then(|| format!("{value:?}: {what}"))
 }

@@ -24,6 +24,7 @@ use patterns::Patterns;
 use shards::Shards;
 
 pub use expression::{BadExpression, Expression};
+pub(crate) use patterns::PatternRule;
 pub(crate) use search::{Conventions, NULL_SENDER};
 pub use search::{Hit, Order, Parents, Search};
 pub use tidy::tidy;
@@ -194,9 +195,9 @@ impl Tables {
         self.entries(table).chain(self.patterns(table).into_iter().flat_map(Patterns::values))
     }
 
-    /// Returns the regular expressions of a pattern table.
-    pub(crate) fn expressions(&self, table: &str) -> Vec<patterns::RuleExpression<'_>> {
-        self.patterns(table).map(Patterns::expressions).unwrap_or_default()
+    /// Returns the rules of a pattern table.
+    pub(crate) fn pattern_rules(&self, table: &str) -> Vec<PatternRule<'_>> {
+        self.patterns(table).map(Patterns::rules).unwrap_or_default()
     }
 
     /// Returns a key in the form in which a table compares it.

@@ -67,15 +67,14 @@ enum Piece {
     Group(usize),
 }
 
-/// A regular expression in a pattern table.
-pub(crate) struct RuleExpression<'a> {
-    pub(crate) expression: &'a Expression,
-    /// The patterns of its rule as they are written.
+/// A rule of a pattern table that has a value.
+pub(crate) struct PatternRule<'a> {
+    /// The patterns as they are written.
     pub(crate) text: &'a str,
+    pub(crate) value: &'a str,
     pub(crate) line: usize,
-    pub(crate) is_negated: bool,
-    /// A key has to match other expressions too.
-    pub(crate) is_combined: bool,
+    /// Its regular expressions and those of the `if` lines around it, and whether each must match.
+    pub(crate) expressions: Vec<(&'a Expression, bool)>,
 }
 
 /// The reason why a line is invalid.
@@ -216,22 +215,31 @@ impl Patterns {
         })
     }
 
-    /// Returns the regular expressions of all rules.
-    pub(super) fn expressions(&self) -> Vec<RuleExpression<'_>> {
+    /// Returns the rules that have values.
+    pub(super) fn rules(&self) -> Vec<PatternRule<'_>> {
         let mut found = Vec::new();
-        for rule in &self.rules {
-            for test in &rule.tests {
+        let mut blocks: Vec<(&Rule, usize)> = Vec::new();
+        for (index, rule) in self.rules.iter().enumerate() {
+            blocks.retain(|(_, end)| index < *end);
+            let value = match &rule.then {
+                Then::Value { text, .. } => text,
+                Then::Block { end } => {
+                    blocks.push((rule, *end));
+                    continue;
+                }
+            };
+            let mut expressions = Vec::new();
+            for test in rule.tests.iter().chain(blocks.iter().flat_map(|(block, _)| &block.tests)) {
                 if let Pattern::Expression(expression) = &test.pattern {
-                    found.push(RuleExpression {
-                        expression,
-                        text: &rule.text,
-                        line: rule.line as usize,
-                        is_negated: test.negated,
-                        is_combined: rule.tests.len() > 1
-                            || matches!(rule.then, Then::Block { .. }),
-                    });
+                    expressions.push((expression, !test.negated));
                 }
             }
+            found.push(PatternRule {
+                text: &rule.text,
+                value,
+                line: rule.line as usize,
+                expressions,
+            });
         }
         found
     }

@@ -2,6 +2,10 @@
 //!
 //! It produces too many candidates rather than too few, because the caller tests each of them.
 
+use std::rc::Rc;
+
+use ppsw_mail::AddrSpec;
+
 use super::question::{Question, Ruling, Slot, Stranger, Topic};
 use crate::{
     acl::condition::{Condition, Member},
@@ -11,7 +15,7 @@ use crate::{
         list::{Item, Matcher},
         template::{Piece, Placeholder, Template},
     },
-    tables::{Expression, NULL_SENDER, Tables},
+    tables::{Expression, NULL_SENDER, PatternRule, Tables},
 };
 
 /// Domains that no policy names, below different top-level domains.
@@ -47,6 +51,16 @@ enum Part {
     Domain,
 }
 
+/// How well the candidates of a question represent the texts for which its answer is yes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Coverage {
+    Complete,
+    /// There may be others, but none in a foreign domain unless a candidate is.
+    Partial,
+    /// A rule needs several patterns to match at once. Each has candidates, but they are not combined.
+    Uncombined,
+}
+
 /// Returns the texts that a stranger can give without knowing the policy.
 pub(super) fn defaults(fact: Fact, stranger: &Stranger<'_>) -> Vec<Example> {
     let client = stranger.connection.client.ip();
@@ -72,14 +86,13 @@ fn default_addresses(fact: Fact) -> Vec<String> {
     LOCAL_PARTS.into_iter().flat_map(with_domains).collect()
 }
 
-/// Passes the candidates for a question to `visit` until that returns false. Returns whether they
-/// represent all texts for which the answer is yes.
+/// Passes the candidates for a question to `visit` until that returns false.
 pub(super) fn visit(
     question: &Question<'_>,
     slot: Slot,
     stranger: &Stranger<'_>,
     visit: &mut dyn FnMut(&Example) -> bool,
-) -> bool {
+) -> Coverage {
     let mut visitor = Visitor::new(slot, &stranger.acls.definitions.tables, visit);
     visitor.qualify_domain = &stranger.acls.definitions.options.qualify_domain;
     for example in defaults(slot.fact, stranger) {
@@ -101,7 +114,11 @@ pub(super) fn visit(
         Topic::Condition(condition) => visitor.condition(condition, question, stranger),
         Topic::OtherHostsName => visitor.is_complete = false,
     }
-    visitor.is_complete && !visitor.has_stopped
+    match visitor {
+        Visitor { is_uncombined: true, .. } => Coverage::Uncombined,
+        Visitor { is_complete: true, has_stopped: false, .. } => Coverage::Complete,
+        _ => Coverage::Partial,
+    }
 }
 
 /// Returns the default senders or foreign recipients, and up to `count` others that these items of
@@ -156,6 +173,20 @@ struct Visitor<'v> {
     visit: &'v mut dyn FnMut(&Example) -> bool,
     has_stopped: bool,
     is_complete: bool,
+    is_uncombined: bool,
+    /// Patterns are compared with nothing but the part of the fact.
+    is_direct: bool,
+    origin: Option<Origin<'v>>,
+}
+
+/// The rule of a pattern table that the current candidates come from. Testing them with this rule
+/// first spares a lookup in the whole table for most of them.
+struct Origin<'v> {
+    table: String,
+    rule: Rc<PatternRule<'v>>,
+    expression: &'v Expression,
+    /// Some candidate has matched the expression.
+    has_matched: bool,
 }
 
 impl<'v> Visitor<'v> {
@@ -169,6 +200,9 @@ impl<'v> Visitor<'v> {
             visit,
             has_stopped: false,
             is_complete: true,
+            is_uncombined: false,
+            is_direct: true,
+            origin: None,
         }
     }
 
@@ -191,6 +225,7 @@ impl<'v> Visitor<'v> {
         if let Some(first) = parts.first().filter(|first| parts.iter().all(|it| it == *first)) {
             self.part = *first;
         }
+        self.is_direct = self.separators.is_empty() && parts.len() <= 1;
         // Two places could need values from different entries, which are not combined.
         self.is_complete &= match condition {
             Condition::Lookup(_)
@@ -261,9 +296,10 @@ impl<'v> Visitor<'v> {
     }
 
     fn table(&mut self, table: &str, ruling: Option<Ruling<'_>>) {
-        for rule in self.tables.expressions(table) {
-            self.is_complete &= !rule.is_combined;
-            self.expression(rule.expression);
+        for rule in self.tables.pattern_rules(table) {
+            if !self.has_stopped && ruling.is_none_or(|ruling| ruling == Ruling::of(rule.value)) {
+                self.pattern_rule(table, &Rc::new(rule));
+            }
         }
         for (key, value, _) in self.tables.entries(table) {
             if self.has_stopped {
@@ -272,6 +308,27 @@ impl<'v> Visitor<'v> {
             if self.may_fit(key) && ruling.is_none_or(|ruling| ruling == Ruling::of(value)) {
                 self.key(key);
             }
+        }
+    }
+
+    fn pattern_rule(&mut self, table: &str, rule: &Rc<PatternRule<'v>>) {
+        let mut is_each_possible = true;
+        for (expression, must_match) in rule.expressions.iter().copied() {
+            // The examples of a negated expression are those that escape the rule.
+            let is_positive = must_match && expression.sources().count() == 1;
+            self.origin = is_positive.then(|| Origin {
+                table: table.to_owned(),
+                rule: Rc::clone(rule),
+                expression,
+                has_matched: false,
+            });
+            self.expression(expression);
+            is_each_possible &= self.origin.take().is_none_or(|origin| origin.has_matched);
+        }
+        if rule.expressions.len() > 1 {
+            self.is_complete = false;
+            let positive = rule.expressions.iter().filter(|(_, must_match)| *must_match);
+            self.is_uncombined |= is_each_possible && positive.count() > 1;
         }
     }
 
@@ -319,8 +376,12 @@ impl<'v> Visitor<'v> {
         }
         let (examples, is_complete) = Example::of_regex(source);
         self.is_complete &= is_complete && examples.iter().any(|example| matches(example.text()));
-        for example in &examples {
-            self.found(example, true);
+        for mut example in examples {
+            // Whoever registers `smtp-partner.com` could relay everything through `^smtp.partner.com$`.
+            if self.slot.fact == Fact::ClientName {
+                example = example.with_open_dot();
+            }
+            self.found(&example, true);
         }
     }
 
@@ -392,9 +453,35 @@ impl<'v> Visitor<'v> {
 
     fn pass(&mut self, example: &Example) {
         let fits = !self.slot.is_foreign || example.text().is_empty() || example.is_foreign();
-        if fits && !self.has_stopped {
+        if fits && !self.has_stopped && self.matches_origin(example) {
             self.has_stopped = !(self.visit)(example);
         }
+    }
+
+    fn matches_origin(&mut self, example: &Example) -> bool {
+        let Some(origin) = &mut self.origin else { return true };
+        let address = AddrSpec::new(example.text());
+        let key = match self.part {
+            Part::Whole => example.text(),
+            Part::Local => address.local(),
+            Part::Domain => address.domain(),
+        };
+        if self.is_direct && !origin.expression.is_match(key) {
+            return false;
+        }
+        origin.has_matched = true;
+        if !self.is_direct {
+            return true;
+        }
+        if !origin.rule.expressions.iter().all(|(it, must_match)| it.is_match(key) == *must_match) {
+            return false;
+        }
+        // An earlier rule may take this example without taking all texts for which it stands.
+        if self.is_complete && !self.slot.is_foreign && !example.is_exact() {
+            let found = self.tables.lookup(&origin.table, key);
+            self.is_complete = found.is_some_and(|found| found.value == origin.rule.value);
+        }
+        true
     }
 }
 

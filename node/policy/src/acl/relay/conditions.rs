@@ -3,7 +3,7 @@
 use ppsw_base::Glob;
 
 use super::{
-    candidates,
+    candidates::{self, Coverage},
     question::{Question, Slot, Topic},
     sets::Set,
     walk::{Split, Verdicts, Walk},
@@ -185,7 +185,8 @@ impl<'a> Walk<'_, 'a> {
         let texts: Vec<Template> =
             texts.iter().map(|text| text.with_variables(&variables)).collect();
         let facts = texts.iter().fold(reads, |facts, text| facts.union(text.facts()));
-        let question = Question { topic, stage: self.stage, variables, texts };
+        let cost = self.cost(topic, &texts);
+        let question = Question { topic, stage: self.stage, variables, texts, cost };
         let chosen: Vec<Fact> = facts.chosen_in(self.stage).iter().collect();
         if chosen.is_empty() {
             return Split::of(self.stranger.answer(&question, None), sessions);
@@ -210,6 +211,16 @@ impl<'a> Walk<'_, 'a> {
         self.split(number, sessions)
     }
 
+    fn cost(&self, topic: Topic<'a>, texts: &[Template]) -> usize {
+        /// So many patterns take as long as the rest of an answer.
+        const PATTERNS_IN_STEP: usize = 16;
+        let tables = &self.stranger.acls.definitions.tables;
+        let names = texts.iter().flat_map(Template::table_names);
+        let names = names.chain(topic.tables().iter().map(|name| &**name));
+        let patterns = names.filter(|name| tables.is_patterns(name)).map(|name| tables.len(name));
+        1 + patterns.sum::<usize>() / PATTERNS_IN_STEP
+    }
+
     /// Whether the answer is yes for some name that a stranger can own.
     fn may_hold(&mut self, question: &Question<'a>, slot: Slot, facts: FactSet) -> bool {
         let is_general = question.variables.is_empty() && facts.iter().all(|it| it == slot.fact);
@@ -218,10 +229,11 @@ impl<'a> Walk<'_, 'a> {
             return *holds;
         }
         let mut holds = false;
-        candidates::visit(question, slot, self.stranger, &mut |text| {
+        let coverage = candidates::visit(question, slot, self.stranger, &mut |text| {
             holds = self.stranger.answer(question, Some((slot.fact, text)));
             !holds
         });
+        holds |= coverage == Coverage::Uncombined;
         if is_general {
             self.memory.holds_abroad.insert(key, holds);
         }

@@ -76,6 +76,15 @@ pub(super) enum Topic<'a> {
 pub(super) type TopicId<'a> = (usize, Option<Member>, Option<Ruling<'a>>);
 
 impl<'a> Topic<'a> {
+    /// Returns the tables in which the topic itself looks.
+    pub(super) fn tables(self) -> &'a [Box<str>] {
+        match self {
+            Self::Item(_, matcher) => matcher.tables(),
+            Self::Entry(_, search, _) => &search.tables,
+            Self::Condition(_) | Self::OtherHostsName => &[],
+        }
+    }
+
     pub(super) fn id(self) -> TopicId<'a> {
         match self {
             Self::Condition(condition) => (std::ptr::from_ref(condition).addr(), None, None),
@@ -94,6 +103,8 @@ pub(super) struct Question<'a> {
     pub(super) variables: Vec<(&'a str, Template)>,
     /// The templates of the topic, with the variables replaced.
     pub(super) texts: Vec<Template>,
+    /// The steps that an answer takes. A lookup in a pattern table may try all its rules.
+    pub(super) cost: usize,
 }
 
 /// A stranger's connection, for which questions are answered by the code that decides real sessions.

@@ -4,13 +4,13 @@
 //! independent. A path that needs contradictory answers is therefore no way through the rules.
 
 use super::{
-    candidates,
+    candidates::{self, Coverage},
     question::{Question, Slot, Stranger, Topic},
     sets::Answer,
 };
 use crate::language::example::Example;
 
-/// Maximum number of answers that one search computes. Beyond it, a path counts as possible.
+/// Maximum number of steps for the answers that one search computes. Beyond it, a path counts as possible.
 pub(super) const ANSWERS_MAX: usize = 1_000_000;
 
 /// The number of candidates that are tried from each question whose answer must be no. They find
@@ -36,7 +36,7 @@ pub(super) struct Problem<'q, 'a> {
     pub(super) stranger: &'q Stranger<'a>,
     pub(super) slot: Slot,
     pub(super) demands: Vec<Demand<'q, 'a>>,
-    /// The number of answers that may still be computed.
+    /// The number of steps that are left.
     pub(super) budget: &'q std::cell::Cell<usize>,
 }
 
@@ -80,21 +80,19 @@ impl<'q, 'a> Problem<'q, 'a> {
     /// Returns demands that exclude every text which meets this one, together with this one.
     fn refute(&self, wanted: &Demand<'q, 'a>) -> Option<Vec<Answer>> {
         let mut conflict = vec![wanted.answer];
-        let is_refuted =
-            candidates::visit(wanted.question, self.slot, self.stranger, &mut |text| {
-                if !self.meets(wanted, text) {
-                    return self.budget.get() > 0;
-                }
-                let Some(other) = self.demands.iter().find(|other| self.excludes(other, text))
-                else {
-                    return false;
-                };
-                if !conflict.contains(&other.answer) {
-                    conflict.push(other.answer);
-                }
-                true
-            });
-        is_refuted.then_some(conflict)
+        let coverage = candidates::visit(wanted.question, self.slot, self.stranger, &mut |text| {
+            if !self.meets(wanted, text) {
+                return self.budget.get() > 0;
+            }
+            let Some(other) = self.demands.iter().find(|other| self.excludes(other, text)) else {
+                return false;
+            };
+            if !conflict.contains(&other.answer) {
+                conflict.push(other.answer);
+            }
+            true
+        });
+        (coverage == Coverage::Complete).then_some(conflict)
     }
 
     /// Returns demands that exclude every text, as `deny senders="*"` does.
@@ -119,22 +117,23 @@ impl<'q, 'a> Problem<'q, 'a> {
         }
         // Another choice for a wildcard might meet the demand, unless the texts end differently.
         let end = text.fixed_end().to_ascii_lowercase();
-        candidates::visit(demand.question, self.slot, self.stranger, &mut |other| {
+        let coverage = candidates::visit(demand.question, self.slot, self.stranger, &mut |other| {
             let other_end = other.fixed_end().to_ascii_lowercase();
             let may_overlap = end.ends_with(&other_end) && !other.is_exact()
                 || other_end.ends_with(&end) && !text.is_exact();
-            self.spend() && (text.is_exact() || !may_overlap || !self.meets(demand, other))
-        })
+            self.spend(1) && (text.is_exact() || !may_overlap || !self.meets(demand, other))
+        });
+        coverage == Coverage::Complete
     }
 
     fn meets(&self, demand: &Demand<'q, 'a>, text: &Example) -> bool {
-        self.spend();
+        self.spend(demand.question.cost);
         self.stranger.answer(demand.question, Some((self.slot.fact, text))) == demand.answer.1
     }
 
-    /// Counts one step, and returns whether the budget allows more.
-    fn spend(&self) -> bool {
-        self.budget.set(self.budget.get().saturating_sub(1));
+    /// Counts some steps, and returns whether the budget allows more.
+    fn spend(&self, steps: usize) -> bool {
+        self.budget.set(self.budget.get().saturating_sub(steps));
         self.budget.get() > 0
     }
 }

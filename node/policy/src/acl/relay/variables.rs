@@ -42,7 +42,7 @@ impl<'a> Variables<'a> {
         Self::with_default(Value::Text(Template::of_pieces(Vec::new()), Vec::new()))
     }
 
-    /// Returns variables that earlier commands may have set to anything.
+    /// Returns variables that may contain anything at any time.
     pub(super) fn unknown() -> Self {
         Self::with_default(Value::Any)
     }
@@ -57,13 +57,6 @@ impl<'a> Variables<'a> {
             Value::Any => None,
         };
         values.iter().filter_map(template).collect()
-    }
-
-    /// Forgets unknown variables again, because other commands may have run since the last stage.
-    pub(super) fn begin_stage(&mut self) {
-        if self.values[0] == Value::Any {
-            self.set.clear();
-        }
     }
 
     /// Removes the variables that last only for one message.
@@ -119,6 +112,9 @@ impl<'a> Walk<'_, 'a> {
 
     /// Sets a variable in some sessions.
     pub(super) fn assign(&mut self, name: &'a str, text: &'a Template, sessions: Set) {
+        if self.variables.values[0] == Value::Any {
+            return;
+        }
         let mut values = self.variables.values_of(name);
         for (_, having) in &mut values {
             *having = self.sets.minus(*having, sessions);

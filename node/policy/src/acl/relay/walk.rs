@@ -148,7 +148,6 @@ impl<'w, 'a> Walk<'w, 'a> {
         let Some(Body::Stages(stages)) = acl.map(|acl| &acl.body) else { return Set::NONE };
         let Some(rules) = stages.get(&stage) else { return sessions };
         self.stage = stage;
-        self.variables.begin_stage();
         self.deferral = Set::NONE;
         let mut verdicts = Verdicts::default();
         self.rules(rules, sessions, &mut verdicts);
@@ -365,6 +364,12 @@ impl<'w, 'a> Walk<'w, 'a> {
     fn restriction(&mut self, name: &str, sessions: Set, verdicts: &mut Verdicts) -> Set {
         if sessions == Set::NONE {
             return sessions;
+        }
+        // A pattern fills in the name from the stranger's text.
+        if name.contains('$') {
+            let choice = self.either(sessions);
+            self.sets.add(&mut verdicts.accepted, choice.yes);
+            return self.may_object(choice.no, verdicts);
         }
         let ruling = match (Restriction::named(name), self.stranger.acls.get(name)) {
             (Some(Restriction::Permit), _) => Ruling::Accept,
