@@ -5,6 +5,7 @@ use super::{
         DOMAIN_BYTES_MAX, Path, PathError, is_domain, is_literal, parse_bare_path, parse_path,
         qualified_path,
     },
+    repair::repaired,
     reply::{self, Reply},
 };
 
@@ -193,6 +194,21 @@ pub fn parse_qualifying<'a>(
             Err(CommandError::OtherProtocol)
         }
         _ => Err(CommandError::Unknown),
+    }
+}
+
+/// Parses MAIL or RCPT after repairing its path. An address without a domain gets `domain`.
+pub fn parse_sloppy(line: &[u8], domain: Option<&str>) -> Option<Command<'static>> {
+    if line.iter().any(|byte| byte.is_ascii_control() && *byte != b'\t') {
+        return None;
+    }
+    let (_, rest) = str::from_utf8(line).ok()?.split_once([' ', '\t'])?;
+    let path = |keyword| repaired(after_keyword(rest.trim(), keyword)?);
+    let paths = PathParser { bare_addresses: true, domain };
+    match verb(line) {
+        "MAIL" => parse_mail(&format!("FROM:{}", path("FROM")?), paths).ok(),
+        "RCPT" => parse_rcpt(&format!("TO:{}", path("TO")?), paths).ok(),
+        _ => None,
     }
 }
 

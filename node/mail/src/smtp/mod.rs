@@ -5,6 +5,7 @@ pub mod codes;
 pub mod command;
 pub mod data;
 pub mod line;
+mod repair;
 pub mod reply;
 pub mod scope;
 mod separator;

@@ -106,7 +106,7 @@ impl Dialogue {
             Err(error) => error,
         };
         // Boxed, so that the future of every command does not grow.
-        let command = Box::pin(Self::parse_leniently(driver, line)).await;
+        let command = Box::pin(Self::parse_leniently(driver, line, domain)).await;
         command.ok_or_else(|| Refusal::Protocol(error.reply()))
     }
 

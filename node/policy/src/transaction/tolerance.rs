@@ -46,12 +46,15 @@ impl Dialogue {
         is_allowed && Self::is_own_client(driver, sender).await
     }
 
-    /// Parses a malformed command, if this client may send it.
+    /// Parses a malformed command, if this client may send it. An address without a domain gets
+    /// `domain`.
     pub(super) async fn parse_leniently<'a>(
         driver: &mut impl Driver,
         line: &'a [u8],
+        domain: Option<&str>,
     ) -> Option<Command<'a>> {
-        if let Ok(command) = command::parse(line, true) {
+        let command = command::parse(line, true).ok();
+        if let Some(command) = command.or_else(|| command::parse_sloppy(line, domain)) {
             return Self::is_own_client(driver, None).await.then_some(command);
         }
         let command = command::parse_odd_hello(line)?;

@@ -70,6 +70,23 @@ async fn addresses_without_a_domain_are_completed_only_for_relay_hosts_and_users
     }
 }
 
+#[tokio::test]
+async fn sloppy_paths_are_repaired_only_for_own_clients() {
+    let mail = "MAIL FROM:<root@host.(none)>";
+    let rcpt = "RCPT TO:<b@y.org > NOTIFY=NEVER";
+    for acl in ["mx", "smart", "submit"] {
+        let mut bench = Bench::new(acl);
+        bench.client = OURS.parse().unwrap();
+        let expected = ("root@host".to_owned(), "b@y.org".to_owned());
+        assert_eq!(sent(&bench, mail, rcpt).await, expected, "{acl}");
+
+        let mut stranger = Bench::new(acl).hello().await;
+        stranger.ask(mail, "501 5.1.7").await;
+        stranger.ask("MAIL FROM:<a@x.org>", "250").await;
+        stranger.ask(rcpt, "501").await;
+    }
+}
+
 /// Sends a message with bare line ends, and returns the stored content or the refusal.
 async fn with_bare_line_ends(acl: &str, client: &str) -> Result<String, String> {
     let mut bench = Bench::new(acl);

@@ -1,0 +1,201 @@
+//! Repairs the paths that Postfix accepts because it reads them like addresses in a header field:
+//! with blanks, comments, a display name or stray punctuation.
+
+use super::address::parse_bare_path;
+use crate::{
+    AddrSpec,
+    local_part::{has_specials, quoted},
+};
+
+/// Returns the text after `FROM:` or `TO:` with a plain path at its start. `None`: the path does not
+/// name exactly one address. The result must still be parsed.
+pub(super) fn repaired(text: &str) -> Option<String> {
+    let (tokens, parameters) = tokens(text)?;
+    let mut address = String::new();
+    let mut is_separated = false;
+    for token in innermost(&tokens)? {
+        match token {
+            Token::Blank => is_separated = true,
+            Token::Open | Token::Close | Token::Separator(_) => return None,
+            Token::Text(text) => {
+                let is_joined = address.ends_with(['@', '.']) || text.starts_with(['@', '.']);
+                if is_separated && !address.is_empty() && !is_joined {
+                    return None;
+                }
+                address.push_str(text);
+                is_separated = false;
+            }
+        }
+    }
+    let path = format!("<{address}>");
+    if parse_bare_path(&path).is_err()
+        && let Some((local, domain)) = AddrSpec::new(&address).parts()
+        && has_specials(local)
+        && !local.contains(['"', '['])
+    {
+        return Some(format!("<{}@{domain}>{parameters}", quoted(local)));
+    }
+    Some(path + parameters)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Token<'a> {
+    /// One character, or a quoted string.
+    Text(&'a str),
+    /// White space or a comment.
+    Blank,
+    Open,
+    Close,
+    /// A comma or a semicolon.
+    Separator(char),
+}
+
+/// Splits the path, which ends at the first blank outside of brackets. Also returns the text after it.
+fn tokens(text: &str) -> Option<(Vec<Token<'_>>, &str)> {
+    let mut tokens = Vec::new();
+    let mut depth = 0_usize;
+    let mut rest = text;
+    while let Some(c) = rest.chars().next() {
+        let mut length = c.len_utf8();
+        tokens.push(match c {
+            ' ' | '\t' if depth == 0 => break,
+            ' ' | '\t' => Token::Blank,
+            '<' => {
+                depth += 1;
+                Token::Open
+            }
+            '>' => {
+                depth = depth.saturating_sub(1);
+                Token::Close
+            }
+            ',' | ';' => Token::Separator(c),
+            '(' => {
+                length = enclosed(rest, ')')?;
+                Token::Blank
+            }
+            '"' => {
+                length = enclosed(rest, '"')?;
+                Token::Text(&rest[..length])
+            }
+            '\\' => {
+                length += rest[1..].chars().next().filter(|c| !"<>\"".contains(*c))?.len_utf8();
+                Token::Text(&rest[1..length])
+            }
+            _ => Token::Text(&rest[..length]),
+        });
+        rest = &rest[length..];
+    }
+    (depth == 0 && !tokens.is_empty()).then_some((tokens, rest))
+}
+
+/// Returns the length of the comment or the quoted string at the start of a text.
+fn enclosed(text: &str, end: char) -> Option<usize> {
+    let mut depth = 0;
+    let mut characters = text.char_indices().skip(1);
+    while let Some((at, c)) = characters.next() {
+        match c {
+            '\\' => drop(characters.next()),
+            '(' if end == ')' => depth += 1,
+            _ if c != end => {}
+            _ if depth == 0 => return Some(at + 1),
+            _ => depth -= 1,
+        }
+    }
+    None
+}
+
+/// Removes the brackets, the name of a person or a group, and the punctuation at the end.
+fn innermost<'t, 'a>(tokens: &'t [Token<'a>]) -> Option<&'t [Token<'a>]> {
+    let start = tokens.iter().rposition(|token| *token == Token::Open).map_or(0, |at| at + 1);
+    let (name, mut address) = tokens.split_at(start);
+    // An address before the last bracket would be lost.
+    if name.iter().any(|token| matches!(token, Token::Close | Token::Separator(_))) {
+        return None;
+    }
+    let is_group = address.contains(&Token::Separator(';'));
+    if is_group && let Some(colon) = address.iter().position(|token| *token == Token::Text(":")) {
+        address = &address[colon + 1..];
+    }
+    while let [rest @ .., Token::Blank | Token::Close | Token::Separator(_)] = address {
+        address = rest;
+    }
+    Some(address)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::smtp::{
+        address::Path,
+        command::{Command, parse_sloppy},
+    };
+
+    fn sender(path: &str) -> Option<String> {
+        match parse_sloppy(format!("MAIL FROM:{path}").as_bytes(), Some("own.example"))? {
+            Command::Mail { sender: Path::Mailbox(address), .. } => Some(address),
+            _ => Some(String::new()),
+        }
+    }
+
+    /// The expected addresses are those that Postfix 3.7 passes on.
+    #[test]
+    fn paths_are_repaired_as_in_postfix() {
+        for path in [
+            "<d@h.example >",
+            "<\td@h.example> SIZE=1",
+            "<d @ h .example. >",
+            "<d@h.example (Dora (D))>",
+            "<(c)d@h.example>",
+            "<Dora <d@h.example>>",
+            r#"<"Dora, <D>" <d@h.example>>"#,
+            "<<d@h.example>>",
+            "d@h.example>",
+            "<d@h.example>>",
+            "<d@h.example,>",
+            "<D: d@h.example;>",
+            "<@r.example:d@h.example >",
+            r"<\d@h.example>",
+        ] {
+            assert_eq!(sender(path).as_deref(), Some("d@h.example"), "{path}");
+        }
+        for (path, expected) in [
+            ("<root@host.(none)>", "root@host"),
+            ("<root >", "root@own.example"),
+            ("< >", ""),
+            ("<d@a@h.example>", r#""d@a"@h.example"#),
+            ("<SMTP:d@h.example>", r#""SMTP:d"@h.example"#),
+        ] {
+            assert_eq!(sender(path).as_deref(), Some(expected), "{path}");
+        }
+    }
+
+    #[test]
+    fn nothing_is_guessed() {
+        for path in [
+            "",
+            "<root@(none)>",
+            "<d@h.example",
+            "<d e@h.example>",
+            "<d@h example>",
+            "<d@h.example,e@h.example>",
+            "<d@h.example, <e@h.example>>",
+            "<d@h.example><e@h.example>",
+            "<d@h..example>",
+            "<d[1]@h.example>",
+            "<d@h.example (>",
+            "<d@h.example>SIZE=1",
+            "<d@h.example > (Dora)",
+            "<d@h.example (\r)>",
+        ] {
+            assert_eq!(sender(path), None, "{path}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn repaired_addresses_are_valid(path in r#"[<>()"\\@.,;: aé]{0,12}"#) {
+            if let Some(address) = sender(&path).filter(|address| !address.is_empty()) {
+                assert_eq!(crate::smtp::mailbox_fault(&address), None, "{path}");
+            }
+        }
+    }
+}
