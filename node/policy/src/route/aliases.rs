@@ -20,7 +20,7 @@ impl AddressResolver<'_> {
         view: &View<'_>,
         taken: &[usize],
     ) -> Outcome {
-        let qualify = &self.routes.definitions.options.qualify_domain;
+        let qualify = self.domain_of_targets(router, view);
         let addresses = match mapping.apply(view, &view.address.text(), qualify) {
             None => return declines("its tables have no such entry"),
             Some(Mapped::Fail(text)) if text.is_empty() => {
@@ -35,7 +35,7 @@ impl AddressResolver<'_> {
         if self.trusts(router) {
             return self.found(router, None, view, taken, Found::Hosts(Vec::new()));
         }
-        let (from, routers) = (view.address.ancestor(taken), &self.routes.routing.routers);
+        let from = view.address.ancestor(taken);
         let mut children = Vec::new();
         for text in addresses {
             // The new addresses are not rewritten: Postfix, too, does that only before it looks up aliases.
@@ -46,7 +46,7 @@ impl AddressResolver<'_> {
                     router.name
                 ));
             };
-            children.push(child.child_of(&from, routers));
+            children.push(self.target(router, child, &from));
         }
         Outcome::Take(Product::Children(children))
     }

@@ -1,12 +1,12 @@
 //! Asks a single router about an address.
 
-use std::{borrow::Cow, collections::HashSet};
+use std::{borrow::Cow, collections::HashSet, sync::Arc};
 
 use ppsw_base::SenderKind;
 use ppsw_mail::AddrSpec;
 
 use super::{
-    address::{Address, View},
+    address::{Address, Ancestor, View},
     destination::{Destination, Host, Program, Protocol, Tls},
     hosts::{Found, RouteOptions, Search},
     notes::Lookups,
@@ -79,7 +79,7 @@ impl AddressResolver<'_> {
     ) -> Result<View<'b>, &'b str> {
         if whole.address.skip.contains(&index) {
             return Err(if router.repeat_use {
-                "it has already handled this address"
+                "it has already handled this address, or `targets-skip` names it"
             } else {
                 "it has already handled this address or one of its ancestors"
             });
@@ -160,7 +160,7 @@ impl AddressResolver<'_> {
             Action::Fail { message } => {
                 Outcome::Fail(message.fill(view).unwrap_or_else(|| UNROUTEABLE.to_owned()))
             }
-            Action::Redirect { to, .. } => match self.redirection(to, view) {
+            Action::Redirect { to, .. } => match self.redirection(router, to, view) {
                 Some(data) => self.redirect(router, view, taken, &data),
                 None => declines("a table has no such entry"),
             },
@@ -223,10 +223,16 @@ impl AddressResolver<'_> {
     }
 
     /// Returns the texts that contain the new addresses.
-    pub(super) fn redirection(&self, to: &To, view: &View<'_>) -> Option<Vec<Cow<'_, str>>> {
+    pub(super) fn redirection(
+        &self,
+        router: &Router,
+        to: &To,
+        view: &View<'_>,
+    ) -> Option<Vec<Cow<'_, str>>> {
         match to {
             To::Text(template) => {
-                redirect::filled(template, view).map(|text| vec![Cow::Owned(text)])
+                let domain = self.domain_of_targets(router, view);
+                redirect::filled(template, view, domain).map(|text| vec![Cow::Owned(text)])
             }
             To::Lines(name) => {
                 let name = name.fill(view)?;
@@ -251,8 +257,11 @@ impl AddressResolver<'_> {
         let Action::Redirect { ref to, allow_fail, check_ancestor, .. } = router.action else {
             return declines("it is not a redirection");
         };
+        // Members put themselves into list tables, so these may hold only addresses.
+        if matches!(to, To::Text(_)) && data.iter().any(|text| redirect::is_blackhole(text)) {
+            return self.discarded(router, view);
+        }
         let name = &router.name;
-        let routers = &self.routes.routing.routers;
         let from = view.address.ancestor(taken);
         let mut children = Vec::new();
         let mut members = HashSet::new();
@@ -266,8 +275,7 @@ impl AddressResolver<'_> {
                     return Outcome::Defer(format!("bad item in the data of router {name}"));
                 }
             };
-            let Some(child) = Address::new(text, &self.routes.definitions.options.qualify_domain)
-            else {
+            let Some(child) = Address::new(text, self.domain_of_targets(router, view)) else {
                 return Outcome::Defer(format!("{text:?} in the data of router {name}"));
             };
             let child = self.rewritten(child);
@@ -280,7 +288,7 @@ impl AddressResolver<'_> {
             } else {
                 child
             };
-            children.push(child.child_of(&from, routers));
+            children.push(self.target(router, child, &from));
             if children.len() > limits::ROUTE_CHILDREN_MAX {
                 let max = limits::ROUTE_CHILDREN_MAX;
                 return Outcome::Defer(format!("5.2.4 more than {max} addresses in router {name}"));
@@ -294,6 +302,30 @@ impl AddressResolver<'_> {
         } else {
             Product::Children(children)
         })
+    }
+
+    /// Returns the domain that a router gives to new addresses which have none.
+    pub(super) fn domain_of_targets<'b>(&self, router: &Router, view: &View<'b>) -> &'b str {
+        if router.keeps_domain {
+            &view.address.domain
+        } else {
+            &view.definitions.options.qualify_domain
+        }
+    }
+
+    /// Gives a new address of a router its history, which determines the routers that it skips.
+    pub(super) fn target(&self, router: &Router, new: Address, from: &Arc<Ancestor>) -> Address {
+        let mut target = new.child_of(from, &self.routes.routing.routers);
+        let Some(skipped) = router.targets_skip else { return target };
+        let view = View { listing: None, ..self.unaltered(&target, None) };
+        let is_own = router
+            .conditions
+            .iter()
+            .all(|(test, _)| !matches!(test, Precondition::Domains(_)) || self.holds(test, &view));
+        if is_own && !target.skip.contains(&skipped) {
+            target.skip.push(skipped);
+        }
+        target
     }
 
     /// Applies the rewriting rules for recipients to a new address.

@@ -12,7 +12,7 @@ use ppsw_mail::{AddrSpec, message::Status};
 use super::{
     hosts::{Found, RouteOptions, Search},
     notes::Lookups,
-    redirect::{is_plain, items},
+    redirect::{is_blackhole, is_plain, items},
     router::{Action, NotFound, Router, Routes, To},
 };
 use crate::{
@@ -66,7 +66,7 @@ impl Routes<'_> {
             let line = router.place.line as usize;
             match &router.action {
                 Action::Redirect { to: To::Text(to), allow_fail, .. } => {
-                    faults.addresses(line, to.literal().unwrap_or_default(), *allow_fail);
+                    faults.redirection(line, to.literal().unwrap_or_default(), *allow_fail);
                 }
                 Action::Manual { route, .. } => {
                     let fault = route.literal().and_then(|route| self.route_fault(router, route));
@@ -183,7 +183,7 @@ impl Routes<'_> {
                     faults
                         .add(line, format!("{key:?} has no address; add one, or remove the line"));
                 }
-                faults.addresses(line, value, allow_fail);
+                faults.redirection(line, value, allow_fail);
             }
         }
         if let Some((router, _)) = uses.iter().find(|(_, usage)| *usage == Use::Routes) {
@@ -211,7 +211,7 @@ impl Routes<'_> {
                     continue;
                 };
                 if redirects {
-                    faults.addresses(line, &text, allow_fail);
+                    faults.redirection(line, &text, allow_fail);
                 } else if let Some(what) = self.route_fault(router, &text) {
                     faults.add(line, what);
                 }
@@ -307,6 +307,13 @@ impl Faults {
     fn add(&mut self, line: usize, what: String) {
         if self.found.len() < CONFIGURATION_ERRORS_MAX {
             self.found.push(TableError { file: self.file.clone(), line, what });
+        }
+    }
+
+    /// Checks what the option `to` yields.
+    fn redirection(&mut self, line: usize, data: &str, allow_fail: bool) {
+        if !is_blackhole(data) {
+            self.addresses(line, data, allow_fail);
         }
     }
 

@@ -4,15 +4,16 @@ mod affixes;
 mod client;
 mod command;
 mod lists;
+mod table_sets;
 mod tabled;
 
-use std::collections::HashMap;
+use std::{collections::HashMap, ops::Range};
 
 use kdl::{KdlDocument, KdlNode};
 use miette::SourceSpan;
 use ppsw_mail::canonical;
 
-use self::affixes::affixes;
+use self::{affixes::affixes, table_sets::TableSets};
 use super::{
     destination::{Protocol, Tls},
     router::{
@@ -65,7 +66,8 @@ const COMMON: [&str; 27] = [
     "self",
     "pass-on-timeout",
 ];
-const REDIRECT: [&str; 5] = ["to", "to-lines", "allow-fail", "check-ancestor", "one-time"];
+const REDIRECT: [&str; 7] =
+    ["to", "to-lines", "allow-fail", "check-ancestor", "one-time", "keep-domain", "targets-skip"];
 const MANUAL: [&str; 5] =
     ["route", "randomize", "host-find-failed", "ignore-hosts", "same-domain-copy"];
 const DNS: [&str; 4] = ["mx-domains", "widen", "ignore-hosts", "same-domain-copy"];
@@ -112,14 +114,18 @@ pub(crate) fn compile(
         }
         routing.transports.push(Transport::new(lists::TRANSPORT, Protocol::List, 0));
     }
-    let mut passes = Vec::new();
+    let sets = TableSets::of(inner(routers), compiler);
+    let mut references = Vec::new();
     for written in inner(routers) {
         let made = match written.name().value() {
             LISTS => lists::routers(written, names.get(lists::TRANSPORT).copied(), compiler),
-            _ => router(written, &names, &routing.transports, compiler).map(|(router, pass)| {
-                passes.extend(pass.map(|pass| (routing.routers.len(), pass)));
-                vec![router]
-            }),
+            table_sets::WORD => None,
+            _ => router(written, &names, &routing.transports, &sets, compiler).map(
+                |(router, named)| {
+                    references.push((routing.routers.len(), named));
+                    vec![router]
+                },
+            ),
         };
         for router in made.into_iter().flatten() {
             if routing.routers.iter().any(|known| known.name == router.name) {
@@ -134,22 +140,14 @@ pub(crate) fn compile(
             routing.routers.push(router);
         }
     }
-    for (index, (name, span)) in passes {
-        let below = routing.routers.iter().skip(index + 1);
-        let found = below.clone().position(|router| router.name == name);
-        if found.is_none() {
-            let below: Vec<&str> = below.map(|router| router.name.as_str()).collect();
-            compiler.errors.unknown(span, "router below this one", &name, below);
-        }
-        if let Some(router) = routing.routers.get_mut(index) {
-            router.pass_router = found.map(|found| index + 1 + found);
-        }
+    for (index, named) in references {
+        named.resolve(index, &mut routing.routers, compiler);
     }
     routing
 }
 
 fn kinds() -> impl Iterator<Item = &'static str> {
-    KINDS.into_iter().chain(tabled::KINDS.map(|(kind, _)| kind))
+    KINDS.into_iter().chain(tabled::KINDS.map(|(kind, _)| kind)).chain([table_sets::WORD])
 }
 
 fn inner(node: Option<&KdlNode>) -> &[KdlNode] {
@@ -235,16 +233,43 @@ struct RouterOptions {
     prefixes: Vec<Prefix>,
     suffixes: Vec<Suffix>,
     affix_optional: bool,
-    /// Name of the router, which may be defined later.
+    keeps_domain: bool,
+    references: References,
+}
+
+/// The names of other routers, which may be defined later.
+#[derive(Default)]
+struct References {
     pass_router: Option<(String, SourceSpan)>,
+    targets_skip: Option<(String, SourceSpan)>,
+}
+
+impl References {
+    /// Gives the router with this index the indexes of the others.
+    fn resolve(self, index: usize, routers: &mut [Router], compiler: &mut Compiler<'_>) {
+        let mut find = |reference: Option<(String, SourceSpan)>, range: Range<usize>, what| {
+            let (name, span) = reference?;
+            let found = range.clone().find(|other| routers[*other].name == name);
+            if found.is_none() {
+                let known = range.map(|other| routers[other].name.as_str());
+                compiler.errors.unknown(span, what, &name, known);
+            }
+            found
+        };
+        let pass_router = find(self.pass_router, index + 1..routers.len(), "router below this one");
+        let targets_skip = find(self.targets_skip, 0..index, "router above this one");
+        routers[index].pass_router = pass_router;
+        routers[index].targets_skip = targets_skip;
+    }
 }
 
 fn router(
     node: &KdlNode,
     transports: &HashMap<String, usize>,
     all: &[Transport],
+    sets: &TableSets<'_>,
     compiler: &mut Compiler<'_>,
-) -> Option<(Router, Option<(String, SourceSpan)>)> {
+) -> Option<(Router, References)> {
     let kind = node.name().value();
     let span = node.name().span();
     let own: &[&str] = match kind {
@@ -261,7 +286,7 @@ fn router(
     let place = place(node, &compiler.errors);
     let mut router = Router::new(name, place, Action::Accept { transport: None });
     let mut parts = RouterOptions::default();
-    let mut written = tabled::Written { kind, span, settings: Vec::new() };
+    let mut written = tabled::Written { kind, span, sets, settings: Vec::new() };
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
         if own.contains(&setting.name) && tabled::WORDS.contains(&setting.name) {
@@ -290,16 +315,17 @@ fn router(
     if router.is_content_filter() && (router.unseen || !has_server) {
         compiler.errors.at(span, "content-filter needs an smtp or lmtp transport, and no unseen");
     }
-    let pass_router = parts.pass_router.take();
+    router.keeps_domain = parts.keeps_domain;
+    let references = std::mem::take(&mut parts.references);
     if tabled::options(kind).is_some() {
-        return written.complete(&mut router, parts, compiler).map(|()| (router, pass_router));
+        return written.complete(&mut router, parts, compiler).map(|()| (router, references));
     }
     let verify_only = router.verify_only;
     match action(kind, parts, verify_only, all) {
         Ok(action) => router.action = action,
         Err(missing) => compiler.errors.at(span, format!("{kind} needs {missing}")),
     }
-    Some((router, pass_router))
+    Some((router, references))
 }
 
 /// Creates the action of a router. An error names the missing option.
@@ -406,7 +432,7 @@ fn common(
         "pass-on-timeout" => router.pass_on_timeout = setting.flag(&mut compiler.errors),
         "pass-router" => {
             let name = setting.text("a router's name", &mut compiler.errors);
-            parts.pass_router = name.map(|name| (name.to_owned(), setting.span));
+            parts.references.pass_router = name.map(|name| (name.to_owned(), setting.span));
         }
         "self" => {
             const KNOWN: [(&str, OwnHost); 3] =
@@ -486,6 +512,11 @@ fn special(setting: &Setting<'_>, parts: &mut RouterOptions, compiler: &mut Comp
         "to-lines" => parts.to = template(setting, compiler).map(To::Lines),
         "allow-fail" => parts.allow_fail = setting.flag(&mut compiler.errors),
         "check-ancestor" => parts.check_ancestor = setting.flag(&mut compiler.errors),
+        "keep-domain" => parts.keeps_domain = setting.flag(&mut compiler.errors),
+        "targets-skip" => {
+            let name = setting.text("a router's name", &mut compiler.errors);
+            parts.references.targets_skip = name.map(|name| (name.to_owned(), setting.span));
+        }
         "route" => parts.route = template(setting, compiler),
         "randomize" => {
             parts.randomize =

@@ -148,4 +148,6 @@ mod status_tests;
 #[cfg(test)]
 mod tabled_tests;
 #[cfg(test)]
+mod target_tests;
+#[cfg(test)]
 mod tests;

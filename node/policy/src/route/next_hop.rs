@@ -8,7 +8,7 @@ use ppsw_mail::message::Status;
 use self::syntax::{BadValue, Hop, TlsPolicy, Way};
 use super::{
     address::View,
-    ask::{Outcome, Product},
+    ask::{Outcome, Product, declines},
     destination::{Destination, Host, Protocol, Tls},
     hosts::{Found, RouteOptions, Search as HostSearch, rank},
     resolver::AddressResolver,
@@ -29,6 +29,8 @@ struct Route {
     way: Way,
     /// Next hops, or the text for a way that is not a transport.
     rest: String,
+    /// Whether a table has named the way.
+    is_listed: bool,
 }
 
 impl AddressResolver<'_> {
@@ -42,7 +44,10 @@ impl AddressResolver<'_> {
         let misconfigured = |error: BadValue| {
             Outcome::Defer(format!("{} router {}: {error}", Status::CONFIGURATION, router.name))
         };
-        let Route { way, rest } = match self.route_of(options, view) {
+        let Route { way, rest, .. } = match self.route_of(options, view) {
+            Ok(route) if options.tables_only && !route.is_listed => {
+                return declines("its tables name no transport");
+            }
             Ok(route) => route,
             Err(error) => return misconfigured(error),
         };
@@ -101,6 +106,11 @@ impl AddressResolver<'_> {
         self.route_of(options, view).is_ok_and(|route| matches!(route.way, Way::Error))
     }
 
+    /// Whether a router with `tables-only` declines an address.
+    pub(super) fn is_unlisted(&self, options: &NextHop, view: &View<'_>) -> bool {
+        options.tables_only && self.route_of(options, view).is_ok_and(|route| !route.is_listed)
+    }
+
     /// Applies the options from the least to the most specific.
     fn route_of(&self, options: &NextHop, view: &View<'_>) -> Result<Route, BadValue> {
         let transports = &self.routes.routing.transports;
@@ -110,10 +120,11 @@ impl AddressResolver<'_> {
         };
         let rest = by_sender(&options.sender_relayhosts).or_else(|| options.relayhost.clone());
         let way = Way::Transport(options.usual.transport);
-        let mut route = Route { way, rest: rest.unwrap_or_default() };
+        let mut route = Route { way, rest: rest.unwrap_or_default(), is_listed: false };
         if let Some(value) = by_sender(&options.sender_transports) {
             let (way, rest) = syntax::entry(&value, transports)?;
             route.way = way.unwrap_or(route.way);
+            route.is_listed = way.is_some();
             // Unlike in the table for recipients, a transport alone keeps the relay host.
             if !rest.is_empty() || !matches!(route.way, Way::Transport(_)) {
                 rest.clone_into(&mut route.rest);
@@ -124,6 +135,7 @@ impl AddressResolver<'_> {
         if let Some(hit) = hit {
             let (way, rest) = syntax::entry(&hit.found.value, transports)?;
             route.way = way.unwrap_or(route.way);
+            route.is_listed |= way.is_some();
             if !rest.is_empty() || way.is_some() {
                 rest.clone_into(&mut route.rest);
             }

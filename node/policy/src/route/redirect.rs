@@ -11,7 +11,7 @@ use crate::{
     files,
     language::{
         masked::{is_masked, unmasked},
-        template::{Facts, Placeholder, Template},
+        template::{Facts, Template},
     },
 };
 
@@ -46,17 +46,16 @@ pub fn items(data: &str) -> Vec<Item<'_>> {
 
 /// Fills in a template for redirection data. Whatever the local parts in it contain, they add no items.
 /// Returns `None` if a table entry is missing, or a local part would have to be a domain.
-pub(super) fn filled(template: &Template, facts: &dyn Facts) -> Option<String> {
+pub(super) fn filled(template: &Template, facts: &dyn Facts, qualify: &str) -> Option<String> {
     let data = template.fill_masked(facts)?;
     if !is_masked(&data) {
         return Some(data);
     }
-    let qualify = facts.placeholder(Placeholder::QualifyDomain);
     let mut written = Vec::new();
     for item in items(&data) {
         written.push(match item {
             Item::Address(text) if is_masked(text) => {
-                let (local, domain) = AddrSpec::new(text).parts_or(&qualify);
+                let (local, domain) = AddrSpec::new(text).parts_or(qualify);
                 if is_masked(domain) {
                     return None;
                 }
@@ -67,6 +66,11 @@ pub(super) fn filled(template: &Template, facts: &dyn Facts) -> Option<String> {
         });
     }
     Some(written.join(", "))
+}
+
+/// Whether data throws the mail away.
+pub fn is_blackhole(data: &str) -> bool {
+    data.trim().eq_ignore_ascii_case(":blackhole:")
 }
 
 fn special(text: &str) -> Item<'_> {
@@ -133,6 +137,9 @@ fn forbidden(text: &str) -> &'static str {
         [b'/' | b'.', ..] => "would write to a file; write an address",
         [b':', ..] if text.to_ascii_lowercase().contains(":include:") => {
             "would read a file; write its addresses here, separated by commas"
+        }
+        _ if is_blackhole(text) => {
+            "is not possible here; it must be the only item of an entry for a `redirect` router"
         }
         [b':', ..] => "is not possible here; write an address",
         _ => "is not an address; separate addresses by commas",

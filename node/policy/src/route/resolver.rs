@@ -412,7 +412,11 @@ impl<'a> AddressResolver<'a> {
         parts
     }
 
-    fn unaltered<'b>(&'b self, address: &'b Address, notes: Option<&'b Notes>) -> View<'b> {
+    pub(super) fn unaltered<'b>(
+        &'b self,
+        address: &'b Address,
+        notes: Option<&'b Notes>,
+    ) -> View<'b> {
         let view = View::whole(self.routes.definitions, self.context, address, notes);
         View { listing: self.listing, ..view }
     }
@@ -421,7 +425,9 @@ impl<'a> AddressResolver<'a> {
     /// routed, else the previous one.
     async fn errors_to(&self, router: &Router, view: &View<'_>) -> Option<Arc<str>> {
         let before = view.address.errors_to.clone();
-        let Some(text) = router.errors_to.as_ref().and_then(|text| redirect::filled(text, view))
+        let qualify = &self.routes.definitions.options.qualify_domain;
+        let Some(text) =
+            router.errors_to.as_ref().and_then(|text| redirect::filled(text, view, qualify))
         else {
             return before;
         };

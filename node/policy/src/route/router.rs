@@ -65,6 +65,10 @@ pub(crate) struct Router {
     pub(crate) verifies_targets: bool,
     /// Also ask this router about addresses that were made from one that it took.
     pub(crate) repeat_use: bool,
+    /// New addresses without a domain get that of the old address, instead of `qualify_domain`.
+    pub(crate) keeps_domain: bool,
+    /// The router that is not asked about the new addresses in this router's own domains.
+    pub(crate) targets_skip: Option<usize>,
     /// The router to ask if this one passes. `None`: the next one.
     pub(crate) pass_router: Option<usize>,
     /// Pass instead of deferring if the DNS does not answer.
@@ -94,6 +98,8 @@ impl Router {
             names_envelope: false,
             verifies_targets: true,
             repeat_use: true,
+            keeps_domain: false,
+            targets_skip: None,
             pass_router: None,
             pass_on_timeout: false,
             own_host: OwnHost::Defer,
@@ -292,6 +298,8 @@ pub(crate) struct NextHop {
     pub(crate) sender_transports: Option<Search>,
     pub(crate) tls_levels: Option<Search>,
     pub(crate) not_found: NotFound,
+    /// Decline unless a table names a transport.
+    pub(crate) tables_only: bool,
 }
 
 /// A transport of the policy.

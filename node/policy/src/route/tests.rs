@@ -64,7 +64,7 @@ async fn redirect_follows_aliases() {
     let c = routers(
         &format!("{ALIASES}\n{DNS}"),
         "one: x@w.example\nmany: one, two, x@W.example, Someone <y@w.example>\ntwo one\n\
-         gone: :fail: moved away\nhole :blackhole:\npipe |/bin/sh\nempty\nbad x@\n",
+         gone: :fail: moved away\nhole x@w.example, :blackhole:\npipe |/bin/sh\nempty\nbad x@\n",
     );
     for (address, expected) in [
         ("one@d.example", "x@w.example dns a.example:26 b.example:26"),

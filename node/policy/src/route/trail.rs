@@ -91,7 +91,7 @@ impl Routes<'_> {
                 Action::Fail { .. } | Action::Discard => return End::Unknown,
                 Action::Forwarding => None,
                 Action::Redirect { to, .. } => {
-                    let data = resolver.redirection(to, &view);
+                    let data = resolver.redirection(router, to, &view);
                     data.map(|data| resolver.redirect(router, &view, &[index], &data))
                 }
                 Action::Aliases(mapping) => {
@@ -102,6 +102,7 @@ impl Routes<'_> {
                 {
                     None
                 }
+                Action::NextHop(options) if resolver.is_unlisted(options, &view) => None,
                 Action::NextHop(options) if resolver.is_refused(options, &view) => {
                     return End::Unknown;
                 }

@@ -11,7 +11,10 @@ use ppsw_policy::{
     Configuration,
     aliases::{REQUIRED, addresses_of, table_name},
     dns::Dns,
-    route::{self, MessageContext, RouteResult, Target, redirect::items},
+    route::{
+        self, MessageContext, RouteResult, Target,
+        redirect::{is_blackhole, items},
+    },
 };
 use tokio::time::timeout;
 
@@ -140,6 +143,9 @@ impl Checker<'_> {
 
     async fn look(&self, (alias, value): (&str, &str), enabled: bool) -> Finding {
         let mut finding = Finding { warnings: Vec::new(), unknown: false };
+        if is_blackhole(value) {
+            return finding;
+        }
         // Accept `:fail:` here. Where it is not allowed, the router reports it.
         for fault in items(value).iter().filter_map(|item| item.fault(true)) {
             finding.warnings.push(short(&format!("{alias}: {fault}")));

@@ -3,7 +3,7 @@
 
 use miette::SourceSpan;
 
-use super::RouterOptions;
+use super::{RouterOptions, table_sets::TableSets};
 use crate::{
     language::{
         compiler::Compiler, list::List, mapping::Mapping, source::Setting, template::Scope,
@@ -17,7 +17,7 @@ use crate::{
 
 /// The kinds of routers, with their own options.
 pub(super) const KINDS: [(&str, &[&str]); 6] = [
-    ("aliases", &["tables", "keep-suffix", "verify-targets"]),
+    ("aliases", &["tables", "keep-suffix", "verify-targets", "keep-domain", "targets-skip"]),
     ("relocated", &["tables"]),
     ("bcc", &["to", "envelope"]),
     ("discard", &[]),
@@ -26,6 +26,7 @@ pub(super) const KINDS: [(&str, &[&str]); 6] = [
         "nexthop",
         &[
             "tables",
+            "tables-only",
             "search",
             "relayhost",
             "sender-relayhosts",
@@ -39,7 +40,8 @@ pub(super) const KINDS: [(&str, &[&str]); 6] = [
 ];
 
 /// The options that no other kind of router has.
-pub(super) const WORDS: [&str; 9] = [
+pub(super) const WORDS: [&str; 10] = [
+    "tables-only",
     "envelope",
     "tables",
     "keep-suffix",
@@ -61,6 +63,7 @@ pub(super) struct Written<'a> {
     /// The kind of the router.
     pub(super) kind: &'a str,
     pub(super) span: SourceSpan,
+    pub(super) sets: &'a TableSets<'a>,
     pub(super) settings: Vec<Setting<'a>>,
 }
 
@@ -140,7 +143,17 @@ impl Written<'_> {
             }
             Some(text.trim().to_owned())
         });
+        let tables_only =
+            self.get("tables-only").is_some_and(|setting| setting.flag(&mut compiler.errors));
+        if tables_only {
+            self.needed(
+                self.get("tables").or_else(|| self.get("sender-transports")),
+                "tables",
+                compiler,
+            )?;
+        }
         Some(NextHop {
+            tables_only,
             routes: self.search("tables", order, compiler),
             relayhost,
             sender_relayhosts: self.search("sender-relayhosts", Order::Address, compiler),
@@ -169,7 +182,8 @@ impl Written<'_> {
     fn search(&self, name: &str, order: Order, compiler: &mut Compiler<'_>) -> Option<Search> {
         let setting = self.get(name)?;
         let names = setting.text("the names of tables", &mut compiler.errors)?;
-        compiler.search(order, names, setting.span)
+        let names = self.sets.expanded(names, setting.span, compiler)?;
+        compiler.search(order, &names, setting.span)
     }
 
     fn tables(&self, compiler: &mut Compiler<'_>) -> Option<Search> {
