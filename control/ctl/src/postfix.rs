@@ -75,11 +75,15 @@ pub(crate) async fn import(command: &ImportCommand, as_json: bool) -> Result<Exi
         let files: Vec<_> = imported.files.keys().collect();
         say!(
             "{}",
-            json!({ "complete": imported.is_complete(), "files": files, "findings": findings })
+            json!({ "complete": imported.is_complete(), "files": files, "findings": findings, "needs": imported.needs })
         );
     } else {
         for finding in &imported.findings {
             say!("{finding}");
+        }
+        say!("Each node needs:");
+        for need in &imported.needs {
+            say!("  * {need}");
         }
         if !imported.node_files.is_empty() {
             say!(

@@ -30,6 +30,8 @@ pub struct Imported {
     pub node_files: BTreeMap<String, Vec<u8>>,
     /// Everything that was not translated, beginning with what needs attention.
     pub findings: Vec<Finding>,
+    /// The listeners, files and servers that each node needs.
+    pub needs: Vec<String>,
 }
 
 impl Imported {
@@ -47,7 +49,10 @@ pub async fn import(
     directory: &dyn Directory,
     choices: Choices<'_>,
 ) -> Result<Imported, Unreadable> {
-    let (mut files, node_files, findings) = review::translate(directory, choices).await?;
-    files.insert(REPORT.to_owned(), report::document(&findings).into_bytes());
-    Ok(Imported { files, node_files, findings })
+    let review::Translation { mut files, node_files, report } =
+        review::translate(directory, choices).await?;
+    let needs = report.needs();
+    let findings = report.into_findings();
+    files.insert(REPORT.to_owned(), report::document(&findings, &needs).into_bytes());
+    Ok(Imported { files, node_files, findings, needs })
 }

@@ -59,6 +59,7 @@ impl fmt::Display for Finding {
 pub(crate) struct Report {
     findings: RefCell<BTreeSet<Finding>>,
     blockers: RefCell<BTreeSet<String>>,
+    needs: RefCell<BTreeSet<String>>,
 }
 
 impl Report {
@@ -87,14 +88,23 @@ impl Report {
         self.add(Severity::Note, origin, what, advice);
     }
 
+    /// Records something outside the policy without which a node cannot do what Postfix did.
+    pub(crate) fn need(&self, what: &str) {
+        self.needs.borrow_mut().insert(what.to_owned());
+    }
+
+    pub(crate) fn needs(&self) -> Vec<String> {
+        self.needs.borrow().iter().cloned().collect()
+    }
+
     /// Returns the findings, those that need attention first.
     pub(crate) fn into_findings(self) -> Vec<Finding> {
         self.findings.into_inner().into_iter().collect()
     }
 }
 
-/// Writes the findings as a page in Markdown.
-pub(crate) fn document(findings: &[Finding]) -> String {
+/// Writes the findings and the needs of the nodes as a page in Markdown.
+pub(crate) fn document(findings: &[Finding], needs: &[String]) -> String {
     let mut text = "# Import from Postfix\n\n\
         `ppswctl import postfix` wrote this directory. It translated every parameter and table line that is not listed here.\n\
         The guide \"From Postfix\" (docs/guides/from-postfix.md) describes the differences that always remain, and the switch.\n"
@@ -106,6 +116,10 @@ pub(crate) fn document(findings: &[Finding]) -> String {
         if !items.is_empty() {
             text.push_str(&format!("\n## {title}\n\n{items}"));
         }
+    }
+    text.push_str("\n## What each node needs\n\n");
+    for need in needs {
+        text.push_str(&format!("* {need}\n"));
     }
     text
 }

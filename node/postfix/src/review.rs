@@ -7,7 +7,7 @@ use ppsw_policy::{Configuration, POLICY, faults_of, tables::Parsed};
 use crate::{
     choices::Choices,
     read::source::{Directory, Tree, Unreadable},
-    report::{Finding, Origin, Report},
+    report::{Origin, Report},
     translate::{self, Corrections, Relaying},
 };
 
@@ -35,11 +35,16 @@ pub(crate) struct Fault {
     what: String,
 }
 
-/// Returns the files of the policy, those for the nodes, and the findings.
+pub(crate) struct Translation {
+    pub(crate) files: Files,
+    pub(crate) node_files: Files,
+    pub(crate) report: Report,
+}
+
 pub(crate) async fn translate(
     directory: &dyn Directory,
     choices: Choices<'_>,
-) -> Result<(Files, Files, Vec<Finding>), Unreadable> {
+) -> Result<Translation, Unreadable> {
     let mut corrections = Corrections::default();
     let mut rounds = 0;
     loop {
@@ -60,13 +65,14 @@ pub(crate) async fn translate(
         if let Some(example) = open_relay {
             again |= !matches!(corrections.relaying, Relaying::Stopped(_));
             corrections.relaying = match corrections.relaying {
-                Relaying::AsConfigured => Relaying::Guarded(example),
+                Relaying::AsConfigured => Relaying::Narrowed,
+                Relaying::Narrowed => Relaying::Guarded(example),
                 Relaying::Guarded(_) | Relaying::Stopped(_) => Relaying::Stopped(example),
             };
         }
         if !again {
             let files = if faults.is_empty() { files } else { set_aside(files, faults, &report) };
-            return Ok((files, output.node_files, report.into_findings()));
+            return Ok(Translation { files, node_files: output.node_files, report });
         }
     }
 }

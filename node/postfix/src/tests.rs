@@ -1,6 +1,9 @@
 //! Tests of what is reported. `tests/tests/delivery/from_postfix` compares the behaviour with Postfix.
 
 mod content;
+mod effects;
+mod local;
+mod maintenance;
 mod servers;
 
 mod promises;
@@ -59,6 +62,14 @@ fn text<'a>(imported: &'a Imported, path: &str) -> &'a str {
     std::str::from_utf8(&imported.files[path]).unwrap()
 }
 
+/// Imports a machine without mailboxes, and asserts that nothing needs attention.
+#[track_caller]
+fn complete(lines: &str, files: &[(&str, &str)]) -> Imported {
+    let result = imported_with(lines, files, true);
+    assert!(result.is_complete(), "{lines}: {:#?}", result.findings);
+    result
+}
+
 /// Returns the places that need attention.
 fn open(imported: &Imported) -> Vec<String> {
     let open = imported.findings.iter().filter(|finding| finding.severity == Severity::Attention);
@@ -113,7 +124,7 @@ fn open_relays_are_closed() {
             "smtpd_relay_restrictions = check_sender_access hash:/etc/postfix/senders, reject",
             "acl \"relay_guard\"",
         ),
-        ("mynetworks = 0.0.0.0/0 10.0.0.0/8", "hosts \"mynetworks\" \"10.0.0.0/8\"\n"),
+        ("mynetworks = 0.0.0.0/0 10.0.0.0/8", "hosts \"mynetworks\" \"10.0.0.0/8\"  //"),
         ("relay_domains = static:all", "451 4.3.5"),
     ] {
         let result = imported(line, &senders);
@@ -148,13 +159,6 @@ fn local_delivery_is_reported() {
     let result = imported("mydestination = $myhostname", &aliases);
     assert_eq!(open(&result), ["aliases:1", "aliases:2", "main.cf"], "{:#?}", result.findings);
     assert!(text(&result, "tables/accounts").ends_with("anna  OK\n"));
-}
-
-#[test]
-fn virtual_aliases_of_local_targets_are_reported() {
-    let lines = "mydestination = $myhostname\nlocal_recipient_maps = $alias_maps\nvirtual_alias_maps = inline:{ ben=b@b.example, anna=anna }";
-    let aliases = "root: anna\nteam: ben\nanna: a@b.example\nben: c@b.example\n";
-    assert_eq!(open(&imported(lines, &[("aliases", aliases)])), ["aliases:2"]);
 }
 
 #[test]

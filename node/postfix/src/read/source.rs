@@ -55,7 +55,7 @@ impl<'a> Tree<'a> {
     }
 
     /// Returns the one spelling of a path, which is relative within the configuration directory.
-    fn normalized(&self, path: &str) -> String {
+    pub(crate) fn normalized(&self, path: &str) -> String {
         let base = if path.starts_with('/') { "" } else { "/etc/postfix" };
         let mut whole = String::new();
         for part in base.split('/').chain(path.split('/')) {
@@ -91,6 +91,17 @@ impl<'a> Tree<'a> {
             }
         }
         Err(Unreadable { name: path, source: io::Error::new(NotFound, "there is no such file") })
+    }
+
+    /// Whether a file may exist, even if it cannot be read.
+    pub(crate) fn has(&self, path: &str) -> bool {
+        use io::ErrorKind::{NotADirectory, NotFound};
+        self.places(&self.normalized(path)).iter().any(|name| {
+            !self
+                .directory
+                .read(name)
+                .is_err_and(|error| matches!(error.kind(), NotFound | NotADirectory))
+        })
     }
 
     /// Ensures that a file of the copy stands for only one file of the original.

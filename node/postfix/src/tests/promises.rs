@@ -17,11 +17,9 @@ fn yields(lines: &str, files: &[(&str, &str)], path: &str, expected: &str) {
 #[test]
 fn no_family_of_parameters_is_harmless() {
     for line in [
-        "address_verify_relayhost = [probe.a.example]",
-        "milter_macro_defaults = auth_type=TLS",
         "postscreen_novelty = yes",
         "smtp_dns_support_level = disabled",
-        "smtp_tls_mandatory_protocols = >=TLSv1.3",
+        "smtp_tls_mandatory_protocols = >=TLSv1.3\nsmtp_tls_security_level = encrypt",
         "smtpd_tls_protocols = TLSv1.3",
         "notify_classes = bounce",
     ] {
@@ -151,11 +149,11 @@ fn policy_is_valid_whatever_the_configuration_says() {
 
 #[test]
 fn postsrsd_becomes_the_built_in_srs() {
-    let expected =
-        "srs_domain \"srs.a.example\"\nown_domains \"srs.a.example a.example *.a.example\"";
+    let expected = "\nown_domains \"srs.a.example a.example *.a.example\"";
     let old = "sender_canonical_maps = tcp:localhost:10001\nrecipient_canonical_maps = tcp:localhost:10002";
     let file =
         ("postsrsd", "SRS_DOMAIN=srs.a.example\nSRS_EXCLUDE_DOMAINS=\"a.example,.a.example\"\n");
+    yields(old, &[file], "policy.kdl", "srs_domain \"srs.a.example\"");
     yields(old, &[file], "policy.kdl", expected);
     let file = (
         "postsrsd.conf",

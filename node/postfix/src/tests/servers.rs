@@ -85,7 +85,8 @@ fn saslauthd_is_used_only_if_cyrus_did() {
     ] {
         let result = imported(lines, &[(file, content)]);
         assert_eq!(result.is_complete(), works, "{:#?}", result.findings);
-        let options = "saslauthd \"/run/saslauthd/mux\"\nsaslauthd_realm \"a.example\"";
-        assert_eq!(text(&result, "policy.kdl").contains(options), works);
+        for option in ["saslauthd \"/run/saslauthd/mux\"", "saslauthd_realm \"a.example\""] {
+            assert_eq!(text(&result, "policy.kdl").contains(option), works);
+        }
     }
 }

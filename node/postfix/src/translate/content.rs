@@ -160,6 +160,7 @@ impl<'a> Site<'a> {
         if is_local {
             let what = format!("the server at {server} is on the machine of Postfix");
             self.report.note(origin, &what, "Run it on each node where ppswd can reach it, or correct its address in the policy.");
+            self.report.need(&format!("The server at {server}."));
         }
         server
     }

@@ -125,6 +125,9 @@ impl<'a> Site<'a> {
                 format!("the filter {value} gets XFORWARD, and recipients before aliases apply");
             let advice = "Each node must reach it, and get its own mail back from it.";
             self.report.note(&origin, &what, advice);
+            self.report.need(&format!(
+                "The content filter {value}, which must return mail to the same node."
+            ));
         }
         Some(comment(&format!("The filter {value} gets this mail after it is accepted.")))
     }

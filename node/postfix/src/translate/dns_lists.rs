@@ -72,7 +72,7 @@ impl Site<'_> {
                 spec => {
                     let table = self.access_table(
                         spec,
-                        Role::Postscreen(denies),
+                        if denies { Role::Access } else { Role::Unenforced },
                         "postscreen_access_list",
                         &origin,
                     );

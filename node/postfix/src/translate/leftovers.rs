@@ -9,7 +9,8 @@ use super::{
 use crate::{
     read::{
         master::Service,
-        parameters::{Setting, Settings, default_of},
+        parameters::{Setting, Settings, default_of, seconds},
+        text::words,
     },
     report::Origin,
 };
@@ -19,6 +20,12 @@ const DIFFERENCES: &str = "\"Known differences\" in docs/guides/from-postfix.md"
 /// Programs of Postfix that need no translation, or that are translated where they are used.
 const PROGRAMS: &str = "smtpd postscreen dnsblog tlsproxy pickup cleanup qmgr oqmgr tlsmgr trivial-rewrite bounce verify \
     flush proxymap smtp lmtp showq error discard local virtual anvil scache postlogd pipe spawn";
+
+/// Whether two values differ at most in their separators, their case or their unit of time.
+fn is_same(one: &str, other: &str) -> bool {
+    let is_same_time = seconds(one, 's').is_some_and(|time| seconds(other, 's') == Some(time));
+    is_same_time || words(&one.to_lowercase()) == words(&other.to_lowercase())
+}
 
 impl Site<'_> {
     pub(super) fn leftovers(&self, main: &Settings) {
@@ -63,7 +70,8 @@ impl Site<'_> {
             let services = self.services.iter().map(|service| service.name.as_str());
             let mut ends = services
                 .filter_map(|service| name.strip_prefix(service))
-                .chain(name.find("_destination_").map(|at| &name[at..]));
+                .chain(name.find("_destination_").map(|at| &name[at..]))
+                .chain(name.ends_with("_time_limit").then_some("_time_limit"));
             ends.find_map(|end| catalogue::review(&format!("SERVICE{end}"), value))
         })
     }
@@ -77,7 +85,10 @@ impl Site<'_> {
             None => default_of(name).unwrap_or_default().to_owned(),
         };
         let is_reference = otherwise.starts_with('$') && !otherwise.contains(' ');
-        if setting.value == otherwise
+        if name.ends_with("_host_lookup") && parameters.has_word(name, "native") {
+            self.report.need("The entries of /etc/hosts for next hops that are not in the DNS.");
+        }
+        if is_same(&setting.value, &otherwise)
             || service.is_some() && is_reference && setting.value == self.main.text(name)
         {
             return;
@@ -89,12 +100,17 @@ impl Site<'_> {
             _ if self.is_idle(service, name, setting) => {
                 note("It affects no mail that ppswitch handles.")
             }
-            Class::Translated if service.is_some() => attention(
-                "The value of main.cf applies to all services. Check whether this one needs its own.",
-            ),
+            Class::Translated if service.is_some() && !name.ends_with("_mandatory_protocols") => {
+                attention(
+                    "The value of main.cf applies to all services. Check whether this one needs its own.",
+                )
+            }
             Class::Translated | Class::Harmless => note(review.text),
             Class::Different => note(&format!("See \"{}\" under {DIFFERENCES}.", review.text)),
-            Class::Attention => attention(review.text),
+            Class::Attention => match self.lack_of_effect(name, parameters) {
+                Some(reason) => note(&format!("It has no effect, because {reason}.")),
+                None => attention(review.text),
+            },
         }
     }
 
@@ -136,6 +152,11 @@ impl Site<'_> {
     fn unknown(&self, name: &str, setting: &Setting) {
         if self.main.has_word("smtpd_restriction_classes", name) {
             let what = format!("the restriction class {name} is not used");
+            return self.report.note(&setting.origin, &what, "It was left out.");
+        }
+        // The stock master.cf has such names in its comments.
+        if name.starts_with("mua_") {
+            let what = format!("no service refers to {name}");
             return self.report.note(&setting.origin, &what, "It was left out.");
         }
         let what = format!(

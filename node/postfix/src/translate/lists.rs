@@ -1,8 +1,12 @@
 //! Translates lists of hosts and domains, and the address classes.
 
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+
 use super::{
     output::{Kind, block, quoted},
-    site::{Classes, Role, Site, cite},
+    site::{Classes, Relaying, Role, Site, cite},
     tables::missing,
 };
 use crate::read::{
@@ -14,6 +18,8 @@ use crate::read::{
 
 /// A network with a shorter prefix is a large part of the Internet.
 const PREFIX_BITS_MIN: u8 = 7;
+/// A public network with a shorter prefix is the likely cause if the check finds an open relay.
+const SUSPECT_BITS: u8 = 16;
 /// Maximum length of a list that is written on one line.
 const LINE_BYTES_MAX: usize = 100;
 
@@ -69,11 +75,14 @@ impl Site<'_> {
         ]
         .map(|(name, subdomains)| self.list(self.main, Kind::Domains, name, subdomains));
         let members = [&local, &virtual_alias, &virtual_mailbox, &relay].into_iter().flatten();
-        let body: String = members.map(|list| format!(" {}", quoted(list))).collect();
-        let comment = "The domains for which anybody may send mail.";
-        let all = (!body.is_empty()).then(|| {
-            format!("+{}", self.out.define(Kind::Domains, "destinations", comment, &body))
-        });
+        let members: Vec<_> = members.collect();
+        let all = if members.len() > 1 {
+            let body: String = members.iter().map(|list| format!(" {}", quoted(list))).collect();
+            let comment = "The domains for which anybody may send mail.";
+            Some(format!("+{}", self.out.define(Kind::Domains, "destinations", comment, &body)))
+        } else {
+            members.first().map(|list| (*list).clone())
+        };
         self.classes = Classes { local, virtual_alias, virtual_mailbox, relay, all };
     }
 
@@ -110,6 +119,17 @@ impl Site<'_> {
 
     pub(super) fn local_parts(&mut self, name: &str) -> Option<String> {
         self.list(self.main, Kind::LocalParts, name, Subdomains::Never)
+    }
+
+    /// Whether a network is too wide to be that of one site.
+    fn admits_strangers(&self, net: IpNet) -> bool {
+        let is_private = |address| match address {
+            IpAddr::V4(address) => address.is_private() || address.is_loopback(),
+            IpAddr::V6(address) => address.is_unique_local() || address.is_unicast_link_local(),
+        };
+        let is_public = !is_private(net.network()) || !is_private(net.broadcast());
+        let is_open = !matches!(self.corrections.relaying, Relaying::AsConfigured);
+        is_public && net.prefix_len() < if is_open { SUSPECT_BITS } else { PREFIX_BITS_MIN }
     }
 
     fn subdomains(&self, feature: &str) -> Subdomains {
@@ -201,12 +221,23 @@ impl Site<'_> {
     ) -> Vec<Member> {
         let text = item.text.to_lowercase();
         if let Some(net) = cidr::network(&text).filter(|_| kind == Kind::Hosts) {
-            if name == "mynetworks" && !item.negated && net.prefix_len() < PREFIX_BITS_MIN {
-                let what = format!("mynetworks contains {text}, which makes Postfix an open relay");
+            if name == "mynetworks" && !item.negated && self.admits_strangers(net) {
+                let what =
+                    format!("mynetworks contains {text}, which lets a part of the Internet relay");
                 self.report.attention(
                     &item.origin,
                     &what,
                     "It was left out. List your own networks instead.",
+                );
+                return Vec::new();
+            }
+            if matches!(net, IpNet::V6(net) if net.prefix_len() >= 96 && net.addr().to_ipv4_mapped().is_some())
+            {
+                let what = format!("{name}: Postfix never matches {text}");
+                self.report.note(
+                    &item.origin,
+                    &what,
+                    "It was left out. Clients with IPv4 have their plain addresses.",
                 );
                 return Vec::new();
             }
@@ -216,6 +247,11 @@ impl Site<'_> {
         let is_name = |c: char| c.is_alphanumeric() || matches!(c, '.' | '-' | '_');
         let is_number = kind == Kind::Hosts && !text.contains(char::is_alphabetic);
         if text.is_empty() || is_number || !is_literal && !text.chars().all(is_name) {
+            if kind == Kind::Domains {
+                let what = format!("{name}: Postfix never matches {text:?}, which is not a domain");
+                self.report.note(&item.origin, &what, "It was left out.");
+                return Vec::new();
+            }
             let expected = if kind == Kind::Hosts {
                 "a name, or a network whose host bits are zero"
             } else {

@@ -1,8 +1,9 @@
-//! Translates the local delivery agent: the aliases and mailboxes of `mydestination`.
+//! Translates the local delivery agent: the aliases and the other recipients of `mydestination`.
 
 use super::{
-    output::{commented, literal, property},
-    routers::{Class, search},
+    accounts::{ALWAYS_LISTED, Mailboxes},
+    output::{commented, literal, property, quoted},
+    routers::{Class, VIRTUAL_ALIASES, search},
     site::{Role, Site, UNFINISHED},
     tables::missing,
 };
@@ -18,8 +19,17 @@ const PARAMETERS: [&str; 6] = [
     "luser_relay",
 ];
 
-/// Local parts that Postfix accepts although no table lists them.
-const ALWAYS_LISTED: &str = "!postmaster !mailer-daemon !double-bounce";
+/// The parameters that take the mail for users without an alias. The first that is set counts.
+const TAKERS: [&str; 3] = ["mailbox_transport", "fallback_transport", "luser_relay"];
+
+/// The macros of `luser_relay`, with their placeholders.
+const LUSER_MACROS: [(&str, &str); 5] = [
+    ("user", "{local_part}"),
+    ("local", "{local_part}{suffix}"),
+    ("mailbox", "{local_part}{suffix}"),
+    ("domain", "{domain}"),
+    ("recipient", "{local_part}{suffix}@{domain}"),
+];
 
 impl Site<'_> {
     pub(super) fn local_routers(&mut self) {
@@ -41,37 +51,43 @@ impl Site<'_> {
         let (mut listed, has_all_listed) = self.local_tables("local_recipient_maps", Role::Members);
         if !has_all_aliases || !has_all_listed {
             let router = self.deferring("local_unfinished", &conditions, UNFINISHED);
-            let comment = "TODO: a table of alias_maps or local_recipient_maps is missing. Remove this router when it is there.";
+            let comment = "TODO: a table of alias_maps or local_recipient_maps is missing or unfinished. Correct it, and remove this router.";
             self.out.routers.push(commented(comment, &router));
         }
-        let mailboxes = ["mailbox_transport", "fallback_transport"];
-        let mailboxes = mailboxes.into_iter().find(|name| !self.main.text(name).is_empty());
-        let accounts = self.accounts(is_local && mailboxes.is_none());
+        let is_set = |name: &str| is_local && !self.main.text(name).is_empty();
+        let rest = TAKERS.into_iter().find(|name| is_set(name));
+        let has_mailboxes = is_local && rest != Some("mailbox_transport");
+        let lists_only_aliases = listed.iter().all(|table| aliases.contains(table));
+        let accounts = self.accounts(Mailboxes {
+            exist: has_mailboxes,
+            have_fallback: rest.is_some(),
+            are_listed: !lists_only_aliases,
+        });
+        let checks_recipients = !self.main.text("local_recipient_maps").is_empty();
+        // Then the routers for deliveries know the same recipients as the SMTP server of Postfix.
+        let is_exact = is_local
+            && checks_recipients
+            && lists_only_aliases
+            && aliases.iter().all(|table| listed.contains(table))
+            && accounts.is_none()
+            && rest.is_none();
         listed.extend(accounts.clone().filter(|_| self.lists_accounts()));
-        if listed.is_empty() && self.lists_accounts() {
-            listed.push(
-                self.out.own_table("accounts", vec!["# No Unix account receives mail.".to_owned()]),
-            );
-        }
         let message = self.unknown_user("unknown_local_recipient_reject_code", "local recipient");
-        let checked = format!("{conditions}{}", property("local-parts", ALWAYS_LISTED));
-        self.unlisted(
-            Class { conditions: &checked, ..class },
-            "local_recipient_maps",
-            &listed.join(" "),
-            &message,
-        );
+        if checks_recipients && !(is_exact && self.main.text("transport_maps").is_empty()) {
+            self.unlisted_local_users(class, &listed, &message);
+        }
+        if !is_local || rest.is_some() {
+            let router =
+                format!("discard \"double_bounce\"{conditions} local-parts=\"double-bounce\"");
+            self.router("double_bounce_sender", &router);
+        }
         if !is_local {
-            self.unused(&PARAMETERS[3..], "local_transport is not the local delivery agent");
+            self.unused(&TAKERS, "local_transport is not the local delivery agent");
             return self.deliver(class);
         }
         self.exceptions(class);
         self.alias_routers(&conditions, &aliases);
-        if let Some(parameter) = mailboxes {
-            self.unused(&["luser_relay"], "all other mail goes to a transport");
-            return self.deliver(Class { name: "mailboxes", parameter, ..class });
-        }
-        if let Some(accounts) = accounts {
+        if let Some(accounts) = accounts.filter(|_| has_mailboxes) {
             let lookup = property("lookup", &search("address", &accounts, "address"));
             let router = self.deferring(
                 "accounts",
@@ -83,7 +99,32 @@ impl Site<'_> {
                 &router,
             ));
         }
-        self.unknown_local_users(&conditions);
+        if let Some(parameter) = rest.filter(|name| *name != "luser_relay") {
+            self.unused(&["luser_relay"], "all other mail goes to a transport");
+            return self.deliver(Class { name: "mailboxes", parameter, ..class });
+        }
+        if !is_exact {
+            let comment = "Postfix finds out only after it has accepted the message that no account has this name.";
+            let router = format!("accept \"local_accepted\"{conditions} verify-only=#true");
+            self.out.routers.push(commented(comment, &router));
+        }
+        if rest.is_some() {
+            self.luser_relay(&conditions);
+        } else {
+            self.without_postmaster(&conditions, is_exact);
+        }
+        self.out.routers.push(format!("fail \"unknown_user\"{conditions}{message}"));
+    }
+
+    fn unlisted_local_users(&mut self, class: Class<'_>, tables: &[String], message: &str) {
+        let name = "local_recipient_maps";
+        let others = ALWAYS_LISTED.map(|local_part| format!("!{local_part}")).join(" ");
+        let conditions = format!("{}{}", class.conditions, property("local-parts", &others));
+        if tables.is_empty() {
+            let router = format!("fail \"local_unlisted\"{conditions} verify-only=#true{message}");
+            return self.router(name, &router);
+        }
+        self.unlisted(Class { conditions: &conditions, ..class }, name, &tables.join(" "), message);
     }
 
     /// Returns the tables of a parameter, and whether all could be read.
@@ -91,6 +132,12 @@ impl Site<'_> {
         let origin = self.main.origin(name);
         let (mut tables, mut complete) = (Vec::new(), true);
         for spec in self.main.words(name) {
+            if role == Role::LocalAliases && matches!(type_and_name(&spec).0, "regexp" | "pcre") {
+                let what = format!("the patterns of {name} see only the local part in Postfix");
+                let advice = "Mail for mydestination is deferred. Adapt the patterns in the imported table to whole addresses.";
+                self.report.attention(&origin, &what, advice);
+                complete = false;
+            }
             match self.table(&spec, role, name, &origin) {
                 Ok(table) => tables.push(table),
                 Err(NoTable::Type(kind)) if kind == "unix" => {}
@@ -109,113 +156,85 @@ impl Site<'_> {
         (tables, complete)
     }
 
-    fn lists_accounts(&self) -> bool {
-        self.main.words("local_recipient_maps").iter().any(|spec| type_and_name(spec).0 == "unix")
+    /// Returns the option that keeps local targets from the virtual aliases, which Postfix applies
+    /// only before its local delivery agent gets the mail.
+    fn skipping_virtual_aliases(&mut self) -> String {
+        let tables = self.tables_of(self.main, "virtual_alias_maps", Role::VirtualAliases);
+        property("targets-skip", if tables.is_empty() { "" } else { VIRTUAL_ALIASES })
     }
 
-    /// Reports that Unix accounts are not known, and writes a table for them. It begins with the
-    /// names that aliases lead to.
-    fn accounts(&mut self, has_mailboxes: bool) -> Option<String> {
+    /// Returns the condition that removes the extension from `{local_part}`. It is empty if addresses
+    /// have no extensions.
+    fn extension(&self) -> String {
         let delimiters = self.main.text("recipient_delimiter");
-        let mut lines = vec!["# The Unix accounts that receive mail.".to_owned()];
-        let mut names = std::collections::BTreeSet::new();
-        for (target, origin) in &self.local_targets {
-            let name = target.split(|c| delimiters.contains(c)).next().unwrap_or(target);
-            let is_alias = [target.as_str(), name].iter().any(|key| self.alias_keys.contains(*key));
-            if is_alias || !names.insert(name) {
-                continue;
-            }
-            lines.push(format!("{name}  OK"));
-            if has_mailboxes {
-                let what = format!(
-                    "an alias leads to the Unix account {name}, and ppswitch does not write to mailboxes"
-                );
-                let advice = "Its mail waits. Give it an alias, or set mailbox_transport to an LMTP server, and import again.";
-                self.report.attention(origin, &what, advice);
-            }
-        }
-        if self.choices.no_local_mailboxes {
-            return (lines.len() > 1).then(|| self.out.own_table("accounts", lines));
-        }
-        if self.lists_accounts() {
-            let what = "local_recipient_maps accepts mail for the Unix accounts of the machine, which are not known";
-            let advice = "If none of them receives mail, import again with --no-local-mailboxes. Otherwise, add them to tables/accounts, and route their mail to an LMTP server.";
-            self.report.attention(&self.main.origin("local_recipient_maps"), what, advice);
-        } else if has_mailboxes && self.main.text("local_recipient_maps").is_empty() {
-            let what = "mail for mydestination that has no alias went to Unix accounts, which are not known";
-            let advice = "It now bounces. Give each account that receives mail an alias, and import again with --no-local-mailboxes.";
-            self.report.attention(&self.main.origin("local_recipient_maps"), what, advice);
-        }
-        (self.lists_accounts() || has_mailboxes && lines.len() > 1)
-            .then(|| self.out.own_table("accounts", lines))
+        let suffixes: Vec<_> =
+            delimiters.chars().map(|delimiter| format!("{delimiter}*")).collect();
+        property("local-part-suffix", &suffixes.join(" "))
+    }
+
+    fn optional_extension(&self) -> String {
+        let extension = self.extension();
+        if extension.is_empty() { extension } else { extension + " affix-optional=#true" }
     }
 
     fn alias_routers(&mut self, conditions: &str, tables: &[String]) {
         if tables.is_empty() {
             return;
         }
+        let tables = tables.join(" ");
         let options = format!(
-            "{}{} verify-targets=#false",
-            property("tables", &tables.join(" ")),
-            self.keep_suffix("alias")
+            "{}{} verify-targets=#false{}",
+            property("tables", &tables),
+            self.keep_suffix("alias"),
+            self.skipping_virtual_aliases()
         );
-        if self.main.yes("owner_request_special")
-            && self.alias_keys.iter().any(|key| key.starts_with("owner-"))
-        {
-            let owner = format!("{{search:exact:{}:owner-{{local_part}}}}", tables.join(" "));
-            let owned = property("lookup", &owner)
-                + &property("errors-to", "owner-{local_part}@{qualify_domain}");
+        if self.main.yes("owner_request_special") && self.has_alias_owners() {
+            let owned =
+                property("lookup", &format!("{{search:exact:{tables}:owner-{{local_part}}}}"))
+                    + &property("errors-to", "owner-{local_part}@{qualify_domain}");
             let router = format!("aliases \"owned_aliases\"{conditions}{options} \\\n   {owned}");
-            self.out.routers.push(commented(
-                "The bounces of an alias NAME go to owner-NAME, if that exists.",
-                &router,
-            ));
+            let comment = "The bounces of an alias NAME go to owner-NAME, if that exists.";
+            self.out.routers.push(commented(comment, &router));
+            let extension = self.extension();
+            if !extension.is_empty() {
+                let whole = quoted(&format!("!{{search:exact:{tables}:{{local_part}}{{suffix}}}}"));
+                self.out.routers.push(format!(
+                    "aliases \"owned_extensions\"{conditions}{options}{extension} \\\n   {owned} {{ lookup {whole}; }}"
+                ));
+            }
         }
         self.router("alias_maps", &format!("aliases \"aliases\"{conditions}{options}"));
     }
 
-    fn unknown_local_users(&mut self, conditions: &str) {
-        let comment = "Postfix finds out only after it has accepted the message that no account has this name.";
-        let router = format!("accept \"local_accepted\"{conditions} verify-only=#true");
-        self.out.routers.push(commented(comment, &router));
-        let router = format!(
-            "discard \"no_postmaster\"{conditions} local-parts=\"postmaster mailer-daemon double-bounce\""
-        );
-        self.out
-            .routers
-            .push(commented("Postfix discards mail for these if they have no alias.", &router));
+    /// Discards the mail for the addresses that Postfix accepts although they have no alias.
+    fn without_postmaster(&mut self, conditions: &str, is_exact: bool) {
+        // The SMTP server accepts these with an extension only if it accepts unknown users.
+        let extension = if is_exact { String::new() } else { self.optional_extension() };
+        let names = property("local-parts", &ALWAYS_LISTED.join(" "));
+        let router = format!("discard \"no_postmaster\"{conditions}{extension}{names}");
+        self.out.routers.push(commented("As in Postfix.", &router));
+    }
+
+    fn luser_relay(&mut self, conditions: &str) {
+        let name = "luser_relay";
         // The macros of this parameter are not those of main.cf.
-        let mut to = literal(&self.main.unexpanded_text("luser_relay"));
-        let mydomain = self.main.text("mydomain");
-        let myhostname = self.main.text("myhostname");
-        for (name, value) in [
-            ("user", "{local_part}"),
-            ("local", "{local_part}"),
-            ("domain", "{domain}"),
-            ("recipient", "{address}"),
-            ("mydomain", mydomain.as_str()),
-            ("myhostname", myhostname.as_str()),
-        ] {
-            to = to.replace(&format!("${{{{{name}}}}}"), value).replace(&format!("${name}"), value);
+        let mut to = literal(&self.main.unexpanded_text(name));
+        for (name, value) in LUSER_MACROS {
+            for form in [format!("${{{{{name}}}}}"), format!("$({name})"), format!("${name}")] {
+                to = to.replace(&form, value);
+            }
         }
-        if to.starts_with('@') {
-            to.insert_str(0, "{local_part}");
-        }
-        if to.contains('$') {
-            let what = "luser_relay has a macro without an equivalent";
-            self.report.blocker(
-                &self.main.origin("luser_relay"),
+        // The rest of a longer name, such as `$recipient_delimiter`, follows the placeholder.
+        if to.contains(['$', ',', ' ']) || to.starts_with('@') || to.contains("}_") {
+            let what = "luser_relay is not one address, or has a macro without an equivalent";
+            return self.report.blocker(
+                &self.main.origin(name),
                 what,
                 "Write a `redirect` router for it.",
             );
-        } else if !to.is_empty() {
-            self.router(
-                "luser_relay",
-                &format!("redirect \"luser_relay\"{conditions}{}", property("to", &to)),
-            );
         }
-        self.out
-            .routers
-            .push(format!("fail \"unknown_user\"{conditions} message=\"5.1.1 Unknown user\""));
+        let extension = if to.contains('{') { self.optional_extension() } else { String::new() };
+        let options = extension + &property("to", &to) + &self.skipping_virtual_aliases();
+        self.router(name, &format!("redirect \"{name}\"{conditions}{options}"));
     }
 }

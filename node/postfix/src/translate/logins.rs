@@ -5,12 +5,42 @@ use super::{
     site::{Site, cite},
 };
 use crate::{
-    read::{parameters::Parameters, source},
+    read::{
+        master::{Service, port_number},
+        parameters::Parameters,
+        source,
+    },
     report::Origin,
 };
 
 /// The folders in which systems keep the configuration of Cyrus SASL.
-const CYRUS_FOLDERS: [&str; 3] = ["/etc/postfix/sasl", "/etc/sasl2", "/usr/lib/sasl2"];
+const CYRUS_FOLDERS: [&str; 5] = [
+    "/etc/postfix/sasl",
+    "/etc/sasl2",
+    "/usr/lib/sasl2",
+    "/usr/lib64/sasl2",
+    "/usr/local/lib/sasl2",
+];
+
+/// The files in which Cyrus SASL looks for users unless it is told otherwise.
+const CYRUS_DATABASES: [&str; 4] = [
+    "/etc/sasldb2",
+    "/etc/sasl2/sasldb2",
+    "/usr/local/etc/sasldb2.db",
+    "/var/spool/postfix/etc/sasldb2",
+];
+
+/// The parameters that only a site with users has a reason to set.
+const SIGNS_OF_USERS: [&str; 8] = [
+    "broken_sasl_auth_clients",
+    "cyrus_sasl_config_path",
+    "smtpd_sasl_authenticated_header",
+    "smtpd_sasl_local_domain",
+    "smtpd_sasl_path",
+    "smtpd_sasl_security_options",
+    "smtpd_sasl_tls_security_options",
+    "smtpd_sender_login_maps",
+];
 
 const USUAL_SOCKET: &str = "/run/saslauthd/mux";
 
@@ -29,13 +59,12 @@ impl Site<'_> {
             self.saslauthd(parameters, &path, &origin)
         };
         let Some(statement) = statement else { return };
-        let is_server =
-            |it: &&String| it.contains("\ndovecot_auth ") || it.contains("\nsaslauthd ");
-        match self.out.options.iter().find(is_server) {
+        match &self.login_server {
             None => {
-                self.out.options.push(commented(&cite(parameters, "smtpd_sasl_path"), &statement))
+                self.out.options.push(commented(&cite(parameters, "smtpd_sasl_path"), &statement));
+                self.login_server = Some(statement);
             }
-            Some(first) if first.ends_with(&statement) => {}
+            Some(first) if *first == statement => {}
             Some(_) => {
                 let what = "the services check logins with different servers";
                 self.report.attention(
@@ -47,6 +76,42 @@ impl Site<'_> {
         }
     }
 
+    /// Reports Cyrus SASL without a file `NAME.conf`, which then looks for users in its own database.
+    fn report_unconfigured_cyrus(&self, name: &str, origin: &Origin) {
+        if self.expects_users()
+            || CYRUS_FOLDERS
+                .iter()
+                .any(|folder| self.directory.has(&format!("{folder}/{name}.conf")))
+        {
+            let what =
+                format!("logins are checked by Cyrus SASL, whose {name}.conf cannot be read");
+            let advice = "Nobody can log in. If the file exists, copy it into the folder sasl beside main.cf, and import again. \
+                          If not, put the users of /etc/sasldb2 into the table users/passwd.";
+            return self.report.attention(origin, &what, advice);
+        }
+        let what = format!(
+            "Cyrus SASL is on, but there is no {name}.conf, no sasldb2, and no service or setting for users"
+        );
+        let advice = "Nobody can log in. If the log of Postfix has lines with sasl_username, copy those files, and import again.";
+        self.report.note(origin, &what, advice);
+    }
+
+    /// Whether anything besides `smtpd_sasl_auth_enable` in `main.cf` shows that clients log in.
+    fn expects_users(&self) -> bool {
+        let has_setting = |server: &Parameters<'_>| {
+            SIGNS_OF_USERS.iter().any(|name| server.is_set(name))
+                || server.origin("smtpd_sasl_auth_enable").file != "main.cf"
+                    && server.yes("smtpd_sasl_auth_enable")
+        };
+        let is_submission = |service: &Service| {
+            let port = service.name.rsplit(':').next().and_then(port_number);
+            service.kind == "inet" && matches!(port, Some(465 | 587))
+        };
+        self.smtp_servers().iter().any(has_setting)
+            || self.services.iter().any(is_submission)
+            || CYRUS_DATABASES.iter().any(|path| self.directory.has(path))
+    }
+
     /// Returns the options for saslauthd, if the file `NAME.conf` of Cyrus SASL asks for it.
     fn saslauthd(&self, parameters: Parameters<'_>, name: &str, origin: &Origin) -> Option<String> {
         let own = parameters.text("cyrus_sasl_config_path");
@@ -55,10 +120,7 @@ impl Site<'_> {
         let open =
             |folder: &str| source::open(self.directory, &format!("{folder}/{name}.conf")).ok();
         let Some(file) = folders.find_map(open) else {
-            let what =
-                format!("logins are checked by Cyrus SASL, whose {name}.conf cannot be read");
-            let advice = "Nobody can log in. Copy the file into the folder sasl beside main.cf, and import again.";
-            self.report.attention(origin, &what, advice);
+            self.report_unconfigured_cyrus(name, origin);
             return None;
         };
         let setting = |wanted: &str| {
@@ -83,6 +145,7 @@ impl Site<'_> {
         let what = format!("passwords are checked by saslauthd at {socket}");
         let advice = "Run it there on each node, outside the chroot of Postfix, and let ppswd use its socket.";
         self.report.note(origin, &what, advice);
+        self.report.need(&format!("The server saslauthd at {socket}."));
         let statement = format!("saslauthd {}", quoted(socket));
         if realm.is_empty() {
             return Some(statement);

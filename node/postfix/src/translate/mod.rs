@@ -1,11 +1,14 @@
 //! Writes a policy that decides as Postfix does. Each file translates one group of parameters.
 
+mod accounts;
 mod catalogue;
 mod checks;
 mod content;
 mod content_filter;
 mod directories;
 mod dns_lists;
+mod effects;
+mod layout;
 mod leftovers;
 mod lists;
 mod local;
@@ -14,12 +17,14 @@ mod node_files;
 mod options;
 mod output;
 mod passwords;
+mod pipes;
 mod restrictions;
 mod rewriting;
 mod routers;
 mod services;
 mod session;
 mod site;
+mod spf;
 mod srs;
 mod tables;
 mod tls;
@@ -71,6 +76,7 @@ pub(crate) fn translate(
     site.rewriting();
     site.routers();
     site.services();
+    site.tables_of_keys();
     site.leftovers(&settings);
     Ok(site.out)
 }

@@ -14,6 +14,7 @@ impl Site<'_> {
             return self.new_node_file(parameter, origin, last_name(path), content);
         }
         self.report.note(origin, &format!("{parameter} is read from {path}"), ADVICE);
+        self.report.need(&format!("The file {path}, for {parameter}."));
         path.to_owned()
     }
 
@@ -31,6 +32,7 @@ impl Site<'_> {
         files.insert(name, content);
         let advice = format!("{ADVICE} --node-files chooses the directory.");
         self.report.note(origin, &format!("{parameter} is read from {path}"), &advice);
+        self.report.need(&format!("The file {path}, for {parameter}."));
         path
     }
 }

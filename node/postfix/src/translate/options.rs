@@ -101,10 +101,7 @@ impl Site<'_> {
         }
         let interval = if longest < lifetime { longest } else { shortest };
         steps.push(format!("F,{},{}", duration(lifetime), duration(interval)));
-        let comment = format!(
-            "{}, minimal_backoff_time, maximal_backoff_time",
-            cite(main, "maximal_queue_lifetime")
-        );
+        let comment = format!("{} and the backoff times", cite(main, "maximal_queue_lifetime"));
         self.out.retry.push(commented(&comment, &format!("rule {}", quoted(&steps.join("; ")))));
 
         let comment = "Like Postfix, drop a bounce at once if it fails for good.";

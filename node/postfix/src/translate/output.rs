@@ -4,12 +4,10 @@ use std::collections::BTreeMap;
 
 use ppsw_policy::POLICY;
 
+use super::layout;
 use crate::report::Origin;
 
-const HEAD: &str = "\
-// Imported from Postfix. The comments name the original parameters, and IMPORT.md lists what was not translated.
-// The language is described in docs/reference/policy.md and docs/reference/routing.md.
-";
+const HEAD: &str = "// Imported from Postfix; see IMPORT.md. docs/reference/policy.md and routing.md describe the language.\n";
 
 /// The path of a translated table, and the index of an entry in its source.
 pub(crate) type EntryId = (String, usize);
@@ -65,6 +63,7 @@ pub(crate) struct Output {
     pub(super) options: Vec<String>,
     pub(super) personalities: Vec<String>,
     pub(super) rewriting: Vec<String>,
+    pub(super) table_sets: Vec<String>,
     pub(super) routers: Vec<String>,
     pub(super) retry: Vec<String>,
     pub(crate) node_files: BTreeMap<String, Vec<u8>>,
@@ -105,6 +104,11 @@ impl Output {
         table_name(&path).to_owned()
     }
 
+    /// Whether a text occurs in an ACL for restrictions.
+    pub(super) fn mentions(&self, text: &str) -> bool {
+        self.definitions.iter().any(|one| one.kind == Kind::Acl && one.body.contains(text))
+    }
+
     /// Finds the entry that a line of a translated table came from.
     pub(crate) fn entry_at(&self, place: &Origin) -> Option<EntryId> {
         let (path, lines) = self.tables.get_key_value(&place.file)?;
@@ -132,12 +136,14 @@ impl Output {
             self.statements(&[Kind::Service, Kind::Acl]).join("\n\n"),
             wrapped("rewrite", &self.rewriting),
             self.statements(&[Kind::Rewrite]).join("\n\n"),
-            wrapped("routers", &self.routers),
+            wrapped("routers", &[&self.table_sets[..], &self.routers].concat()),
             wrapped("transports", &self.statements(&[Kind::Smtp, Kind::Lmtp, Kind::Pipe])),
             wrapped("retry", &self.retry),
         ];
         let sections = sections.iter().filter(|section| !section.is_empty());
-        sections.fold(HEAD.to_owned(), |text, section| format!("{text}\n{section}\n"))
+        layout::compact(
+            &sections.fold(HEAD.to_owned(), |text, section| format!("{text}\n{section}\n")),
+        )
     }
 
     fn statements(&self, kinds: &[Kind]) -> Vec<String> {
@@ -153,6 +159,10 @@ impl Output {
 /// Returns the name by which the policy knows a table.
 pub(super) fn table_name(path: &str) -> &str {
     path.strip_prefix("tables/").unwrap_or(path)
+}
+
+pub(super) fn table_path(name: &str) -> String {
+    if name.contains('/') { name.to_owned() } else { format!("tables/{name}") }
 }
 
 pub(super) fn unused(stem: &str, extension: &str, is_taken: impl Fn(&str) -> bool) -> String {

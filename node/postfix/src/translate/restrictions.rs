@@ -1,7 +1,8 @@
 //! Translates lists of restrictions into the rules of an ACL.
 
 use super::{
-    output::{Kind, comment, commented, duration, literal, property, refusal},
+    effects::is_about_absent_certificates,
+    output::{comment, commented, duration, literal, property, refusal},
     routers::search,
     site::{Role, Site, UNFINISHED, cite},
     tables::missing,
@@ -80,6 +81,13 @@ const SERVICE_ANSWERS: [&str; 5] = [
     "reject_unverified_sender",
 ];
 
+/// The restrictions without an equivalent that can only permit mail.
+const UNSUPPORTED_PERMITS: [&str; 3] =
+    ["permit_mx_backup", "permit_tls_clientcerts", "permit_naked_ip_address"];
+
+/// The local parts that name another destination, such as `user%elsewhere.example`.
+const ROUTED: [&str; 3] = ["*%*", "*!*", "*@*"];
+
 const LOGIN_MISMATCHES: [(&str, &str); 4] = [
     ("reject_sender_login_mismatch", "any"),
     ("reject_known_sender_login_mismatch", "known"),
@@ -119,6 +127,7 @@ impl Site<'_> {
     /// Translates restrictions. The rules may end without a decision.
     pub(super) fn rules(&mut self, text: &str, context: Context<'_>) -> Vec<String> {
         let mut rules: Vec<String> = Vec::new();
+        let mut has_relay_control = false;
         let mut rest = words(text).into_iter().peekable();
         while let Some(mut word) = rest.next() {
             if rules.last().is_some_and(|rule| is_final(rule)) {
@@ -134,6 +143,18 @@ impl Site<'_> {
                 rules.push(comment("Trusted clients that do not wait for replies are not logged."));
                 continue;
             }
+            let is_permit = |word: &str| word.to_ascii_lowercase().starts_with("permit");
+            // A class that permits ends its caller too, but a list permits at its end anyway.
+            let is_last = context.name.starts_with("smtpd_") && rest.clone().all(is_permit);
+            if UNSUPPORTED_PERMITS.contains(&word) && is_last {
+                self.without_effect(word, "the list permits the same mail without it", context);
+                continue;
+            }
+            has_relay_control |= !warns && word.ends_with("_unauth_destination");
+            if word == "permit_mx_backup" && has_relay_control {
+                // Only mail for our own domains gets here, and it permits all of that.
+                word = "permit_auth_destination";
+            }
             let (name, argument) = if word.contains(':') {
                 (context.implied.to_owned(), word)
             } else {
@@ -145,6 +166,14 @@ impl Site<'_> {
                 let argument = rest.next_if(|_| takes_one).unwrap_or_default();
                 (name, argument)
             };
+            if is_about_absent_certificates(&name, context.parameters) {
+                self.without_effect(
+                    word,
+                    "no client has a certificate that it could match",
+                    context,
+                );
+                continue;
+            }
             let translated = self
                 .lookup(&name, argument, context)
                 .or_else(|| self.test(&name, argument, context))
@@ -213,7 +242,14 @@ impl Site<'_> {
                     .collect(),
             );
         }
-        (name == "check_policy_service").then(|| vec![self.policy_service(argument, context)])
+        if name != "check_policy_service" {
+            return None;
+        }
+        match self.spf_service(argument) {
+            Some(_) if !context.knows(Step::Mail) => Some(self.too_early(name, context)),
+            Some(service) => Some(vec![self.spf_rule(service)]),
+            None => Some(vec![self.policy_service(argument, context)]),
+        }
     }
 
     /// Translates a restriction that tests the session or the envelope. `None`: it is another one.
@@ -270,11 +306,10 @@ impl Site<'_> {
                 return Some(self.relay_control(parameters.number("relay_domains_reject_code")));
             }
             "defer_unauth_destination" => return Some(self.relay_control(454)),
-            "reject_unlisted_recipient" | "check_recipient_maps" => {
-                format!("require acl=\"{}\"", self.listed_recipient())
-            }
-            "reject_unlisted_sender" => self.listed_sender(),
+            "reject_unlisted_recipient" | "check_recipient_maps" => self.listed_recipient(),
+            "reject_unlisted_sender" => self.listed_sender(parameters),
             "reject_unverified_recipient" | "reject_unverified_sender" => {
+                self.has_callouts = true;
                 let address = name.trim_start_matches("reject_unverified_");
                 let code = parameters.number(&format!("unverified_{address}_reject_code"));
                 // A site sets this to keep the replies of its inner servers to itself.
@@ -294,6 +329,11 @@ impl Site<'_> {
             _ => return None,
         };
         Some(vec![rule])
+    }
+
+    fn without_effect(&self, word: &str, reason: &str, context: Context<'_>) {
+        let what = format!("{}: {word} has no effect, because {reason}", context.name);
+        self.report.note(context.origin, &what, "It was left out.");
     }
 
     fn too_early(&self, name: &str, context: Context<'_>) -> Vec<String> {
@@ -318,8 +358,7 @@ impl Site<'_> {
             "{}: the restriction {word} is unknown, incomplete or without an equivalent",
             context.name
         );
-        if ["permit_mx_backup", "permit_tls_clientcerts", "permit_naked_ip_address"].contains(&word)
-        {
+        if UNSUPPORTED_PERMITS.contains(&word) {
             let advice = "It was left out, so its mail may be refused. Add an `accept` rule with `domains`, `hosts` or `certificate`.";
             self.report.attention(context.origin, &what, advice);
             return comment(&format!("TODO: {word}"));
@@ -441,28 +480,23 @@ impl Site<'_> {
         self.acl(name, comment, &rules)
     }
 
-    fn routed(&mut self) -> String {
-        let comment = "Local parts that name another destination, such as user%elsewhere.example.";
-        self.out.define(Kind::LocalParts, "routed", comment, r#" "*%*" "*!*" "*@*""#)
-    }
-
     /// Returns the conditions for recipients that anybody may send to, if there are any.
-    fn own_destination(&mut self) -> Option<String> {
+    fn own_destination(&self) -> Option<String> {
         let domains = property("domains", self.classes.all.as_ref()?);
-        Some(format!("{domains} local-parts=\"!+{}\"", self.routed()))
+        Some(domains + &property("local-parts", &ROUTED.map(|item| format!("!{item}")).join(" ")))
     }
 
     /// Returns the rules for `reject_unauth_destination`.
-    fn relay_control(&mut self, code: u64) -> Vec<String> {
+    fn relay_control(&self, code: u64) -> Vec<String> {
         let rule = |conditions: &str| refusal(code, "7.1", conditions, "Relay access denied");
         let Some(domains) = self.classes.all.clone() else { return vec![rule("")] };
         vec![
             rule(&format!(" domains=\"!{domains}\"")),
-            rule(&format!(" local-parts=\"+{}\"", self.routed())),
+            rule(&property("local-parts", &ROUTED.join(" "))),
         ]
     }
 
-    /// Returns the name of the ACL that refuses unknown recipients.
+    /// Returns the rule that refuses unknown recipients.
     pub(super) fn listed_recipient(&mut self) -> String {
         let mut rules = Vec::new();
         if !self.canonical_recipients.is_empty() {
@@ -484,20 +518,23 @@ impl Site<'_> {
                 ));
             }
         }
-        rules.extend([r#"require verify="recipient""#.to_owned(), "accept".to_owned()]);
-        self.acl(
-            "listed_recipient",
-            "reject_unlisted_recipient: the routers must know the address.",
-            &rules,
-        )
+        let verify = r#"require verify="recipient""#.to_owned();
+        if rules.is_empty() {
+            return verify;
+        }
+        rules.extend([verify, "accept".to_owned()]);
+        let comment = "reject_unlisted_recipient: the routers must know the address.";
+        format!("require acl=\"{}\"", self.acl("listed_recipient", comment, &rules))
     }
 
-    pub(super) fn listed_sender(&mut self) -> String {
+    pub(super) fn listed_sender(&mut self, server: Parameters<'_>) -> String {
         let by_sender = self.tables_of(self.main, "sender_canonical_maps", Role::Plain);
         let tables = format!("{by_sender} {}", self.canonical_recipients);
         let lookup = Some(tables.trim()).filter(|tables| !tables.is_empty());
         let lookup = lookup.map(|tables| format!("!{}", search("address", tables, "sender")));
-        let conditions = property("lookup", &lookup.unwrap_or_default()) + " verify=\"!sender\"";
+        let conditions = self.unless_from_account(server)
+            + &property("lookup", &lookup.unwrap_or_default())
+            + " verify=\"!sender\"";
         refusal(550, "1.0", &conditions, "Sender address rejected: User unknown")
     }
 }
@@ -527,6 +564,10 @@ fn warning(rule: &str) -> String {
             format!("warn {conditions}log={text}")
         }
         ("require", _) => format!("warn {} log=\"{{reason}}\"", rest.replacen('"', "\"!", 1)),
+        // The rules that refuse must not see the variable of an SPF check.
+        ("warn", _) if rest.contains("{ set ") => {
+            comment("The SPF check only logged its refusals.")
+        }
         ("check", _) => format!("{rule} warn-only=#true"),
         _ => rule.to_owned(),
     }

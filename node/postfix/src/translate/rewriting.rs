@@ -1,6 +1,7 @@
 //! Translates canonical maps, masquerading and generic maps.
 
 use super::{
+    effects::is_about_absent_certificates,
     output::{Kind, block, commented, literal, property, quoted},
     session::Stages,
     site::{Role, Site, cite},
@@ -106,10 +107,7 @@ impl Site<'_> {
             let rule = format!(
                 "warn{condition} {completes} {{ control \"client-rewriting\" rules=\"{name}\"; }}"
             );
-            stages.add(
-                "mail",
-                commented(&format!("{cited}: completes and rewrites the header."), &rule),
-            );
+            stages.add("mail", rule);
         }
     }
 
@@ -166,6 +164,7 @@ impl Site<'_> {
                 "permit_mynetworks" => conditions
                     .extend(self.mynetworks(server).map(|hosts| property("hosts", &hosts))),
                 "permit_sasl_authenticated" => conditions.push(property("authenticated", "*")),
+                name if is_about_absent_certificates(name, server) => {}
                 "permit_tls_all_clientcerts" => conditions.push(property("verify", "certificate")),
                 _ if !word.contains(':') => {
                     let what = format!("{LOCAL_CLIENTS}: {word} has no equivalent");
@@ -209,10 +208,7 @@ impl Site<'_> {
         let mut rules = Vec::new();
         if main.yes("append_at_myorigin") && scope.header.is_some() {
             let domain = if is_remote { main.text(REMOTE_DOMAIN) } else { self.myorigin.clone() };
-            rules.push(commented(
-                &cite(main, "append_at_myorigin"),
-                &format!("qualify {}", quoted(&domain)),
-            ));
+            rules.push(format!("qualify {}", quoted(&domain)));
         }
         for (name, for_remote) in [("mydomain", false), (REMOTE_DOMAIN, true)] {
             let flags =

@@ -6,10 +6,15 @@ use super::{
     transports::Target,
     values::{DISCARDED, WAITING},
 };
-use crate::read::table::{self, Syntax};
 
 /// Postfix asks the DNS only when it delivers, and bounces mail to a host that does not exist.
 const NEXT_HOP_OPTIONS: &str = r#"verify-targets=#false host-find-failed="fail""#;
+
+/// Maximum length of the names of a set of tables that is written on one line.
+const SET_BYTES_MAX: usize = 60;
+
+/// The name of the router for `virtual_alias_maps`.
+pub(super) const VIRTUAL_ALIASES: &str = "virtual_aliases";
 
 /// An address class, or the addresses of no class.
 #[derive(Clone, Copy)]
@@ -37,7 +42,7 @@ impl Site<'_> {
             let options = property("tables", &aliases) + self.keep_suffix("virtual");
             self.router(
                 "virtual_alias_maps",
-                &format!("aliases \"virtual_aliases\"{options} verify-targets=#false"),
+                &format!("aliases \"{VIRTUAL_ALIASES}\"{options} verify-targets=#false"),
             );
         }
         let moved = self.tables_of(main, "relocated_maps", Role::Plain);
@@ -168,37 +173,24 @@ impl Site<'_> {
     /// Adds a router for the addresses of a class to which a table gives another transport.
     pub(super) fn exceptions(&mut self, class: Class<'_>) {
         let main = self.main;
-        let origin = main.origin("transport_maps");
-        let keeps_class = |spec: &String| {
-            let table = table::load(spec, Syntax::Map, &origin, self.directory, self.report);
-            table.is_ok_and(|table| table.entries.iter().any(|entry| self.keeps_class(entry)))
-        };
-        let role = if main.words("transport_maps").iter().any(keeps_class) {
-            Role::Overrides
-        } else {
-            Role::Transports
-        };
-        let by_recipient = self.tables_of(main, "transport_maps", role);
-        let by_sender = self.sender_transports(class);
-        for (suffix, parameter, order, tables, key) in [
-            ("exceptions", "transport_maps", self.transport_order(), by_recipient, "address"),
-            ("senders", "sender_dependent_default_transport_maps", "address", by_sender, "sender"),
-        ] {
-            if !tables.is_empty() {
-                let conditions = format!(
-                    "{}{}",
-                    class.conditions,
-                    property("lookup", &search(order, &tables, key))
-                );
-                let (smtp, options) = (self.plain_smtp(), self.tables_of_next_hops(class));
-                self.next_hop_router(
-                    &format!("{}_{suffix}", class.name),
-                    &conditions,
-                    &(smtp + &options),
-                    &cite(main, parameter),
-                );
-            }
+        let parameters = ["transport_maps", "sender_dependent_default_transport_maps"];
+        let parameters = if class.name == "default" { &parameters[..] } else { &parameters[..1] };
+        let mut cited = Vec::new();
+        for name in parameters.iter().filter(|name| !main.text(name).is_empty()) {
+            cited.push(cite(main, name));
         }
+        let has_routes = !self.tables_of(main, "transport_maps", Role::Transports).is_empty();
+        if !has_routes && self.sender_transports(class).is_empty() {
+            return;
+        }
+        let options = self.plain_smtp() + &self.tables_of_next_hops(class) + " tables-only=#true";
+        // A router that passes leads to the next one, which is local only in that class.
+        let own = self.own_host(class.name == "local");
+        let Class { name, conditions, .. } = class;
+        let statement = format!(
+            "nexthop \"{name}_exceptions\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{own}\""
+        );
+        self.out.routers.push(commented(&cited.join(", "), &statement));
     }
 
     fn next_hop(&mut self, class: Class<'_>, transport: &str, hop: &str) {
@@ -220,57 +212,65 @@ impl Site<'_> {
         }
         options += &property("relayhost", hop);
         options += &self.tables_of_next_hops(class);
-        for name in ["transport_maps", "smtp_tls_policy_maps"] {
-            if !main.text(name).is_empty() {
-                comment += &format!(", {}", cite(main, name));
-            }
-        }
-        self.next_hop_router(class.name, class.conditions, &options, &comment);
-    }
-
-    /// Adds a `nexthop` router, and one for the mail whose best host is the server itself.
-    fn next_hop_router(&mut self, name: &str, conditions: &str, options: &str, comment: &str) {
-        let best = self.main.text("best_mx_transport");
-        let is_local = best.split(':').next() == Some("local");
-        let local = Some(self.main.text("myhostname"))
-            .filter(|host| is_local && self.is_local_domain(host));
-        let own = property(
-            "self",
-            if local.is_some() {
-                "pass"
-            } else if best.is_empty() {
-                "fail"
-            } else {
-                "defer"
-            },
+        let Class { name, conditions, .. } = class;
+        let own = self.own_host(true);
+        let statement = format!(
+            "nexthop \"{name}\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{own}\""
         );
-        let statement =
-            format!("nexthop \"{name}\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS}{own}");
-        self.out.routers.push(commented(comment, &statement));
-        if let Some(host) = local {
-            let to = property("to", &format!("{{local_part}}@{}", literal(&host)));
+        self.out.routers.push(commented(&comment, &statement));
+        if own == "pass" {
+            let to =
+                property("to", &format!("{{local_part}}@{}", literal(&main.text("myhostname"))));
             self.router(
                 "best_mx_transport",
                 &format!("redirect \"{name}_best_mx\"{conditions}{to}"),
             );
-        } else if !best.is_empty() {
-            let advice = "Its mail waits. Use self=\"pass\" and a further router (docs/reference/routing.md).";
-            self.report.attention(
-                &self.main.origin("best_mx_transport"),
-                "best_mx_transport was not translated",
-                advice,
-            );
         }
     }
 
+    /// Returns the option `self`, for the mail whose best host is the server itself. `may_pass`: a
+    /// later router can deliver that mail locally.
+    fn own_host(&self, may_pass: bool) -> &'static str {
+        let best = self.main.text("best_mx_transport");
+        if best.is_empty() {
+            return "fail";
+        }
+        let is_local = best.split(':').next() == Some("local");
+        if may_pass && is_local && self.is_local_domain(&self.main.text("myhostname")) {
+            return "pass";
+        }
+        self.report.attention(
+            &self.main.origin("best_mx_transport"),
+            "best_mx_transport was not translated",
+            "Its mail waits. Use self=\"pass\" and a further router (docs/reference/routing.md).",
+        );
+        "defer"
+    }
+
     fn tables_of_next_hops(&mut self, class: Class<'_>) -> String {
-        let tables = self.tables_of(self.main, "transport_maps", Role::Transports);
-        let order = Some(self.transport_order())
-            .filter(|order| *order != "transport" && !tables.is_empty());
-        property("tables", &tables)
-            + &property("search", order.unwrap_or_default())
-            + &property("sender-transports", &self.sender_transports(class))
-            + &property("tls-tables", &self.tls_tables())
+        let routes = self.tables_of(self.main, "transport_maps", Role::Transports);
+        let levels = self.tls_tables();
+        let mut options = property("tables", &self.table_set("transport_maps", &routes));
+        if !routes.is_empty() && self.matches_subdomains("transport_maps") {
+            options += &property("search", "transport-undotted");
+        }
+        options += &property("sender-transports", &self.sender_transports(class));
+        options + &property("tls-tables", &self.table_set("smtp_tls_policy_maps", &levels))
+    }
+
+    /// Names the tables that the routers of all address classes search, and returns the reference.
+    fn table_set(&mut self, parameter: &str, tables: &str) -> String {
+        if tables.is_empty() || self.classes.all.is_none() {
+            return tables.to_owned();
+        }
+        let names: Vec<_> = tables.split(' ').map(quoted).collect();
+        let separator = if tables.len() > SET_BYTES_MAX { " \\\n    " } else { " " };
+        let statement = format!("table-set \"{parameter}\"{separator}{}", names.join(separator));
+        let statement = commented(&cite(self.main, parameter), &statement);
+        if !self.out.table_sets.contains(&statement) {
+            self.out.table_sets.push(statement);
+        }
+        format!("+{parameter}")
     }
 
     fn sender_transports(&mut self, class: Class<'_>) -> String {
@@ -278,10 +278,6 @@ impl Site<'_> {
             return String::new();
         }
         self.tables_of(self.main, "sender_dependent_default_transport_maps", Role::Transports)
-    }
-
-    fn transport_order(&self) -> &'static str {
-        if self.matches_subdomains("transport_maps") { "transport-undotted" } else { "transport" }
     }
 
     /// Returns the option `transport` for a router whose tables name the real ones.

@@ -1,5 +1,7 @@
 //! Translates the SMTP servers of `master.cf` into personalities and their ACLs.
 
+use std::collections::BTreeSet;
+
 use super::{
     options::size_limit,
     output::{Kind, comment, commented, property, quoted},
@@ -83,6 +85,7 @@ impl<'a> Site<'a> {
     pub(super) fn services(&mut self) {
         let servers = self.servers();
         let translated: Vec<Stages> = servers.iter().map(|server| self.stages(server)).collect();
+        self.needs_of_servers(&servers);
         self.filter_local_mail();
         self.local_milters();
         // Only now is it known whether anything essential is missing.
@@ -110,6 +113,22 @@ impl<'a> Site<'a> {
                 continue;
             }
             self.personality(server, &acl, "", &server.comment);
+        }
+    }
+
+    fn needs_of_servers(&self, servers: &[Server<'_>]) {
+        let ports: BTreeSet<u16> = servers.iter().map(|server| server.port).collect();
+        let ports: Vec<_> = ports.iter().map(u16::to_string).collect();
+        self.report.need(&format!(
+            "A listener in ppswd.toml for each of these ports: {}.",
+            ports.join(", ")
+        ));
+        for server in servers {
+            let mut files = ["cert_file", "eccert_file", "chain_files"].into_iter();
+            if files.any(|file| server.parameters.is_set(&format!("smtpd_tls_{file}"))) {
+                let name = server.parameters.text("myhostname");
+                self.report.need(&format!("A certificate for {name} (docs/guides/tls.md)."));
+            }
         }
     }
 
@@ -273,9 +292,14 @@ impl<'a> Site<'a> {
     fn stages(&mut self, server: &Server<'a>) -> Stages {
         let parameters = server.parameters;
         let mut stages = Stages::default();
-        self.review_versions(parameters, "smtpd");
+        let is_mandatory = parameters.text("smtpd_tls_security_level") == "encrypt"
+            || parameters.yes("smtpd_tls_wrappermode")
+            || parameters.yes("smtpd_enforce_tls");
+        self.review_versions(parameters, "smtpd", is_mandatory);
         self.session_rules(parameters, &mut stages);
         let call = |acl: String| format!("require acl=\"{acl}\"");
+        // Only the verb `check` can ask for a later deferral.
+        let mut may_defer = false;
         if let Some(acl) = server.postscreen.and_then(|postscreen| self.postscreen(postscreen)) {
             stages.add("rcpt", call(acl));
         }
@@ -309,6 +333,7 @@ impl<'a> Site<'a> {
                 implied,
             };
             let rules = self.rules(&self.restriction_list(parameters, &name), context);
+            may_defer |= step != Step::Data && rules.iter().any(|rule| rule.starts_with("check"));
             if let Some(acl) =
                 self.closed_acl(&format!("{subject}_restrictions"), &cite(parameters, &name), rules)
             {
@@ -319,21 +344,24 @@ impl<'a> Site<'a> {
                     stage,
                     commented(
                         &cite(parameters, "smtpd_reject_unlisted_sender"),
-                        &self.listed_sender(),
+                        &self.listed_sender(parameters),
                     ),
                 );
             }
+        }
+        for rule in self.spf_rules.values().flatten() {
+            stages.add("data", rule.clone());
         }
         for rule in self.content_rules(parameters) {
             stages.add("data", rule);
         }
         let skips = parameters.has_word("receive_override_options", "no_unknown_recipient_checks");
         let last = if parameters.yes("smtpd_reject_unlisted_recipient") && !skips {
-            let pending = commented(
-                "A pending defer_if_permit turns this into a deferral.",
-                "accept deferral-pending=#true",
-            );
-            format!("{pending}\n{}", call(self.listed_recipient()))
+            if may_defer {
+                let comment = "A pending defer_if_permit turns this into a deferral.";
+                stages.add("rcpt", commented(comment, "accept deferral-pending=#true"));
+            }
+            self.listed_recipient()
         } else {
             // The service may also empty these, to the same effect.
             parameters.text("local_recipient_maps");

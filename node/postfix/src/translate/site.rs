@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::output::{EntryId, Kind, Output, block};
 use crate::{
     choices::Choices,
-    read::{master::Service, parameters::Parameters, source::Tree},
+    read::{master::Service, parameters::Parameters, source::Tree, table::Table},
     report::{Origin, Report},
 };
 
@@ -25,6 +25,8 @@ pub(crate) struct Corrections {
 pub(crate) enum Relaying {
     #[default]
     AsConfigured,
+    /// The very wide networks of `mynetworks` are left out.
+    Narrowed,
     /// The usual relay restrictions come before those of the configuration.
     Guarded(String),
     /// That did not help, so all mail is deferred.
@@ -43,13 +45,17 @@ pub(super) enum Role {
     VirtualAliases,
     LocalAliases,
     Access,
-    /// The access list of postscreen, and whether its refusals are enforced.
-    Postscreen(bool),
+    /// The access list of a postscreen that does not enforce its refusals.
+    Unenforced,
     HeaderChecks,
     Transports,
-    /// Says `no` where an entry of a transport table leaves the choice to the address class.
-    Overrides,
     TlsPolicy,
+}
+
+impl Role {
+    pub(super) const fn has_only_keys(self) -> bool {
+        matches!(self, Self::Members | Self::Hosts)
+    }
 }
 
 /// Names of the lists with the domains of each address class. An empty class has none.
@@ -80,18 +86,25 @@ pub(super) struct Site<'a> {
     pub(super) transports: BTreeMap<String, String>,
     /// Names of the tables that are translated, by `type:name` and role.
     pub(super) tables: BTreeMap<(String, Role), String>,
+    /// The tables of which only the keys count so far, by their paths in the policy. They are
+    /// written last, because a later parameter may need their values.
+    pub(super) unwritten: BTreeMap<String, (Table, Role)>,
     /// Names of the ACLs of restriction classes. `None` while the class is being translated.
     pub(super) restriction_classes: BTreeMap<String, Option<String>>,
     /// Whether any restriction so far asks a policy service.
     pub(super) has_policy_service: bool,
+    /// Whether any restriction so far asks the next hop about an address.
+    pub(super) has_callouts: bool,
+    /// The rules for the stage `data` that take the place of each SPF service, by its variable.
+    pub(super) spf_rules: BTreeMap<String, Vec<String>>,
+    /// The options for the server that checks passwords.
+    pub(super) login_server: Option<String>,
     /// The tables that rewrite recipients, separated by spaces.
     pub(super) canonical_recipients: String,
-    /// Local parts that aliases lead to, with a line that names each.
-    pub(super) local_targets: BTreeMap<String, Origin>,
-    /// Local parts that have an alias, other than one to themselves.
-    pub(super) alias_keys: BTreeSet<String>,
-    /// The keys of `virtual_alias_maps`, and whether each leads to other addresses.
-    pub(super) virtual_keys: BTreeMap<String, bool>,
+    /// Local parts that aliases lead to, with the kind of the alias and a line that names each.
+    pub(super) local_targets: BTreeMap<(String, Role), Origin>,
+    /// Local parts that have an alias of this kind, other than one to themselves.
+    pub(super) alias_keys: BTreeSet<(String, Role)>,
     /// The reserved domains that aliases lead to.
     pub(super) reserved_domains: BTreeSet<&'static str>,
 }
@@ -122,10 +135,13 @@ impl<'a> Site<'a> {
             tables: BTreeMap::new(),
             restriction_classes: BTreeMap::new(),
             has_policy_service: false,
+            has_callouts: false,
+            spf_rules: BTreeMap::new(),
+            login_server: None,
+            unwritten: BTreeMap::new(),
             canonical_recipients: String::new(),
             local_targets: BTreeMap::new(),
             alias_keys: BTreeSet::new(),
-            virtual_keys: BTreeMap::new(),
             reserved_domains: BTreeSet::new(),
         }
     }
@@ -133,6 +149,19 @@ impl<'a> Site<'a> {
     /// Defines an ACL, unless it exists already, and returns its name.
     pub(super) fn acl(&mut self, name: &str, comment: &str, rules: &[String]) -> String {
         self.out.define(Kind::Acl, name, comment, &block(rules))
+    }
+
+    /// Returns the parameters of each SMTP server.
+    pub(super) fn smtp_servers(&self) -> Vec<Parameters<'a>> {
+        let all: &'a [Service] = self.services;
+        let servers = all.iter().filter(|service| service.program == "smtpd");
+        servers.map(|service| self.main.with(&service.overrides)).collect()
+    }
+
+    /// Whether any local alias has an owner, who gets its bounces.
+    pub(super) fn has_alias_owners(&self) -> bool {
+        let mut keys = self.alias_keys.iter();
+        keys.any(|(key, role)| *role == Role::LocalAliases && key.starts_with("owner-"))
     }
 
     /// Finds a service of `master.cf` that only Postfix itself can reach.

@@ -2,7 +2,7 @@
 
 use super::{
     directories,
-    output::{TableLines, table_name},
+    output::{TableLines, table_name, table_path},
     site::{Role, Site},
 };
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
         cidr,
         parameters::Parameters,
         source::last_name,
-        table::{self, ANYTHING, Entry, Form, Key, NoTable, Syntax, type_and_name},
+        table::{self, ANYTHING, Entry, Form, INDEXED, Key, NoTable, Syntax, Table, type_and_name},
     },
     report::{Origin, Severity},
 };
@@ -55,41 +55,115 @@ impl Site<'_> {
         origin: &Origin,
     ) -> Result<String, NoTable> {
         let (kind, source) = type_and_name(spec);
-        let spec = format!("{kind}:{source}");
+        let is_file = kind != "static" && !source.starts_with('{');
+        let identity = if is_file && INDEXED.contains(&kind) {
+            format!("hash:{}", self.directory.normalized(source))
+        } else {
+            format!("{kind}:{source}")
+        };
         // A table of aliases also serves as the list of its keys.
         let shared = [Role::VirtualAliases, Role::LocalAliases];
         let roles = shared.into_iter().filter(|_| role == Role::Members).chain([role]);
-        if let Some(name) = roles.filter_map(|role| self.tables.get(&(spec.clone(), role))).next() {
-            return Ok(name.clone());
+        for role in roles {
+            if let Some(name) = self.tables.get(&(identity.clone(), role)) {
+                return Ok(name.clone());
+            }
         }
         if directories::TYPES.contains(&kind) {
             let name = self.directory_table(kind, source, role, origin)?;
-            self.tables.insert((spec, role), name.clone());
+            self.tables.insert((identity, role), name.clone());
             return Ok(name);
         }
         let syntax = if role == Role::LocalAliases { Syntax::Aliases } else { Syntax::Map };
-        let table = table::load(&spec, syntax, origin, self.directory, self.report)?;
-        let is_file = kind != "static" && !source.starts_with('{');
-        let stem = if is_file { stem(last_name(source)) } else { parameter };
-        let stem =
-            if role == Role::Overrides { format!("{stem}_overrides") } else { stem.to_owned() };
-        let path = match table.form {
-            Form::Indexed | Form::Networks => self.out.new_table("tables", &stem, ""),
-            Form::Posix => self.out.new_table("patterns", &stem, ".regexp"),
-            Form::Pcre => self.out.new_table("patterns", &stem, ".pcre"),
+        let table = table::load(spec, syntax, origin, self.directory, self.report)?;
+        let mut others = Vec::new();
+        for ((other, other_role), name) in &self.tables {
+            if is_file && *other == identity {
+                others.push((table_path(name), *other_role));
+            }
+        }
+        let (path, is_new) = match self.shared_file(&table, role, &others) {
+            Some(path) => (path, false),
+            None if is_file => (self.new_file(table.form, stem(last_name(source))), true),
+            None => (self.new_file(table.form, parameter), true),
         };
         let name = table_name(&path).to_owned();
-        self.tables.insert((spec.clone(), role), name.clone());
+        self.tables.insert((identity, role), name.clone());
+        let lines = self.out.tables.entry(path.clone()).or_default();
+        match lines.first_mut() {
+            Some((head, _)) => head.push_str(&format!(", also for {parameter}")),
+            None if is_file => lines.push((format!("# {parameter}: {kind}:{source}"), None)),
+            None => lines.push((format!("# {parameter}: {kind}"), None)),
+        }
+        if is_new && let Some((first, _)) = others.first() {
+            let what = format!(
+                "{parameter} reads {source} in another way, so it became both {first} and {path}"
+            );
+            self.report.note(origin, &what, "Make each later change in both files.");
+        }
+        if role.has_only_keys() {
+            if is_new {
+                self.unwritten.insert(path, (table, role));
+            }
+        } else if is_new || self.unwritten.remove(&path).is_some() {
+            self.write(&path, &table, role);
+        }
+        Ok(name)
+    }
+
+    /// Finds an earlier translation of the same source that can also serve in this role.
+    fn shared_file(
+        &mut self,
+        table: &Table,
+        role: Role,
+        others: &[(String, Role)],
+    ) -> Option<String> {
+        for (path, other) in others {
+            let reads_keys_alike = !has_ambiguous_keys(table)
+                || [role, *other].iter().all(|role| !matches!(role, Role::Access | Role::Hosts));
+            if reads_keys_alike && (role.has_only_keys() || self.unwritten.contains_key(path)) {
+                return Some(path.clone());
+            }
+            // The values of an access table may name the table itself, which must exist by then.
+            if !role.has_only_keys() && !matches!(role, Role::Access | Role::Unenforced) {
+                let lines = self.lines(path, table, role);
+                if self.out.tables.get(path).and_then(|old| old.get(1..)) == Some(&lines) {
+                    return Some(path.clone());
+                }
+            }
+        }
+        None
+    }
+
+    fn new_file(&mut self, form: Form, stem: &str) -> String {
+        match form {
+            Form::Indexed | Form::Networks => self.out.new_table("tables", stem, ""),
+            Form::Posix => self.out.new_table("patterns", stem, ".regexp"),
+            Form::Pcre => self.out.new_table("patterns", stem, ".pcre"),
+        }
+    }
+
+    /// Writes the tables whose values no parameter has asked for.
+    pub(super) fn tables_of_keys(&mut self) {
+        for (path, (table, role)) in std::mem::take(&mut self.unwritten) {
+            self.write(&path, &table, role);
+        }
+    }
+
+    fn write(&mut self, path: &str, table: &Table, role: Role) {
+        let lines = self.lines(path, table, role);
+        self.out.tables.entry(path.to_owned()).or_default().extend(lines);
+    }
+
+    fn lines(&mut self, path: &str, table: &Table, role: Role) -> TableLines {
         let mut rows = Vec::new();
         for (index, entry) in table.entries.iter().enumerate() {
-            let refusals = self.corrections.refused.get(&(path.clone(), index));
+            let refusals = self.corrections.refused.get(&(path.to_owned(), index));
             let translated =
                 self.rows(entry, table.form, role, refusals.map_or(&[], Vec::as_slice));
             rows.extend(translated.into_iter().map(|row| (row, index)));
         }
-        let head = format!("# {parameter}: {}", if is_file { &spec } else { kind });
-        self.out.tables.insert(path, aligned(head, &rows));
-        Ok(name)
+        aligned(&rows)
     }
 
     /// Translates an entry. The first time that the policy's check refuses it, its value is replaced
@@ -140,7 +214,7 @@ impl Site<'_> {
             }
             _ if !is_pattern
                 && role != Role::TlsPolicy
-                && (refusals.len() > 1 || matches!(role, Role::Members | Role::Hosts)) =>
+                && (refusals.len() > 1 || role.has_only_keys()) =>
             {
                 (Severity::Note, "No lookup finds this key, so the line is now a comment.")
             }
@@ -161,6 +235,13 @@ impl Site<'_> {
             cidr::abbreviated(key).filter(|net| net.prefix_len() < net.max_prefix_len());
         if is_network || role == Role::Hosts && abbreviated.is_some() {
             let what = format!("Postfix never finds the network {key} in this kind of table");
+            let advice = "The line is now a comment. Remove the # if you want it to take effect.";
+            self.report.note(&entry.origin, &what, advice);
+            return None;
+        }
+        if role == Role::LocalAliases && key.contains('@') {
+            let what =
+                format!("Postfix never finds {key}, because it looks up only the local part");
             let advice = "The line is now a comment. Remove the # if you want it to take effect.";
             self.report.note(&entry.origin, &what, advice);
             return None;
@@ -222,12 +303,21 @@ fn stem(name: &str) -> &str {
     types.iter().find_map(|extension| name.strip_suffix(extension)).unwrap_or(name)
 }
 
-fn aligned(head: String, rows: &[(Row, usize)]) -> TableLines {
+/// Whether a table has keys such as `.example.org` or `10.1`, whose meaning depends on its role.
+fn has_ambiguous_keys(table: &Table) -> bool {
+    table.entries.iter().any(|entry| match &entry.key {
+        Key::Text(key) if key.parse::<std::net::IpAddr>().is_ok() => false,
+        Key::Text(key) => key.starts_with('.') || cidr::abbreviated(key).is_some(),
+        _ => false,
+    })
+}
+
+fn aligned(rows: &[(Row, usize)]) -> TableLines {
     let widths = rows.iter().filter(|((_, value), _)| !value.is_empty());
     let widths = widths.map(|((key, _), _)| key.chars().count());
     let width = widths.filter(|width| *width <= KEY_WIDTH_MAX).max().unwrap_or(0);
     let line = |((key, value), index): &(Row, usize)| {
         (format!("{key:width$}  {value}").trim_end().to_owned(), Some(*index))
     };
-    std::iter::once((head, None)).chain(rows.iter().map(line)).collect()
+    rows.iter().map(line).collect()
 }

@@ -76,7 +76,12 @@ impl Site<'_> {
         if written == "dane" {
             self.review_dane(&self.main.text("relayhost"), &origin);
         }
-        self.review_versions(parameters, protocol);
+        let has_tables = !parameters.text(&name("tls_policy_maps")).is_empty();
+        self.review_versions(
+            parameters,
+            protocol,
+            has_tables || !matches!(&*written, "none" | "may"),
+        );
         self.review_tls_tables(parameters, protocol);
         if level != "never" {
             options.push(self.client_certificate(parameters, protocol));
@@ -175,9 +180,16 @@ impl Site<'_> {
         options
     }
 
-    /// Reports a client or a server that demands more than TLS 1.2.
-    pub(super) fn review_versions(&self, parameters: Parameters<'_>, program: &str) {
-        for name in ["protocols", "mandatory_protocols"].map(|end| format!("{program}_tls_{end}")) {
+    /// Reports a client or a server that demands more than TLS 1.2. `is_mandatory`: it demands TLS
+    /// for some of its mail.
+    pub(super) fn review_versions(
+        &self,
+        parameters: Parameters<'_>,
+        program: &str,
+        is_mandatory: bool,
+    ) {
+        for end in ["protocols"].into_iter().chain(is_mandatory.then_some("mandatory_protocols")) {
+            let name = format!("{program}_tls_{end}");
             self.review_version_list(&name, &parameters.text(&name), &parameters.origin(&name));
         }
     }

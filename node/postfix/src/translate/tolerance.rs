@@ -75,8 +75,7 @@ impl Site<'_> {
         if !takes_plaintext(server) || !is_concerned(&server) {
             return;
         }
-        let services = self.services.iter().filter(|service| service.program == "smtpd");
-        let servers = services.map(|service| self.main.with(&service.overrides));
+        let servers = self.smtp_servers().into_iter();
         let is_unanimous = servers.filter(is_concerned).all(takes_plaintext);
         let mut what = "ppswitch offers AUTH only over TLS".to_owned();
         if is_unanimous && let Some(hosts) = self.mynetworks(self.main) {

@@ -3,7 +3,7 @@
 use ppsw_mail::AddrSpec;
 
 use super::{
-    output::{Kind, commented, duration, literal, property},
+    output::{Kind, commented, duration, property},
     site::{Site, UNFINISHED, cite},
 };
 use crate::{
@@ -16,17 +16,6 @@ use crate::{
 
 /// Maximum number of recipients of a transaction.
 const RECIPIENTS_MAX: u64 = 100;
-
-/// The macros of pipe(8), with their placeholders.
-const MACROS: [(&str, &str); 7] = [
-    ("recipient", "{address}"),
-    ("original_recipient", "{address}"),
-    ("sender", "{sender}"),
-    ("mailbox", "{local_part}"),
-    ("user", "{local_part}"),
-    ("domain", "{domain}"),
-    ("nexthop", "{domain}"),
-];
 
 /// The meaning of `transport:nexthop`.
 #[derive(Debug, PartialEq, Eq)]
@@ -178,8 +167,8 @@ impl<'a> Site<'a> {
                 Some(self.main.number(limit)).filter(|limit| (1..RECIPIENTS_MAX).contains(limit));
             options.extend(limit.map(|limit| format!(" max-recipients={limit}")));
         }
-        let comment =
-            service.filter(|_| self.has_master_cf).map(|service| service.origin.to_string());
+        let special = service.filter(|service| !service.overrides.0.is_empty());
+        let comment = special.map(|service| service.origin.to_string());
         options.push(property("socket", socket));
         let wanted = if socket.is_empty() { name.to_owned() } else { format!("{name}_socket") };
         let defined =
@@ -207,45 +196,5 @@ impl<'a> Site<'a> {
         let cited: Vec<_> = limit.iter().chain(&delay).map(|name| cite(main, name)).collect();
         let statement = format!("destination \"{transport}\" transports=\"{transport}\" {options}");
         self.out.options.push(commented(&cited.join(", "), &statement));
-    }
-
-    fn pipe(&mut self, service: &Service, hop: &str) -> Target {
-        let arguments = &service.arguments;
-        let start = arguments.iter().position(|word| word.starts_with("argv="));
-        let (attributes, command) = arguments.split_at(start.unwrap_or(arguments.len()));
-        let word = |word: &String| {
-            let mut text = literal(word.strip_prefix("argv=").unwrap_or(word));
-            for (name, placeholder) in MACROS {
-                let hop = literal(hop);
-                let value = if name == "nexthop" && !hop.is_empty() { &hop } else { placeholder };
-                for form in [format!("${{{{{name}}}}}"), format!("$({name})"), format!("${name}")] {
-                    text = text.replace(&form, value);
-                }
-            }
-            if text.contains([' ', '\'']) { format!("\"{text}\"") } else { text }
-        };
-        let command = command.iter().map(word).collect::<Vec<_>>().join(" ");
-        if !command.starts_with('/') || command.contains('$') {
-            let what = format!(
-                "the command of {} has no full path, or a macro without an equivalent",
-                service.name
-            );
-            let advice =
-                "Its mail waits. Write a pipe transport for it (docs/reference/routing.md).";
-            self.report.attention(&service.origin, &what, advice);
-            return Target::unfinished();
-        }
-        let what = format!(
-            "the transport {} runs a program, without the header fields that its flags add",
-            service.name
-        );
-        let advice = "Install it on each node, or name one node with `via`. {local_part} includes the extension.";
-        self.report.attention(&service.origin, &what, advice);
-        self.main.text(&format!("{}_destination_recipient_limit", service.name));
-        let user = attributes.iter().find_map(|word| word.strip_prefix("user=")?.split(':').next());
-        let options = property("command", &command) + &property("user", user.unwrap_or_default());
-        let name =
-            self.out.define(Kind::Pipe, &service.name, &service.origin.to_string(), &options);
-        Target::Transport(name, String::new())
     }
 }

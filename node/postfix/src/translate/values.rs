@@ -49,14 +49,10 @@ impl Site<'_> {
             Role::Plain => entry.value.clone(),
             Role::VirtualAliases | Role::LocalAliases => self.aliases(entry, role),
             Role::Access => self.action(entry),
-            Role::Postscreen(enforced) => match entry.value.to_ascii_lowercase().as_str() {
-                "reject" if enforced => "550 5.3.2 Service currently unavailable".to_owned(),
-                "reject" => "DUNNO".to_owned(),
-                _ => self.action(entry),
-            },
+            Role::Unenforced if entry.value.eq_ignore_ascii_case("reject") => "DUNNO".to_owned(),
+            Role::Unenforced => self.action(entry),
             Role::HeaderChecks => entry.value.clone(),
             Role::Transports => self.route(entry),
-            Role::Overrides => if self.keeps_class(entry) { "no" } else { "yes" }.to_owned(),
             Role::TlsPolicy => self.tls_policy(entry),
         };
         // In a map, the first colon would count as the separator.
@@ -66,12 +62,12 @@ impl Site<'_> {
     /// Returns the value that keeps mail from getting past an entry that is not understood.
     pub(super) fn substitute(&mut self, role: Role) -> Option<String> {
         match role {
-            Role::Access | Role::Postscreen(_) => Some(format!("451 {UNFINISHED}")),
+            Role::Access | Role::Unenforced => Some(format!("451 {UNFINISHED}")),
             Role::HeaderChecks => Some("HOLD The action of this check was not imported".to_owned()),
             Role::VirtualAliases | Role::LocalAliases => Some(self.reserved(WAITING)),
             Role::Transports => Some(format!("retry:{UNFINISHED}")),
             Role::TlsPolicy => Some(format!("verify match={NO_NAME}")),
-            Role::Members | Role::Hosts | Role::Plain | Role::Overrides => None,
+            Role::Members | Role::Hosts | Role::Plain => None,
         }
     }
 
@@ -128,55 +124,31 @@ impl Site<'_> {
                     self.report.attention(&origin, &what, advice);
                     targets.push(self.reserved(WAITING));
                 } else {
-                    if is_local {
-                        self.compare_with_virtual(item, &origin);
-                    }
                     // A line without `@` in its key may only declare a virtual alias domain.
                     let is_declaration = !is_local && key.contains('.') && !key.contains('@');
-                    targets.push(self.target(item, (!is_declaration).then_some(&origin)));
+                    targets.push(self.target(item, role, (!is_declaration).then_some(&origin)));
                 }
             }
         }
         let (local, domain) = AddrSpec::new(key).parts_or("");
         let is_own =
             |target: &String| [local, key].iter().any(|own| target.eq_ignore_ascii_case(own));
-        if !is_local {
-            self.virtual_keys.entry(key.to_owned()).or_insert_with(|| !targets.iter().all(is_own));
-        }
         if (domain.is_empty() || self.is_local_domain(domain)) && !targets.iter().any(is_own) {
-            self.alias_keys.insert(local.to_owned());
+            self.alias_keys.insert((local.to_owned(), role));
         }
         targets.join(", ")
     }
 
-    /// Reports a target of a local alias that has a virtual alias. Postfix delivers a local target at
-    /// once, while a policy routes it from the start.
-    fn compare_with_virtual(&self, target: &str, origin: &Origin) {
-        let target = target.trim_start_matches('\\').to_lowercase();
-        let (local, domain) = AddrSpec::new(&target).parts_or(&self.myorigin);
-        let delimiters = self.main.text("recipient_delimiter");
-        let name = local.split(|c| delimiters.contains(c)).next().unwrap_or(local);
-        let whole = |local: &str| format!("{local}@{domain}");
-        let keys = [whole(local), whole(name), local.to_owned(), name.to_owned(), whole("")];
-        let found = keys.iter().find_map(|key| self.virtual_keys.get(key));
-        if self.is_local_domain(domain) && found == Some(&true) {
-            let what = format!(
-                "the target {target} has a virtual alias, which Postfix does not apply here"
-            );
-            let advice =
-                "It applies now. Check that this is right, or name the final addresses instead.";
-            self.report.attention(origin, &what, advice);
-        }
-    }
-
     /// Completes a target of an alias, and remembers it if it is local.
-    fn target(&mut self, item: &str, origin: Option<&Origin>) -> String {
+    fn target(&mut self, item: &str, role: Role, origin: Option<&Origin>) -> String {
         let address = item.trim_start_matches('\\');
         let myorigin = self.myorigin.clone();
         let (local, domain) = AddrSpec::new(address).parts_or(&myorigin);
         let is_fixed = !local.is_empty() && !address.contains('$');
         if let Some(origin) = origin.filter(|_| is_fixed && self.is_local_domain(domain)) {
-            self.local_targets.entry(local.to_lowercase()).or_insert_with(|| origin.clone());
+            self.local_targets
+                .entry((local.to_lowercase(), role))
+                .or_insert_with(|| origin.clone());
         }
         let is_short = address.contains('@') && !domain.contains(['.', '[', '$', '>']);
         if is_short && self.main.yes("append_dot_mydomain") {

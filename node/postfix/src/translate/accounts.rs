@@ -1,0 +1,122 @@
+//! Deals with the Unix accounts of the machine, which the configuration of Postfix does not list.
+
+use std::collections::BTreeSet;
+
+use super::{
+    output::property,
+    site::{Role, Site},
+};
+use crate::{
+    read::{parameters::Parameters, table::type_and_name},
+    report::Origin,
+};
+
+/// Local parts that Postfix accepts although no table lists them.
+pub(super) const ALWAYS_LISTED: [&str; 3] = ["postmaster", "mailer-daemon", "double-bounce"];
+
+/// What the local delivery agent does with the mail of Unix accounts.
+#[derive(Clone, Copy)]
+pub(super) struct Mailboxes {
+    /// It writes their mail to mailboxes.
+    pub(super) exist: bool,
+    /// It passes on the mail for users who have no account.
+    pub(super) have_fallback: bool,
+    /// `local_recipient_maps` has a table of users.
+    pub(super) are_listed: bool,
+}
+
+impl Site<'_> {
+    pub(super) fn lists_accounts(&self) -> bool {
+        self.main.words("local_recipient_maps").iter().any(|spec| type_and_name(spec).0 == "unix")
+    }
+
+    /// Reports that Unix accounts are not known, and writes a table for them if a router needs it. It
+    /// begins with the names that aliases lead to.
+    pub(super) fn accounts(&mut self, mailboxes: Mailboxes) -> Option<String> {
+        let names = self.accounts_behind_aliases(mailboxes);
+        let is_unknown = !self.choices.no_local_mailboxes;
+        let origin = self.main.origin("local_recipient_maps");
+        let accepts_all = self.main.text("local_recipient_maps").is_empty();
+        if is_unknown && self.lists_accounts() {
+            let what = "local_recipient_maps accepts mail for the Unix accounts of the machine, which are not known";
+            let advice = "If none of them receives mail, import again with --no-local-mailboxes. Otherwise, add them to tables/accounts, and route their mail to an LMTP server.";
+            self.report.attention(&origin, what, advice);
+        } else if is_unknown && mailboxes.exist && (accepts_all || mailboxes.are_listed) {
+            let what = "mail for mydestination that has no alias went to Unix accounts, which are not known";
+            let advice = "They now count as unknown users. Give each account that receives mail an alias, and import again with --no-local-mailboxes.";
+            self.report.attention(&origin, what, advice);
+        }
+        let is_needed = if names.is_empty() {
+            is_unknown && self.lists_accounts()
+        } else {
+            mailboxes.exist || self.lists_accounts()
+        };
+        let mut lines = vec!["# The Unix accounts that receive mail.".to_owned()];
+        lines.extend(names.iter().map(|name| format!("{name}  OK")));
+        is_needed.then(|| self.out.own_table("accounts", lines))
+    }
+
+    /// Returns the local targets of aliases that can only be accounts, and reports their mailboxes.
+    fn accounts_behind_aliases(&self, mailboxes: Mailboxes) -> BTreeSet<String> {
+        let mut names = BTreeSet::new();
+        if mailboxes.exist && mailboxes.have_fallback {
+            return names;
+        }
+        let delimiters = self.main.text("recipient_delimiter");
+        for ((target, role), origin) in &self.local_targets {
+            let name = target.split(|c| delimiters.contains(c)).next().unwrap_or(target);
+            // The target of a local alias has no virtual aliases, but that of a virtual alias has both kinds.
+            let has_alias = |key: &str| {
+                let mut kinds = [*role, Role::LocalAliases].into_iter();
+                kinds.any(|kind| self.alias_keys.contains(&(key.to_owned(), kind)))
+            };
+            if has_alias(target) || has_alias(name) || ALWAYS_LISTED.contains(&target.as_str()) {
+                continue;
+            }
+            let is_stock = name == "root" && *role == Role::LocalAliases;
+            if is_stock && mailboxes.exist && self.choices.no_local_mailboxes {
+                self.report_root(origin);
+            } else if names.insert(name.to_owned()) && mailboxes.exist {
+                let what = format!(
+                    "an alias leads to the Unix account {name}, and ppswitch does not write to mailboxes"
+                );
+                let advice = "Its mail waits. Give it an alias, or set mailbox_transport to an LMTP server, and import again.";
+                self.report.attention(origin, &what, advice);
+            }
+        }
+        names
+    }
+
+    /// Every new installation has aliases that lead to root, whether or not anybody reads that mailbox.
+    fn report_root(&self, origin: &Origin) {
+        let what =
+            "an alias leads to root, which has no alias and, by --no-local-mailboxes, no mailbox";
+        self.report.note(origin, what, "Its mail bounces until you give root an alias.");
+        self.report.need(
+            "An alias for root in the policy, without which mail for root and its aliases bounces.",
+        );
+    }
+
+    /// Returns the condition that is false if the sender may be a Unix account, which Postfix counts as
+    /// listed. Only own clients have a reason to use such a sender.
+    pub(super) fn unless_from_account(&mut self, server: Parameters<'_>) -> String {
+        let Some(domains) = self.classes.local.clone().filter(|_| self.lists_accounts()) else {
+            return String::new();
+        };
+        let what =
+            "the check of senders accepted the Unix accounts of the machine, which are not known";
+        let advice = "mynetworks and users may now use any sender in mydestination, and other clients only the listed ones.";
+        self.report.note(&self.main.origin("local_recipient_maps"), what, advice);
+        let mut rules = vec![format!("require{}", property("sender-domains", &domains))];
+        rules.extend(
+            self.mynetworks(server).map(|hosts| format!("accept{}", property("hosts", &hosts))),
+        );
+        rules.push(r#"accept authenticated="*""#.to_owned());
+        let acl = self.acl(
+            "unix_sender",
+            "Programs send under the names of their Unix accounts.",
+            &rules,
+        );
+        property("acl", &format!("!{acl}"))
+    }
+}

@@ -1,0 +1,162 @@
+//! Finds out whether a parameter without an equivalent can take effect in this configuration.
+
+use super::site::Site;
+use crate::read::{
+    cidr,
+    parameters::{Parameters, default_of},
+    table::{self, Key, Syntax},
+};
+
+/// Whether a restriction tests client certificates, although none can match.
+pub(super) fn is_about_absent_certificates(restriction: &str, server: Parameters<'_>) -> bool {
+    let asks = || server.yes("smtpd_tls_ask_ccert") || server.yes("smtpd_tls_req_ccert");
+    match restriction {
+        "permit_tls_clientcerts" => !asks() || server.text("relay_clientcerts").is_empty(),
+        "permit_tls_all_clientcerts" | "check_ccert_access" => !asks(),
+        _ => false,
+    }
+}
+
+impl Site<'_> {
+    /// Returns the reason why Postfix does the same without a parameter, if that is certain.
+    pub(super) fn lack_of_effect(
+        &self,
+        name: &str,
+        parameters: Parameters<'_>,
+    ) -> Option<&'static str> {
+        let begins = |starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
+        let (has_effect, reason) = match name {
+            _ if begins(&["address_verify_", "unverified_"]) => {
+                (self.has_callouts, "no restriction verifies addresses")
+            }
+            _ if begins(&["postscreen_"]) => (self.runs("postscreen"), "postscreen does not run"),
+            _ if begins(&["qmqpd_"]) => (self.runs("qmqpd"), "qmqpd does not run"),
+            _ if begins(&["tlsproxy_"]) => (self.runs("tlsproxy"), "tlsproxy does not run"),
+            _ if begins(&["smtpd_sasl_"]) => {
+                (self.is_on_anywhere("smtpd_sasl_auth_enable"), "no service offers logins")
+            }
+            _ if begins(&["smtp_sasl_", "send_cyrus_sasl_", "smtp_send_dummy_mail_auth"]) => {
+                (self.is_on_anywhere("smtp_sasl_auth_enable"), "Postfix logs in nowhere")
+            }
+            "disable_dns_lookups"
+            | "smtp_dns_support_level"
+            | "ignore_mx_lookup_error"
+            | "smtp_defer_if_no_mx_address_found" => {
+                (self.may_use_mx_records(), "all mail goes to a relay host without an MX lookup")
+            }
+            "smtp_bind_address" | "lmtp_bind_address" => {
+                let is_used = parameters.text("inet_protocols") != "ipv6";
+                (is_used && parameters.text(name) != "0.0.0.0", "it restricts no connection")
+            }
+            "smtp_bind_address6" | "lmtp_bind_address6" => {
+                let is_used = parameters.text("inet_protocols") != "ipv4";
+                (
+                    is_used && !matches!(&*parameters.text(name), "::" | "[::]"),
+                    "it restricts no connection",
+                )
+            }
+            "mailbox_transport_maps"
+            | "fallback_transport_maps"
+            | "local_delivery_status_filter" => {
+                (self.classes.local.is_some(), "mydestination is empty")
+            }
+            "expand_owner_alias" | "reset_owner_alias" => {
+                (self.has_alias_owners(), "no alias has an owner")
+            }
+            "milter_macro_defaults" => (
+                self.has_any(&["smtpd_milters", "non_smtpd_milters", "smtpd_milter_maps"]),
+                "there are no milters",
+            ),
+            "internal_mail_filter_classes" => {
+                let checks = [
+                    "non_smtpd_milters",
+                    "header_checks",
+                    "mime_header_checks",
+                    "nested_header_checks",
+                    "body_checks",
+                ];
+                (self.has_any(&checks), "nothing checks the content of local mail")
+            }
+            "default_filter_nexthop" => {
+                (self.has_any(&["content_filter"]), "there is no content filter")
+            }
+            "smtpd_peername_lookup" => {
+                (self.may_use_client_names(), "nothing tests the names of clients")
+            }
+            "unknown_address_tempfail_action"
+            | "unknown_helo_hostname_tempfail_action"
+            | "reject_tempfail_action" => (
+                self.has_callouts
+                    || self.out.mentions("reject_unknown_")
+                    || self.out.mentions("-access="),
+                "no restriction looks up a name",
+            ),
+            _ => (!self.names_empty_tables(name, parameters), "its tables are empty"),
+        };
+        (!has_effect).then_some(reason)
+    }
+
+    /// Whether a parameter that is empty by default names only tables without entries.
+    fn names_empty_tables(&self, name: &str, parameters: Parameters<'_>) -> bool {
+        let takes_tables = ["_maps", "_checks", "_filter"].iter().any(|end| name.ends_with(end));
+        if !takes_tables || default_of(name) != Some("") {
+            return false;
+        }
+        let origin = parameters.origin(name);
+        parameters.words(name).iter().all(|spec| {
+            let table = table::load(spec, Syntax::Map, &origin, self.directory, self.report);
+            table.is_ok_and(|table| table.entries.iter().all(|entry| entry.key == Key::Comment))
+        })
+    }
+
+    fn runs(&self, program: &str) -> bool {
+        self.services.iter().any(|service| service.program == program)
+    }
+
+    /// Returns the values that a parameter has in `main.cf` and in each service.
+    fn values(&self, name: &str) -> Vec<String> {
+        let mut values = vec![self.main.text(name)];
+        for service in self.services {
+            values.push(self.main.with(&service.overrides).text(name));
+        }
+        values
+    }
+
+    fn is_on_anywhere(&self, name: &str) -> bool {
+        self.values(name).iter().any(|value| !value.eq_ignore_ascii_case("no"))
+    }
+
+    fn has_any(&self, names: &[&str]) -> bool {
+        names.iter().flat_map(|name| self.values(name)).any(|value| !value.is_empty())
+    }
+
+    fn may_use_mx_records(&self) -> bool {
+        let hops = self.main.words("relayhost");
+        let tables = [
+            "transport_maps",
+            "sender_dependent_relayhost_maps",
+            "sender_dependent_default_transport_maps",
+        ];
+        let others =
+            ["default_transport", "relay_transport", "virtual_transport", "local_transport"];
+        hops.is_empty()
+            || hops.iter().any(|hop| !hop.starts_with('['))
+            || self.has_any(&tables)
+            || self.has_any(&["mailbox_transport", "fallback_transport", "content_filter"])
+            || others.iter().any(|name| {
+                self.main.is_set(name)
+                    && !matches!(&*self.main.text(name), "smtp" | "relay" | "error")
+            })
+    }
+
+    fn may_use_client_names(&self) -> bool {
+        let uses = ["client-access", "_client", "client_name", "reverse_name", "policy-service"];
+        let has_names = |list: &String| {
+            let mut items = list.split([' ', '\t', ',']).filter(|item| !item.is_empty());
+            items.any(|item| cidr::network(item.trim_start_matches('!')).is_none())
+        };
+        uses.iter().any(|word| self.out.mentions(word))
+            || self.has_any(&["smtpd_milters"])
+            || self.main.is_set("mynetworks") && self.values("mynetworks").iter().any(has_names)
+    }
+}

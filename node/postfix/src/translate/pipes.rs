@@ -1,0 +1,88 @@
+//! Translates the delivery agents that run a program.
+
+use super::{
+    output::{Kind, literal, property},
+    site::Site,
+    transports::Target,
+};
+use crate::read::master::Service;
+
+/// The macros of pipe(8), with their placeholders.
+const MACROS: [(&str, &str); 7] = [
+    ("recipient", "{address}"),
+    ("original_recipient", "{address}"),
+    ("sender", "{sender}"),
+    ("mailbox", "{local_part}"),
+    ("user", "{local_part}"),
+    ("domain", "{domain}"),
+    ("nexthop", "{domain}"),
+];
+
+/// The exit codes after which Postfix tries again: `EX_OSERR` and `EX_TEMPFAIL`.
+const TEMPORARY_ERRORS: &str = "71 75";
+
+/// Whether a program gets the same message and the same arguments as from Postfix.
+fn is_exact(attributes: &[String], command: &[String]) -> bool {
+    let is_plain = |word: &String| word.starts_with("user=") || word == "flags=";
+    let has_macro =
+        |word: &String| word.contains('$') && word != "${recipient}" && word != "$recipient";
+    attributes.iter().all(is_plain) && !command.iter().any(has_macro)
+}
+
+impl Site<'_> {
+    pub(super) fn pipe(&mut self, service: &Service, hop: &str) -> Target {
+        let arguments = &service.arguments;
+        let start = arguments.iter().position(|word| word.starts_with("argv="));
+        let (attributes, command) = arguments.split_at(start.unwrap_or(arguments.len()));
+        let is_exact = is_exact(attributes, command);
+        let word = |word: &String| {
+            let mut text = literal(word.strip_prefix("argv=").unwrap_or(word));
+            for (name, placeholder) in MACROS {
+                let hop = literal(hop);
+                let value = if name == "nexthop" && !hop.is_empty() { &hop } else { placeholder };
+                for form in [format!("${{{{{name}}}}}"), format!("$({name})"), format!("${name}")] {
+                    text = text.replace(&form, value);
+                }
+            }
+            if text.contains([' ', '\'']) { format!("\"{text}\"") } else { text }
+        };
+        let command = command.iter().map(word).collect::<Vec<_>>().join(" ");
+        if !command.starts_with('/') || command.contains('$') {
+            let what = format!(
+                "the command of {} has no full path, or a macro without an equivalent",
+                service.name
+            );
+            let advice =
+                "Its mail waits. Write a pipe transport for it (docs/reference/routing.md).";
+            self.report.attention(&service.origin, &what, advice);
+            return Target::unfinished();
+        }
+        let program = command.split(' ').next().unwrap_or_default();
+        if is_exact {
+            let what = format!("the transport {} runs {program}", service.name);
+            self.report.note(
+                &service.origin,
+                &what,
+                "Install it on each node, or name one node with `via`.",
+            );
+        } else {
+            let what = format!(
+                "the transport {} runs a program, without its flags and with other values for some macros",
+                service.name
+            );
+            let advice = "Check that the program does without them. {local_part} includes the extension, and the null sender is empty.";
+            self.report.attention(&service.origin, &what, advice);
+        }
+        self.main.text(&format!("{}_destination_recipient_limit", service.name));
+        let user = attributes.iter().find_map(|word| word.strip_prefix("user=")?.split(':').next());
+        let user = user.unwrap_or_default();
+        self.report
+            .need(&format!("The program {program}, and the right to run it as the user {user}."));
+        let options = property("command", &command)
+            + &property("user", user)
+            + &property("temp-errors", TEMPORARY_ERRORS);
+        let name =
+            self.out.define(Kind::Pipe, &service.name, &service.origin.to_string(), &options);
+        Target::Transport(name, String::new())
+    }
+}

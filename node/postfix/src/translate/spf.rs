@@ -1,0 +1,239 @@
+//! Replaces `policyd-spf`, which Postfix starts as a policy service, by the built-in SPF check.
+//!
+//! ppswitch knows the result only in the stage `data`. So a rule at the place of the service sets a
+//! variable, and the rules that refuse apply only if it is set.
+
+use super::{
+    output::{commented, property, refusal},
+    site::Site,
+};
+use crate::{
+    read::{
+        master::Service,
+        source::{self, File, last_name},
+        text::{assignment, unbraced, words},
+    },
+    report::Origin,
+};
+
+/// The names of the program in Python.
+const PYTHON: [&str; 2] = ["policyd-spf", "postfix-policyd-spf-python"];
+/// The name of the program in Perl, which has no settings.
+const PERL: &str = "postfix-policyd-spf-perl";
+
+/// The places of the settings of the program in Python.
+const SETTINGS: [&str; 3] = [
+    "/etc/postfix-policyd-spf-python/policyd-spf.conf",
+    "/etc/python-policyd-spf/policyd-spf.conf",
+    "/usr/local/etc/python-policyd-spf/policyd-spf.conf",
+];
+
+/// The exceptions of the program in Perl.
+const EXEMPTIONS: [&str; 2] =
+    ["/etc/postfix/exempt_spf_addresses", "/etc/postfix/exempt_spf_domains"];
+
+/// The settings that change only logs, timeouts, and the wording of fields and replies.
+const HARMLESS: [&str; 9] = [
+    "Authserv_Id",
+    "Header_Type",
+    "Hide_Receiver",
+    "Lookup_Time",
+    "QueueID",
+    "Reason_Message",
+    "SPF_Enhanced_Status_Codes",
+    "Whitelist_Lookup_Time",
+    "debugLevel",
+];
+
+/// What an SPF service does.
+struct Check {
+    /// The results that it refuses.
+    refused: &'static str,
+    refuses_errors: bool,
+    defers_errors: bool,
+    /// Whether it refuses bounces, for which SPF tests the HELO name.
+    checks_bounces: bool,
+    only_tests: bool,
+    /// The networks that it does not check.
+    skipped: Vec<String>,
+    allowed: Vec<String>,
+}
+
+impl Default for Check {
+    fn default() -> Self {
+        Self {
+            refused: "fail",
+            refuses_errors: false,
+            defers_errors: false,
+            checks_bounces: true,
+            only_tests: false,
+            skipped: vec!["127.0.0.0/8".to_owned(), "::1".to_owned()],
+            allowed: Vec::new(),
+        }
+    }
+}
+
+impl Check {
+    /// Applies a setting. `None`: it has no equivalent.
+    fn set(&mut self, name: &str, value: &str) -> Option<()> {
+        match (name, value) {
+            ("Mail_From_reject", "Fail") => self.refused = "fail",
+            ("Mail_From_reject", "Softfail") => self.refused = "fail softfail",
+            ("Mail_From_reject", "SPF_Not_Pass") => self.refused = "fail softfail neutral",
+            ("Mail_From_reject", "False" | "No_Check") => self.refused = "",
+            ("HELO_reject", "Fail" | "Null") => self.checks_bounces = true,
+            ("HELO_reject", "False" | "No_Check") => self.checks_bounces = false,
+            ("PermError_reject", "True" | "False") => self.refuses_errors = value == "True",
+            ("TempError_Defer", "True" | "False") => self.defers_errors = value == "True",
+            ("TestOnly", "0" | "1") => self.only_tests = value == "0",
+            // This is the former name of TestOnly. Its usual value says nothing.
+            ("defaultSeedOnly", "1") | ("Void_Limit", "2") | ("No_Mail" | "Mock", "False") => {}
+            ("skip_addresses", _) => self.skipped = networks(value)?,
+            ("Whitelist", _) => self.allowed = networks(value)?,
+            _ if HARMLESS.contains(&name) => {}
+            _ => return None,
+        }
+        Some(())
+    }
+
+    /// Returns the rules for the stage `data`.
+    fn rules(&self, variable: &str) -> Vec<String> {
+        let mut conditions = property("var", variable);
+        let mut rules = vec![format!("warn{conditions} control=\"authentication-results\"")];
+        if self.only_tests {
+            return rules;
+        }
+        if self.refused.is_empty() {
+            if self.checks_bounces {
+                conditions += r#" senders="" spf="fail""#;
+                rules.push(refusal(
+                    550,
+                    "7.23",
+                    &conditions,
+                    "SPF does not allow {client} to greet as {helo}",
+                ));
+            }
+            return rules;
+        }
+        if !self.checks_bounces {
+            conditions += r#" senders="*@*""#;
+        }
+        let with = |results: &str| conditions.clone() + &property("spf", results);
+        rules.push(refusal(
+            550,
+            "7.23",
+            &with(self.refused),
+            "SPF does not allow {client} to send this mail",
+        ));
+        if self.refuses_errors {
+            rules.push(refusal(550, "7.24", &with("permerror"), "The SPF record is invalid"));
+        }
+        if self.defers_errors {
+            rules.push(refusal(
+                451,
+                "7.24",
+                &with("temperror"),
+                "The SPF record cannot be read now",
+            ));
+        }
+        rules
+    }
+}
+
+/// Parses networks that commas separate. No client has an IPv4-mapped address, so those are left out.
+fn networks(text: &str) -> Option<Vec<String>> {
+    let mut found = Vec::new();
+    for word in words(text).into_iter().filter(|word| !word.starts_with("::ffff:")) {
+        match word.parse::<ipnet::IpNet>() {
+            Ok(net) => found.push(net.trunc().to_string()),
+            Err(_) => found.push(word.parse::<std::net::IpAddr>().ok()?.to_string()),
+        }
+    }
+    Some(found)
+}
+
+/// Returns the name of the SPF program in the command of a service, and the arguments after it.
+fn program(service: &Service) -> Option<(&str, &[String])> {
+    let start = service.arguments.iter().position(|word| word.starts_with("argv="))?;
+    let command = &service.arguments[start..];
+    // An interpreter may come first.
+    for (index, word) in command.iter().enumerate().take(2) {
+        let name = last_name(word);
+        if name == PERL || PYTHON.contains(&name) {
+            return Some((name, &command[index + 1..]));
+        }
+    }
+    None
+}
+
+impl<'a> Site<'a> {
+    /// Returns the service of `master.cf` behind the argument of `check_policy_service`, if it checks SPF.
+    pub(super) fn spf_service(&self, argument: &str) -> Option<&'a Service> {
+        let address = *words(unbraced(argument)).first()?;
+        let service = self.agent(address.strip_prefix("unix:private/")?)?;
+        (service.program == "spawn" && program(service).is_some()).then_some(service)
+    }
+
+    /// Returns the rule that takes the place of a service in a list of restrictions.
+    pub(super) fn spf_rule(&mut self, service: &Service) -> String {
+        let check = self.spf_check(service);
+        let what = format!("the service {} is replaced by the built-in SPF check", service.name);
+        let advice = "See \"SPF\" under \"Known differences\" in docs/guides/from-postfix.md.";
+        self.report.note(&service.origin, &what, advice);
+        let variable =
+            format!("acl_m_{}", service.name.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
+        let mut rules = check.rules(&variable);
+        rules[0] =
+            commented(&format!("The service {} ({})", service.name, service.origin), &rules[0]);
+        let mut exempt = Vec::new();
+        for network in check.skipped.iter().chain(&check.allowed) {
+            exempt.push(format!("!{network}"));
+        }
+        let rule = format!(
+            "warn{} {{ set \"{variable}\" \"yes\"; }}",
+            property("hosts", &exempt.join(" "))
+        );
+        self.spf_rules.insert(variable, rules);
+        rule
+    }
+
+    fn spf_check(&self, service: &Service) -> Check {
+        let mut check = Check::default();
+        let (name, arguments) = program(service).unwrap_or_default();
+        if name == PERL {
+            for path in EXEMPTIONS.into_iter().filter(|path| self.directory.has(path)) {
+                let what = format!("the exceptions in {path} were not translated");
+                let advice = "Add them to the rule that sets the variable for SPF.";
+                self.report.attention(&service.origin, &what, advice);
+            }
+            return Check { defers_errors: true, ..check };
+        }
+        let Some(file) = self.spf_settings(service, arguments) else { return check };
+        for (index, line) in file.text.lines().enumerate() {
+            let line = line.split('#').next().unwrap_or_default().trim();
+            if !line.is_empty()
+                && assignment(line).and_then(|(name, value)| check.set(name, value)).is_none()
+            {
+                let what = format!("the setting {line:?} of policyd-spf was not translated");
+                let advice = "Adapt the rules with `spf` in the policy.";
+                self.report.attention(&Origin::new(&file.name, index + 1), &what, advice);
+            }
+        }
+        check
+    }
+
+    fn spf_settings(&self, service: &Service, arguments: &[String]) -> Option<File> {
+        let usual = || SETTINGS.into_iter().find(|path| self.directory.has(path));
+        let Some(path) = arguments.first().map(String::as_str).or_else(usual) else {
+            let advice = "Its defaults are assumed. If yours differ, copy the file into the directory, and import again.";
+            self.report.note(&service.origin, "there is no policyd-spf.conf", advice);
+            return None;
+        };
+        let file = source::open(self.directory, path);
+        if let Err(error) = &file {
+            let advice = "The defaults of policyd-spf apply. Copy the file into the directory, and import again.";
+            self.report.attention(&service.origin, &error.to_string(), advice);
+        }
+        file.ok()
+    }
+}
