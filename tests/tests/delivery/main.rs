@@ -9,10 +9,12 @@
 )]
 
 mod bounces;
+mod comparison;
 mod crashes;
 mod dane;
 mod dmarc_reports;
 mod dsn;
+mod from_exim;
 mod from_postfix;
 mod https_domains;
 mod next_hops;

@@ -2,40 +2,29 @@
 //! compares the replies and the deliveries. Then replays the log of Postfix against the policy.
 //! docs/internals/testing.md lists its environment variables.
 
-mod envelopes;
+mod cases;
 mod replay;
 mod servers;
-mod world;
 
 use std::{
     collections::BTreeSet,
     env, fs,
-    net::SocketAddr,
     path::{Path, PathBuf},
 };
 
-use ppsw_tests::{client::Client, postfix};
+use ppsw_tests::postfix;
 
-use self::{
-    envelopes::Envelope,
-    servers::{Node, Postfix, Server},
-    world::World,
+use self::servers::Postfix;
+use crate::comparison::{
+    Outcome, copy,
+    envelopes::{self, Envelope},
+    node::Node,
+    run,
+    world::{self, World},
 };
 
 /// The number of envelopes for each configuration.
 const ENVELOPES: u64 = 700;
-/// The number of clients at a time.
-const CLIENTS: usize = 4;
-
-/// The fate of a message.
-#[derive(Debug, PartialEq, Eq)]
-struct Outcome {
-    /// The first digit of the reply that decided about each recipient.
-    classes: Vec<u16>,
-    deliveries: BTreeSet<String>,
-    /// Whether it is held or deferred.
-    waits: bool,
-}
 
 #[test]
 #[ignore = "needs root and Postfix"]
@@ -78,13 +67,13 @@ fn compare(folder: &Path, envelopes: &[Envelope], node: &Node, world: &World) ->
     let name = folder.file_name().unwrap().to_str().unwrap();
     let postfix = Postfix::start(folder);
     let policy = node.import(&postfix.original());
-    let expected = run(&postfix, &format!("{name}-postfix"), envelopes, world);
-    let found = run(node, &format!("{name}-node"), envelopes, world);
+    let expected = run(&postfix, &format!("{name}-peer"), envelopes, content, world);
+    let found = run(node, &format!("{name}-node"), envelopes, content, world);
     if let Some(logs) = env::var_os("PPSW_POSTFIX_LOGS") {
         let logs = Path::new(&logs).join(name);
         fs::create_dir_all(&logs).unwrap();
         fs::copy(postfix.log(), logs.join("mail.log")).unwrap();
-        servers::copy(&policy, &logs.join("policy"));
+        copy(&policy, &logs.join("policy"));
     }
     let mut differences = 0;
     for ((envelope, expected), found) in envelopes.iter().zip(&expected).zip(&found) {
@@ -107,64 +96,6 @@ fn compare(folder: &Path, envelopes: &[Envelope], node: &Node, world: &World) ->
     // Otherwise the two servers might agree only because nothing works.
     assert!(delivered.min(refused) >= envelopes.len() / 10, "{}", postfix.log().display());
     differences
-}
-
-/// Sends all envelopes to a server. Returns the outcome of each, and the replies that led to it.
-fn run(
-    server: &dyn Server,
-    name: &str,
-    envelopes: &[Envelope],
-    world: &World,
-) -> Vec<(Outcome, Vec<String>)> {
-    let id = |index: usize| format!("{name}-{index}");
-    let addresses = [server.address(false), server.address(true)];
-    let mut replies: Vec<(usize, Vec<(u16, String)>)> = std::thread::scope(|scope| {
-        let client = |first: usize| {
-            let share = envelopes.iter().enumerate().skip(first).step_by(CLIENTS);
-            let send = move |(index, envelope): (usize, &Envelope)| {
-                (index, session(addresses[usize::from(envelope.submission)], envelope, &id(index)))
-            };
-            scope.spawn(move || share.map(send).collect::<Vec<_>>())
-        };
-        let clients: Vec<_> = (0..CLIENTS).map(client).collect();
-        clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
-    });
-    replies.sort();
-    let waiting = server.settle();
-    let outcome = |(index, replies): (usize, Vec<(u16, String)>)| {
-        let classes = replies.iter().map(|(code, _)| code / 100).collect();
-        let id = id(index);
-        let outcome =
-            Outcome { classes, deliveries: world.deliveries(&id), waits: waiting.contains(&id) };
-        (outcome, replies.into_iter().map(|(code, text)| format!("{code} {text}")).collect())
-    };
-    replies.into_iter().map(outcome).collect()
-}
-
-/// Sends a message, and returns the reply that decided about each recipient.
-fn session(server: SocketAddr, envelope: &Envelope, id: &str) -> Vec<(u16, String)> {
-    let mut client = Client::connect_from(envelope.client, server).unwrap();
-    let mut say = |text: &str| {
-        let reply = client.command(text).unwrap_or_else(|error| panic!("{envelope:?}: {error}"));
-        (reply.code, reply.text)
-    };
-    for command in [format!("EHLO {}", envelope.helo), format!("MAIL FROM:<{}>", envelope.sender)] {
-        let reply = say(&command);
-        if reply.0 != 250 {
-            return vec![reply; envelope.recipients.len()];
-        }
-    }
-    let mut replies: Vec<_> =
-        envelope.recipients.iter().map(|to| say(&format!("RCPT TO:<{to}>"))).collect();
-    if replies.iter().any(|reply| reply.0 == 250) {
-        let mut last = say("DATA");
-        if last.0 == 354 {
-            last = say(&content(envelope, id));
-        }
-        replies.iter_mut().filter(|reply| reply.0 == 250).for_each(|reply| reply.clone_from(&last));
-    }
-    client.quit();
-    replies
 }
 
 /// Returns a message with addresses to rewrite, fields to drop, dots, 8-bit text and a long line.

@@ -1,4 +1,4 @@
-//! The two servers that are compared.
+//! The Postfix that is compared with a node.
 
 use std::{
     collections::BTreeSet,
@@ -10,16 +10,18 @@ use std::{
 };
 
 use ppsw_tests::{
-    cluster::{Cluster, PATIENCE},
+    cluster::PATIENCE,
     hops::wait_for_listener,
     postfix::{self, Master, Setup},
     wait_for,
 };
 use regex::Regex;
-use serde_json::Value;
 use tempfile::TempDir;
 
-use super::world::{POSTFIX, RESOLVER, id_in};
+use crate::comparison::{
+    Server, copy, files_below,
+    world::{PEER, RESOLVER, id_in},
+};
 
 /// Settings that only take the waiting out of a test.
 const WITHOUT_DELAYS: &str = "\
@@ -27,13 +29,6 @@ in_flow_delay = 0
 smtpd_error_sleep_time = 0
 smtp_connection_cache_on_demand = no
 ";
-
-pub(super) trait Server {
-    fn address(&self, submission: bool) -> SocketAddr;
-
-    /// Waits until every message has been tried, and returns the ids of those that are still queued.
-    fn settle(&self) -> BTreeSet<String>;
-}
 
 pub(super) struct Postfix {
     _master: Master,
@@ -68,13 +63,13 @@ impl Postfix {
             .unwrap();
         }
         let settings = format!(
-            "{}\n{WITHOUT_DELAYS}inet_interfaces = 127.0.0.1\nproxy_interfaces = {POSTFIX}\n",
+            "{}\n{WITHOUT_DELAYS}inet_interfaces = 127.0.0.1\nproxy_interfaces = {PEER}\n",
             fs::read_to_string(etc.join("main.cf")).unwrap()
         );
         let services = fs::read_to_string(etc.join("master.cf")).unwrap();
         // The fifth field asks for a chroot.
         let services = replaced(&services, r"(?m)^([^#\s]\S*(?:[ \t]+\S+){3}[ \t]+)\S+", "${1}n");
-        let services = replaced(&services, r"(?m)^(\w+\s+inet\s)", &format!("{POSTFIX}:$1"));
+        let services = replaced(&services, r"(?m)^(\w+\s+inet\s)", &format!("{PEER}:$1"));
         let setup = Setup {
             settings: &settings,
             services: &services,
@@ -116,7 +111,7 @@ impl Postfix {
 
 impl Server for Postfix {
     fn address(&self, submission: bool) -> SocketAddr {
-        (POSTFIX, if submission { 587 } else { 25 }).into()
+        (PEER, if submission { 587 } else { 25 }).into()
     }
 
     fn settle(&self) -> BTreeSet<String> {
@@ -149,96 +144,6 @@ fn compile_tables(etc: &Path, configuration: &str) {
     }
 }
 
-pub(super) struct Node {
-    cluster: Cluster,
-}
-
-impl Node {
-    pub(super) fn start() -> Self {
-        let mut cluster = Cluster::start_with(&["--nodes", "1"]);
-        let path = cluster.node_dir(1).join("ppswd.toml");
-        let settings = fs::read_to_string(&path).unwrap();
-        fs::write(path, settings.replace(&cluster.file.dns.to_string(), RESOLVER)).unwrap();
-        cluster.terminate(1);
-        cluster.restart(1);
-        cluster.wait_ready(1);
-        Self { cluster }
-    }
-
-    /// Imports a configuration, makes it the node's policy, and returns the policy directory.
-    pub(super) fn import(&self, from: &Path) -> PathBuf {
-        let (cluster, out) = (&self.cluster, self.cluster.dir().join("config"));
-        cluster.ctl_json(&["queue", "drop", "--all", "--reason", "next configuration", "--yes"]);
-        fs::remove_dir_all(&out).unwrap();
-        let [from, to] = [from, &out].map(|path| path.to_str().unwrap());
-        for arguments in [&["import", "postfix", from, "--out", to][..], &["policy", "check", to]] {
-            let (code, text) = cluster.ctl(arguments);
-            assert_eq!(code, 0, "{arguments:?}: {text}");
-        }
-        cluster.apply_config();
-        // The policy of another site refuses the recent mail, which looks like a wrong push.
-        if let Some(rule) = cluster.ctl_json(&["status"])["push_grace"]["rule"].as_u64() {
-            cluster.ctl_json(&["queue", "cancel", &rule.to_string()]);
-        }
-        out
-    }
-}
-
-impl Server for Node {
-    fn address(&self, submission: bool) -> SocketAddr {
-        let node = self.cluster.node(1);
-        if submission { node.submission } else { node.mx }
-    }
-
-    fn settle(&self) -> BTreeSet<String> {
-        let ids = |arguments: &[&str]| -> BTreeSet<String> {
-            let list = self.cluster.ctl_json(&[&["queue", "list"], arguments].concat());
-            let is_tried = |recipient: &Value| {
-                recipient["last_error"].as_str().is_some_and(|error| !error.is_empty())
-            };
-            let rests = |message: &&Value| {
-                let mut open = message["recipients"]
-                    .as_array()
-                    .unwrap()
-                    .iter()
-                    .filter(|one| one["state"] != "delivered");
-                arguments.is_empty()
-                    || arguments[1] == "held"
-                    || open.all(|one| is_tried(one) || one["state"] == "failed")
-            };
-            list.as_array()
-                .unwrap()
-                .iter()
-                .filter(rests)
-                .map(|message| message["id"].as_str().unwrap().to_owned())
-                .collect()
-        };
-        let mut before = None;
-        let waiting = wait_for("the queue of the node", PATIENCE, || {
-            let resting = &ids(&["--state", "held"]) | &ids(&["--state", "deferred"]);
-            let all = Some(ids(&[])).filter(|all| *all == resting);
-            std::mem::replace(&mut before, all.clone())
-                .filter(|before| Some(before) == all.as_ref())
-        });
-        waiting.iter().filter_map(|id| id_in(&self.cluster.ctl(&["queue", "cat", id]).1)).collect()
-    }
-}
-
 fn replaced(text: &str, pattern: &str, replacement: &str) -> String {
     Regex::new(pattern).unwrap().replace_all(text, replacement).into_owned()
-}
-
-fn files_below(dir: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
-}
-
-/// Replaces a directory by a copy of another.
-pub(super) fn copy(from: &Path, to: &Path) {
-    drop(fs::remove_dir_all(to));
-    for file in files_below(from) {
-        let target = to.join(file.strip_prefix(from).unwrap());
-        fs::create_dir_all(target.parent().unwrap()).unwrap();
-        fs::write(target, fs::read(file).unwrap()).unwrap();
-    }
 }

@@ -19,14 +19,14 @@ const ODD_HELOS: [&str; 6] =
     ["pc1", "NPI_3F2A", "a..b", "127.50.0.1", "[127.50.0.1]", "mx.home.example"];
 
 #[derive(Debug)]
-pub(super) struct Envelope {
-    pub(super) client: IpAddr,
-    pub(super) submission: bool,
-    pub(super) helo: String,
-    pub(super) sender: String,
-    pub(super) recipients: Vec<String>,
+pub(crate) struct Envelope {
+    pub(crate) client: IpAddr,
+    pub(crate) submission: bool,
+    pub(crate) helo: String,
+    pub(crate) sender: String,
+    pub(crate) recipients: Vec<String>,
     /// A header field.
-    pub(super) field: String,
+    pub(crate) field: String,
 }
 
 #[derive(Default)]
@@ -40,7 +40,7 @@ struct Words {
     fields: Vec<String>,
 }
 
-pub(super) fn generate(folder: &Path, zone: &str, count: u64, seed: u64) -> Vec<Envelope> {
+pub(crate) fn generate(folder: &Path, zone: &str, count: u64, seed: u64) -> Vec<Envelope> {
     let mut random = StdRng::seed_from_u64(seed);
     let words = Words::of(folder, zone, &mut random);
     let master_cf = fs::read_to_string(folder.join("master.cf")).unwrap_or_default();
@@ -62,9 +62,9 @@ pub(super) fn generate(folder: &Path, zone: &str, count: u64, seed: u64) -> Vec<
             1..9 => words.address(random),
             _ => SENDER.to_owned(),
         };
-        // The guide lists this sender among the known differences.
+        // The guide lists these senders among the known differences.
         let is_daemon = sender.to_lowercase().starts_with("mailer-daemon");
-        let sender = if is_daemon { String::new() } else { sender };
+        let sender = if is_daemon { String::new() } else { sender.replace('%', ".") };
         let recipients = (0..1 + usize::from(random.random_ratio(1, 8)))
             .map(|_| words.address(random))
             .collect();
@@ -117,7 +117,7 @@ impl Words {
                 pattern.captures_iter(text).map(|found| found[1].to_owned()).collect();
             found.into_iter().collect()
         };
-        let domain = r"(?:[a-z0-9-]+\.)+(?:example|local|invalid)";
+        let domain = r"(?:[a-z0-9-]+\.)+(?:example|local|invalid|edu)";
         words.domains = all(&format!(r"({domain}|localhost)\b"), &text);
         words.addresses = all(&format!(r"(?m)(?:^|[\s,<=:{{])(\w[\w.+=-]*@{domain})\b"), &text);
         words.local_parts.extend(all(r"(?m)(?:^|[\s,])(\w[\w.-]*)@", &text));

@@ -10,11 +10,11 @@ use std::{
 
 use ppsw_tests::client::server::path;
 
-/// The name server. The resolver of Postfix can use no other port.
-pub(super) const RESOLVER: &str = "127.20.0.53:53";
-/// The address on which Postfix listens. No next hop has it.
-pub(super) const POSTFIX: Ipv4Addr = Ipv4Addr::new(127, 20, 0, 1);
-pub(super) const ID_FIELD: &str = "X-Test-Id";
+/// The name server. The resolver of the C library can use no other port.
+pub(crate) const RESOLVER: &str = "127.20.0.53:53";
+/// The address on which Postfix or Exim listens. No next hop has it.
+pub(crate) const PEER: Ipv4Addr = Ipv4Addr::new(127, 20, 0, 1);
+pub(crate) const ID_FIELD: &str = "X-Test-Id";
 
 const TRACE_FIELDS: [&str; 3] = ["Received:", "Delivered-To:", "Ppswitch-Passed:"];
 
@@ -24,13 +24,13 @@ const PORTS: [u16; 4] = [24, 25, 587, 2525];
 /// The deliveries of each message, by its id.
 type Deliveries = Arc<Mutex<HashMap<String, BTreeSet<String>>>>;
 
-pub(super) struct World {
+pub(crate) struct World {
     deliveries: Deliveries,
 }
 
 impl World {
     /// Serves a zone with lines of the form `NAME TYPE DATA`, and accepts mail at its hosts.
-    pub(super) fn start(zone: &str) -> Self {
+    pub(crate) fn start(zone: &str) -> Self {
         let records: Vec<Vec<String>> =
             zone.lines().map(|line| line.split_whitespace().map(str::to_owned).collect()).collect();
         let records: Vec<_> = records.into_iter().filter(|record| record.len() >= 3).collect();
@@ -39,9 +39,7 @@ impl World {
             .filter(|record| record[1] == "A")
             .map(|record| record[2].parse().unwrap());
         let hosts: BTreeSet<Ipv4Addr> = hosts
-            .filter(|host: &Ipv4Addr| {
-                matches!(host.octets(), [127, 20 | 30, ..]) && *host != POSTFIX
-            })
+            .filter(|host: &Ipv4Addr| matches!(host.octets(), [127, 20 | 30, ..]) && *host != PEER)
             .collect();
         let deliveries = Deliveries::default();
         for address in hosts.into_iter().flat_map(|host| PORTS.map(|port| (host, port))) {
@@ -64,15 +62,15 @@ impl World {
     }
 
     /// Returns the deliveries of a message and of its bounces.
-    pub(super) fn deliveries(&self, id: &str) -> BTreeSet<String> {
+    pub(crate) fn deliveries(&self, id: &str) -> BTreeSet<String> {
         self.deliveries.lock().unwrap().remove(id).unwrap_or_default()
     }
 }
 
 /// Finds the id of a message, also in a bounce of it or in a queue file.
-pub(super) fn id_in(text: &str) -> Option<String> {
+pub(crate) fn id_in(text: &str) -> Option<String> {
     let rest = text.split_once(ID_FIELD)?.1.strip_prefix(": ")?;
-    let (name, rest) = rest.split_at(rest.find("-postfix-").or_else(|| rest.find("-node-"))?);
+    let (name, rest) = rest.split_at(rest.find("-peer-").or_else(|| rest.find("-node-"))?);
     let digits = rest.find(|c: char| c.is_ascii_digit())?;
     let end = rest[digits..].find(|c: char| !c.is_ascii_digit())?;
     Some(format!("{name}{}", &rest[..digits + end]))
