@@ -25,6 +25,10 @@ pub const POLICY_DEPTH_MAX: usize = 16;
 /// loop.
 pub const ROUTE_DEPTH_MAX: usize = 30;
 
+/// Maximum length of an address that routers make, about three times what SMTP allows. A redirection
+/// that repeats its address doubles the length at each step.
+pub const ROUTE_ADDRESS_BYTES_MAX: usize = 1_024;
+
 /// Maximum number of addresses to which one recipient may lead. The largest lists have some ten
 /// thousand members.
 pub const ROUTE_CHILDREN_MAX: usize = 50_000;

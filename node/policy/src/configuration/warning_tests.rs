@@ -132,7 +132,7 @@ async fn keys_that_a_lookup_cannot_reach_are_reported() {
         ),
         ("", partial, "b.example x\n*.b.example x\n", ""),
         (by_domain, "", "mail*.b.example x\n", "no wildcard"),
-        (by_domain, "", "b.example,c.example x\n", "one key on each line"),
+        (by_domain, "", "b.example,c.example x\n", "one on each line"),
         (by_domain, "", "!b.example x\n", "cannot be negated"),
         (by_domain, "", "b.example x\nbücher.example x\n[192.0.2.1] x\n", ""),
         (aliases, "", "info: a@b.example\n*: b@b.example\n", r#"aliases:2: "*" never matches"#),

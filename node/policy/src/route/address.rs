@@ -53,7 +53,10 @@ impl Address {
     /// `None` if the address is invalid.
     pub(super) fn new(text: &str, qualify: &str) -> Option<Self> {
         let (local, domain) = AddrSpec::new(text).parts_or(qualify);
-        if local.is_empty() || domain.is_empty() {
+        if local.is_empty()
+            || domain.is_empty()
+            || text.len() > crate::limits::ROUTE_ADDRESS_BYTES_MAX
+        {
             return None;
         }
         Some(Self::of(local, domain))

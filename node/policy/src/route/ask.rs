@@ -275,6 +275,12 @@ impl AddressResolver<'_> {
                     return Outcome::Defer(format!("bad item in the data of router {name}"));
                 }
             };
+            if text.len() > limits::ROUTE_ADDRESS_BYTES_MAX {
+                let max = limits::ROUTE_ADDRESS_BYTES_MAX;
+                return Outcome::Defer(format!(
+                    "router {name} makes an address of more than {max} bytes: probably a loop"
+                ));
+            }
             let Some(child) = Address::new(text, self.domain_of_targets(router, view)) else {
                 return Outcome::Defer(format!("{text:?} in the data of router {name}"));
             };
