@@ -17,6 +17,7 @@ use tokio::{sync::watch, task::JoinHandle};
 
 use super::{
     Dial, Group, GroupId, Machine, Timing, background,
+    dispense::dispense_with,
     ends::LogEnds,
     handle::GroupDeps,
     leadership,
@@ -25,7 +26,7 @@ use super::{
     machine::{Adapter, Raft},
     network::Factory,
     peers::Peers,
-    repair::Sources,
+    repair::{Dispenser, Sources},
     service::Service,
     space::Neighbours,
     store::Store,
@@ -139,7 +140,7 @@ impl Groups {
         }
         self.start_background();
         let inner = &self.inner;
-        let sources = Sources::new(inner.node, inner.dial.clone(), self.downgrade());
+        let sources = Sources::new(inner.node, inner.dial.clone(), self.dispenser(id));
         let store = Store::new(inner.log.clone(), id).with(sources);
         let probation = Probation::new(store.has_vote(), inner.clock.instant(), inner.timing);
         let adapter = Adapter::new(machine.clone(), store.clone())?;
@@ -392,6 +393,14 @@ impl Groups {
 
     fn downgrade(&self) -> WeakGroups {
         WeakGroups(Arc::downgrade(&self.inner))
+    }
+
+    fn dispenser(&self, id: GroupId) -> Dispenser {
+        let groups = self.downgrade();
+        Box::new(move |index| {
+            let replica = groups.upgrade().and_then(|groups| groups.get(id));
+            Box::pin(dispense_with(replica, index))
+        })
     }
 
     fn start_background(&self) {

@@ -4,6 +4,7 @@ mod background;
 mod batches;
 mod catch_up;
 mod commit_time;
+mod dispense;
 mod divergence;
 pub mod dormant;
 mod ends;

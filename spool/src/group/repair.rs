@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use ppsw_base::NodeId;
 use ppsw_proto::raft::{self as wire, raft_client::RaftClient};
 use tokio::{
@@ -23,9 +23,7 @@ use tokio::{
 };
 use tonic::Code;
 
-use super::{
-    Dial, GroupId, PeerChannel, groups::WeakGroups, network::PROTOCOL_VERSION, store::Store, types,
-};
+use super::{Dial, GroupId, PeerChannel, network::PROTOCOL_VERSION, store::Store, types};
 use crate::{
     limits::{self, REPAIR_APPLY_MAX, REPAIR_PAUSE, REPAIR_TOLD_AFTER},
     log::{Entry, LogError, Position},
@@ -38,8 +36,7 @@ const CONTROL: GroupId = 0;
 pub(crate) struct Sources {
     node: NodeId,
     dial: Option<Arc<dyn Dial>>,
-    /// Leads to the replica itself, whose checkpoint can replace an entry.
-    groups: Option<WeakGroups>,
+    dispenser: Option<Dispenser>,
     /// The index after the last damaged entry that a checkpoint has replaced; 0 if there is none.
     replaced_end: AtomicU64,
     /// Whether the replica was stopped. Then nobody waits for an entry any longer.
@@ -77,14 +74,20 @@ pub(super) enum Recovered {
 
 /// Whether a leader can serve its followers without an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Dispensable {
-    Yes,
+pub(super) enum Dispensable {
+    /// A checkpoint has replaced the entry.
+    Replaced,
+    /// The replica does not lead.
+    NoFollowers,
     /// That may change in a moment, because the replica has not caught up with its log.
     NotYet,
     /// The checkpoint is still being taken.
     Unknown,
     No,
 }
+
+/// Asks the running replica to replace the entry with this index by a checkpoint.
+pub(super) type Dispenser = Box<dyn Fn(u64) -> BoxFuture<'static, Dispensable> + Send + Sync>;
 
 /// Answer of one node.
 enum Answer {
@@ -95,14 +98,14 @@ enum Answer {
 }
 
 impl Sources {
-    pub(super) fn new(node: NodeId, dial: Arc<dyn Dial>, groups: WeakGroups) -> Self {
-        Self { node, dial: Some(dial), groups: Some(groups), ..Self::none() }
+    pub(super) fn new(node: NodeId, dial: Arc<dyn Dial>, dispenser: Dispenser) -> Self {
+        Self { node, dial: Some(dial), dispenser: Some(dispenser), ..Self::none() }
     }
 
     /// No other nodes.
     pub(crate) fn none() -> Self {
         let (replaced_end, stopped) = (AtomicU64::new(0), watch::Sender::default());
-        Self { node: 0, dial: None, groups: None, replaced_end, stopped }
+        Self { node: 0, dial: None, dispenser: None, replaced_end, stopped }
     }
 
     pub(crate) fn stop(&self) {
@@ -213,7 +216,7 @@ impl Store {
                 Need::Follower => self.unless_stopped(self.dispense_with(index).map(Ok)).await?,
             };
             let is_needed = match dispensable {
-                Dispensable::Yes => return Ok(Recovered::Withheld),
+                Dispensable::Replaced | Dispensable::NoFollowers => return Ok(Recovered::Withheld),
                 // To catch up, the leader may need the very follower that waits for this entry.
                 Dispensable::NotYet => began.elapsed() >= REPAIR_APPLY_MAX,
                 Dispensable::Unknown => false,
@@ -249,38 +252,17 @@ impl Store {
         }
     }
 
-    /// Tries to take a checkpoint behind an entry, which followers then get instead.
-    ///
-    /// Each replica trims its log by itself. So the others often lack an old entry only because it
-    /// no longer matters, and then it does not matter here either.
+    /// Lets the replica replace an entry by a checkpoint, and notes it if that succeeds.
     async fn dispense_with(&self, index: u64) -> Dispensable {
         let sources = self.sources();
-        let Some(groups) = &sources.groups else { return Dispensable::No };
-        let replica = groups.upgrade().and_then(|groups| groups.get(self.group()));
-        // The tasks of a deposed leader must not decide anything. If this one has only just been
-        // elected, they read again.
-        let Some(replica) = replica.filter(|it| it.leader() == Some(sources.node)) else {
-            return Dispensable::Yes;
-        };
-        let has_caught_up = replica.leads();
-        let is_covered = || replica.status().checkpoint_index >= Some(index);
-        if !is_covered() && replica.status().applied_index >= Some(index) {
-            // This hangs while the replica waits for another entry in order to apply it.
-            let taken = timeout(limits::REPAIR_CHECKPOINT_MAX, replica.checkpoint()).await;
-            if !matches!(taken, Ok(Ok(()))) {
-                return Dispensable::Unknown;
-            }
-        }
-        if !is_covered() {
-            return if has_caught_up { Dispensable::No } else { Dispensable::NotYet };
-        }
-        // openraft forgets at a restart that it wanted to purge up to its checkpoint. This fails only
-        // if the replica has stopped.
-        let _ = replica.raft().trigger().purge_log(index).await;
-        if sources.replaced_end.fetch_max(index + 1, Ordering::AcqRel) <= index {
+        let Some(dispenser) = &sources.dispenser else { return Dispensable::No };
+        let dispensable = dispenser(index).await;
+        if dispensable == Dispensable::Replaced
+            && sources.replaced_end.fetch_max(index + 1, Ordering::AcqRel) <= index
+        {
             tracing::warn!(group = self.group(), index, "a checkpoint replaces a damaged entry");
         }
-        Dispensable::Yes
+        dispensable
     }
 
     /// Whether the log from `next` on has a damaged entry that a checkpoint has replaced.
