@@ -101,13 +101,13 @@ fn remedy(kind: Kind, word: &str) -> String {
     if let Some(remedy) = text_syntax::exim_variable(word, true) {
         return remedy;
     }
+    if word.starts_with("\\N") || word.starts_with(".*") || word.contains(['(', '|', '\\']) {
+        return "a regular expression must begin with ^, and has nothing around it".to_owned();
+    }
     if word.contains(";/") || word.contains("search") && word.contains(';') || word.starts_with('/')
     {
         return "put the file into tables/, and name it in a list, as in domains \"NAME\" { table \"FILE\" }"
             .to_owned();
-    }
-    if word.starts_with("\\N") || word.starts_with(".*") || word.contains(['(', '|', '\\']) {
-        return "a regular expression must begin with ^, and has nothing around it".to_owned();
     }
     let address = word.split('/').next().and_then(|it| it.parse::<IpAddr>().ok());
     if let Some(mapped) = address.filter(|_| kind == Kind::Hosts) {

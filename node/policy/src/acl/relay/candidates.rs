@@ -405,7 +405,8 @@ impl<'v> Visitor<'v> {
             return self.spellings(example);
         }
         let length = example.text().len();
-        match (self.part, example.text().rfind('@')) {
+        let at_sign = AddrSpec::new(example.text()).parts().map(|(local, _)| local.len());
+        match (self.part, at_sign) {
             (Part::Local, _) => self.with_domains(example),
             (Part::Domain, _) => self.with_local_parts(example),
             (Part::Whole, Some(at)) if at + 1 == length => self.with_domains(&example.slice(0..at)),
