@@ -72,6 +72,18 @@ fn luser_relay_gets_all_mail_without_an_alias() {
 }
 
 #[test]
+fn names_of_roles_keep_their_hyphens() {
+    let lines = LOCAL.replace("= +", "= -") + "\nlocal_recipient_maps =";
+    let result = complete(&format!("{lines}\nluser_relay = $user@b.example"), &[STOCK]);
+    for name in ["staff-request", "owner-staff", "mailer-daemon"] {
+        assert_eq!(end(&result, name), format!("{name}@b.example"));
+    }
+    assert_eq!(end(&result, "anna-shop"), "anna@b.example");
+    assert!(result.needs.iter().any(|need| need.starts_with("An alias for root")));
+    assert_eq!(end(&complete(&lines, &[("aliases", "")]), "mailer-daemon"), "discarded");
+}
+
+#[test]
 fn mailboxes_that_may_exist_need_attention() {
     let files = [("aliases", ""), ("users", "anna OK\n")];
     for more in [

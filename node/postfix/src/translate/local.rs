@@ -211,6 +211,9 @@ impl Site<'_> {
         // The SMTP server accepts these with an extension only if it accepts unknown users.
         let extension = if is_exact { String::new() } else { self.optional_extension() };
         let names = property("local-parts", &ALWAYS_LISTED.join(" "));
+        if !extension.is_empty() && self.roles_with_delimiter().is_some() {
+            self.out.routers.push(format!("discard \"no_mailer_daemon\"{conditions}{names}"));
+        }
         let router = format!("discard \"no_postmaster\"{conditions}{extension}{names}");
         self.out.routers.push(commented("As in Postfix.", &router));
     }
@@ -234,7 +237,29 @@ impl Site<'_> {
             );
         }
         let extension = if to.contains('{') { self.optional_extension() } else { String::new() };
-        let options = extension + &property("to", &to) + &self.skipping_virtual_aliases();
-        self.router(name, &format!("redirect \"{name}\"{conditions}{options}"));
+        let options = property("to", &to) + &self.skipping_virtual_aliases();
+        if let Some(roles) = self.roles_with_delimiter().filter(|_| !extension.is_empty()) {
+            let roles = property("local-parts", &roles);
+            let router = format!("redirect \"{name}_roles\"{conditions}{roles}{options}");
+            self.out.routers.push(commented("These names have no extension.", &router));
+        }
+        self.router(name, &format!("redirect \"{name}\"{conditions}{extension}{options}"));
+        let has_alias = self.alias_keys.contains(&("root".to_owned(), Role::LocalAliases));
+        if self.choices.no_local_mailboxes && !has_alias {
+            let what = "root has no alias and, by --no-local-mailboxes, no mailbox";
+            self.report.note(&self.main.origin(name), what, "Its mail now follows luser_relay.");
+            self.report
+                .need("An alias for root in the policy, unless luser_relay may get its mail.");
+        }
+    }
+
+    /// Returns the local parts that Postfix does not split although they contain the delimiter.
+    fn roles_with_delimiter(&self) -> Option<String> {
+        if !self.main.text("recipient_delimiter").contains('-') {
+            return None;
+        }
+        let of_lists =
+            if self.main.yes("owner_request_special") { " owner-* *-request" } else { "" };
+        Some(format!("mailer-daemon double-bounce{of_lists}"))
     }
 }

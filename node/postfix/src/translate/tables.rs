@@ -18,6 +18,10 @@ use crate::{
 /// Width up to which the values of a table are aligned.
 const KEY_WIDTH_MAX: usize = 48;
 
+/// Begins a table that was a `cidr:` table, in which the first matching line counted.
+const NETWORKS_NOTE: &str =
+    "The most specific network counts now, whatever the order of the lines. From";
+
 /// A line of a translated table: a key and its value, or any other text.
 type Row = (String, String);
 
@@ -92,6 +96,9 @@ impl Site<'_> {
         let lines = self.out.tables.entry(path.clone()).or_default();
         match lines.first_mut() {
             Some((head, _)) => head.push_str(&format!(", also for {parameter}")),
+            None if is_file && table.form == Form::Networks => {
+                lines.push((format!("# {NETWORKS_NOTE} {parameter}: {kind}:{source}"), None));
+            }
             None if is_file => lines.push((format!("# {parameter}: {kind}:{source}"), None)),
             None => lines.push((format!("# {parameter}: {kind}"), None)),
         }

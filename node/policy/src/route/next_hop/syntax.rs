@@ -17,7 +17,7 @@ use crate::{
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadValue {
     #[error(
-        "there is no transport {0:?}; define it in the block `transports`, or write error, retry or discard"
+        "there is no transport {0:?}; define it in the block `transports`, as in smtp {0:?}, or write error, retry or discard"
     )]
     Transport(String),
     #[error(
