@@ -295,6 +295,10 @@ fn expect(cases: &[Case], case: &Case, sender: &str, arrivals: &mut BTreeSet<Arr
             }
             continue;
         }
+        // An alias for :blackhole: has no hosts, and its mail must arrive nowhere.
+        if hosts.is_empty() {
+            continue;
+        }
         let first = hosts.split(' ').next().unwrap().rsplit_once('/').unwrap().0;
         let (host, port) = first.rsplit_once(':').unwrap();
         arrivals.insert((place(host, port), bare(address), from.to_owned()));
