@@ -111,7 +111,7 @@ pub(crate) enum ScoreLimit {
     Text(Template),
 }
 
-/// What a list is searched for.
+/// The part of a session that a list is searched for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Member {
     /// The address and the verified name of the client.
@@ -153,7 +153,7 @@ impl Member {
     }
 }
 
-/// What a condition depends on.
+/// The facts and templates that a condition depends on.
 #[derive(Debug)]
 pub(crate) struct Declaration<'a> {
     /// The facts that it reads by itself. It works in the stages that know all of them.
@@ -163,7 +163,7 @@ pub(crate) struct Declaration<'a> {
     pub(crate) nature: Nature,
 }
 
-/// How a condition gets its result.
+/// The way in which a condition gets its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Nature {
     /// It follows from the facts and the tables at once. Nobody is asked, and nothing is counted.

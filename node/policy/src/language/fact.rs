@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 
 use super::stage::Stage;
 
-/// Who decides the value of a fact.
+/// The party that decides the value of a fact.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Chooser {
     /// The site assigns or verifies it, so it can make a client trusted.

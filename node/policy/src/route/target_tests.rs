@@ -113,3 +113,14 @@ fn wrong_references_are_errors() {
         assert!(errors[0].to_string().contains(expected), "{errors:?}");
     }
 }
+
+#[tokio::test]
+async fn address_that_doubles_at_each_step_is_deferred() {
+    let policy = r#"routers { redirect "r" to="{local_part}{local_part}@{domain}" }"#;
+    let configuration = Configuration::from_files(&files(&[("policy.kdl", policy)])).unwrap();
+    let context = MessageContext::default();
+    let targets =
+        route(configuration.routes(), &FixedDns::default(), &context, "a@d.example").await;
+    let RouteResult::Defer(why) = &targets[0].result else { panic!("{targets:?}") };
+    assert_eq!(why, "router r makes an address of more than 1024 bytes: probably a loop");
+}

@@ -128,16 +128,6 @@ async fn redirection_loops_end() {
 }
 
 #[tokio::test]
-async fn address_that_doubles_at_each_step_is_deferred() {
-    let c = routers(r#"redirect "r" to="{local_part}{local_part}@{domain}""#, "");
-    let text = routed(&c, "a@d.example").await;
-    assert!(
-        text.ends_with("== router r makes an address of more than 1024 bytes: probably a loop"),
-        "{text}"
-    );
-}
-
-#[tokio::test]
 async fn expansion_is_bounded() {
     let many = (0..60).map(|n| format!("l{n}")).collect::<Vec<_>>().join(",");
     let mut aliases = format!("top: {many}\n");

@@ -212,7 +212,7 @@ impl<'a> Walk<'_, 'a> {
     }
 
     fn cost(&self, topic: Topic<'a>, texts: &[Template]) -> usize {
-        /// So many patterns take as long as the rest of an answer.
+        /// The number of patterns that take as long to try as the rest of an answer.
         const PATTERNS_IN_STEP: usize = 16;
         let tables = &self.stranger.acls.definitions.tables;
         let names = texts.iter().flat_map(Template::table_names);

@@ -31,7 +31,7 @@ pub(super) struct Slot {
     pub(super) is_foreign: bool,
 }
 
-/// What an entry of an access table says, as far as that matters for relaying.
+/// The action of an entry in an access table, as far as that matters for relaying.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Ruling<'a> {
     Accept,
@@ -59,7 +59,7 @@ impl<'a> Ruling<'a> {
     }
 }
 
-/// What a question asks.
+/// The subject of a question.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Topic<'a> {
     /// Whether a plain condition holds.
