@@ -76,6 +76,8 @@ async fn items_and_texts_outside_their_grammar_get_the_right_spelling() {
         (r#"senders="b.example *@*.b.example a@[192.0.2.1] root@localhost *""#, ""),
         (r#"helo-domains="localhost b.example. [192.0.2.1] [10.*] *_* bücher.example @[]""#, ""),
         (r#"authenticated="*@b.example anna@b.example DOMAIN\\anna""#, ""),
+        (r#"domains="^lists.example.com$""#, "also matches listsxexample.com"),
+        (r#"domains="^lists[.]example[.]com$""#, ""),
         (r#"hosts="172.0.0.0/8""#, "the private network is 172.16.0.0/12"),
         (r#"hosts="^10[.]1[.]2[.][0-9]+$""#, "only the host's name"),
     ] {
@@ -156,6 +158,12 @@ async fn keys_that_a_lookup_cannot_reach_are_reported() {
         (r#"check client-access="t""#, "", "192.0.2 REJECT\nunknown REJECT\n", ""),
         (r#"deny lookup="{search:domain:t:{helo}}""#, "", "[gw.example]:587 encrypt\n", ""),
         (aliases, "", "info: $local_part@b.example\n", "a value has no variables"),
+        (
+            r#"check recipient-access="patterns/p""#,
+            "",
+            "/@lists.example.com$/ OK\n",
+            "listsxexample.com",
+        ),
         (patterns, "", "10.0.0.0/8 x\n", "no IP addresses"),
     ] {
         expect(&warnings(rules, "", top, table).await, expected, table);

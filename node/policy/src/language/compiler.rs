@@ -321,7 +321,9 @@ impl<'t> Compiler<'t> {
             match Expression::new(word) {
                 Ok(expression) => {
                     let fault = item_syntax::expression_fault(kind, &expression);
-                    self.warn(entry.span(), word, fault.map(str::to_owned));
+                    let fault =
+                        fault.map(str::to_owned).or_else(|| item_syntax::loose_dot(&expression));
+                    self.warn(entry.span(), word, fault);
                     return Some(Matcher::Expression(expression));
                 }
                 // Stored policies may contain such an item, and must still load.

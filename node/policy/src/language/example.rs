@@ -120,6 +120,18 @@ impl Example {
         examples
     }
 
+    /// Returns a domain that anybody can register, and that an expression matches only because a
+    /// dot in it is not escaped.
+    pub(crate) fn lookalike_for(expression: &Expression) -> Option<String> {
+        let examples = expression.sources().flat_map(|source| Self::of_regex(source).0);
+        let mut loose = examples.filter(|it| it.loose_dot.is_some() && !it.is_foreign());
+        let is_lookalike =
+            |it: &Self| expression.is_match(&it.text) && it.clone().with_open_dot().is_foreign();
+        let example = loose.find(is_lookalike)?;
+        let domain = AddrSpec::new(&example.text).parts().map_or(&*example.text, |(_, it)| it);
+        Some(domain.to_owned())
+    }
+
     /// Returns some texts that an expression matches.
     pub(crate) fn of_expression(expression: &Expression) -> Vec<String> {
         let examples = expression.sources().flat_map(|source| Self::of_regex(source).0);

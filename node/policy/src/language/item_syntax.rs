@@ -30,6 +30,12 @@ fn too_wide(word: &str) -> Option<String> {
     Some(format!("{word:?} contains public addresses too; the private network is {inner}"))
 }
 
+/// Describes an unescaped dot that lets a stranger's domain match a regular expression.
+pub(super) fn loose_dot(expression: &Expression) -> Option<String> {
+    let domain = Example::lookalike_for(expression)?;
+    Some(format!("a . matches any character, so this also matches {domain}; write \\. for a dot"))
+}
+
 /// Describes a regular expression that matches nothing which a list of this kind is asked about.
 pub(super) fn expression_fault(kind: Kind, expression: &Expression) -> Option<&'static str> {
     let examples = Example::of_expression(expression);

@@ -237,7 +237,12 @@ fn pattern_faults(tables: &Tables, name: &str, lookups: &[&Lookup]) -> Vec<(usiz
         |lookup: &&Lookup| matches!(lookup.usage, Use::Search(order) if order != Order::Exact);
     let null_sender = if lookups.iter().all(is_search) { NULL_SENDER } else { "" };
     let mut faults = Vec::new();
+    let is_for_names = lookups.iter().any(|lookup| lookup.subject.is_some());
     for rule in tables.pattern_rules(name) {
+        let mut expressions = rule.expressions.iter().filter(|_| is_for_names);
+        if let Some(fault) = expressions.find_map(|(it, _)| item_syntax::loose_dot(it)) {
+            faults.push((rule.line, format!("{}: {fault}", rule.text)));
+        }
         let remedy = match rule.expressions.first() {
             None if net(rule.text).is_some() && !may_be(&[Kind::Hosts]) => Form::Net.remedy(),
             Some((expression, true)) if !sees_addresses && needs_at_sign(expression) => {
