@@ -221,7 +221,7 @@ impl Context {
                     |leader| format!("partition {home} is led by node {leader}"),
                 )));
             }
-            Some(group) if !group.has_lease() => {
+            Some(group) if !group.expects_lease() => {
                 reasons.push(NotReady::Other(format!("partition {home} has no majority")));
             }
             Some(group) if group.headroom() == 0 => reasons.push(NotReady::DiskLow(format!(

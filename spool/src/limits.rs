@@ -395,9 +395,18 @@ pub const APPEND_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum message size between nodes: an append request with one entry of the largest size.
 pub const RPC_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// An append stream with requests in flight is given up after this long without an answer: the peer
-/// hangs, or the connection is dead without a notice.
+/// An append stream with requests in flight is given up after this long without an answer, plus the
+/// time to send the request: the peer hangs, or the connection is dead without a notice. For the same
+/// reason, a follower stops answering heartbeats when entries have waited this long for its disk.
 pub const APPEND_IDLE_MAX: Duration = Duration::from_secs(2);
+
+/// The longest round trip that counts as a working link. A heartbeat is sent every 150 ms, and its
+/// answer must arrive before the lease of 600 ms from the previous one ends.
+pub const ROUND_TRIP_MAX: Duration = Duration::from_millis(400);
+
+/// The least that a working link carries in one round trip. TCP sends about twice as much if 1 % of
+/// the packets are lost.
+pub const BYTES_PER_ROUND_TRIP_MIN: usize = 8 * 1024;
 
 /// A heartbeat, vote or checkpoint without an answer counts as lost after this long.
 pub const RPC_ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -405,10 +414,6 @@ pub const RPC_ANSWER_MAX: Duration = Duration::from_secs(2);
 /// Entries that a successor may lack when leadership is handed over. It receives them within
 /// milliseconds.
 pub const TRANSFER_LAG_MAX: u64 = 2_000;
-
-/// If a transfer has not moved leadership after this long, a second one aborts it. Measured: 3 ms
-/// is normal.
-pub const TRANSFER_STUCK: Duration = Duration::from_millis(300);
 
 /// The longest proposal. A longer one is refused before it is written: if it did not fit into a
 /// record of the log or a message between nodes, it would stop the group on every replica.
@@ -487,3 +492,7 @@ pub const REPAIR_BODY_MAX: Duration = Duration::from_secs(5);
 /// Subtracted from a lease: for the time between check and action, and for clocks of different
 /// speed.
 pub const LEASE_MARGIN: Duration = Duration::from_millis(400);
+
+/// How long work that needs the lease may wait for its renewal. On a long link, each lost packet
+/// holds up the answers for about two round trips.
+pub const LEASE_GAP_MAX: Duration = Duration::from_millis(800);

@@ -20,8 +20,8 @@ pub trait BodySource: Send {
 pub(crate) trait Fence: Send + Sync {
     /// Whether this node may still deliver. Checked directly before the final dot.
     fn holds(&self) -> bool;
-    /// Waits until the attempt mark is in the log, which must be the case before the final dot.
-    /// Returns false if it is not, and nothing may be sent.
+    /// Waits until the attempt mark is in the log and any gap in the lease is over. Call this before
+    /// the final dot. Returns false if the mark is not in the log, and nothing may be sent.
     async fn begun(&self) -> bool;
     /// Whether all addresses of the transaction are still to be delivered. Also checked directly
     /// before the final dot, because the outcome of a former leader may arrive late.

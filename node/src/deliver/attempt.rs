@@ -1,6 +1,9 @@
 //! One attempt to deliver one message: route, transmit, judge, record.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use futures::{FutureExt as _, future::BoxFuture};
 use metrics::counter;
@@ -54,12 +57,14 @@ pub(super) async fn attempt(
         Box::pin(read_reports::read(context, replica, message, &*routing)).await;
     }
     let begun = OnceCell::new();
+    let is_final = AtomicBool::new(false);
     let fence = Lease {
         replica,
         context,
         message: message.id,
         user: &message.envelope.origin.authenticated,
         begun: &begun,
+        is_final: &is_final,
         ended,
         addresses: &[],
     };

@@ -176,7 +176,7 @@ async fn transmission(
     // The attempt mark is written during the dialogue, which waits for it before the final dot.
     tokio::select! {
         sent = &mut transmit => sent,
-        _ = fence.begun() => transmit.await,
+        _ = fence.mark() => transmit.await,
     }
 }
 

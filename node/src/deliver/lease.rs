@@ -2,12 +2,15 @@
 
 use std::{
     future::pending,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use async_trait::async_trait;
 use ppsw_base::MessageId;
-use ppsw_spool::queue::Replica;
+use ppsw_spool::{limits::LEASE_POLL, queue::Replica};
 use tokio::{sync::OnceCell, time::sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -25,6 +28,9 @@ pub(super) struct Lease<'a> {
     pub(super) user: &'a str,
     /// Whether the attempt mark is in the log. All transactions of the attempt share it.
     pub(super) begun: &'a OnceCell<bool>,
+    /// Whether a transaction of the attempt has reached its final dot. Until then, a short gap in the
+    /// lease does not end the attempt: on a long link, slow deliveries would otherwise never finish.
+    pub(super) is_final: &'a AtomicBool,
     /// Cancelled when the lease no longer holds, or an operator stops the message. All transactions of the attempt share it.
     pub(super) ended: &'a CancellationToken,
     /// Addresses of one transaction.
@@ -43,9 +49,21 @@ impl Lease<'_> {
         pending().await
     }
 
+    /// Writes the attempt mark, and returns whether it is in the log.
+    pub(super) async fn mark(&self) -> bool {
+        *self.begun.get_or_init(|| self.replica.begin(self.message)).await
+    }
+
     /// See [`Fence::begun`], whose future is boxed.
     pub(super) async fn begun(&self) -> bool {
-        *self.begun.get_or_init(|| self.replica.begin(self.message)).await
+        if !self.mark().await {
+            return false;
+        }
+        while !self.replica.may_deliver() && self.holds() {
+            sleep(LEASE_POLL).await;
+        }
+        self.is_final.store(true, Ordering::Release);
+        true
     }
 
     /// See [`Fence::broken`], whose future is boxed.
@@ -67,9 +85,13 @@ impl Lease<'_> {
 #[async_trait]
 impl Fence for Lease<'_> {
     fn holds(&self) -> bool {
-        !self.context.stopped.load(Ordering::Acquire)
+        let has_lease = match self.is_final.load(Ordering::Acquire) {
+            true => self.replica.may_deliver(),
+            false => self.replica.may_prepare(),
+        };
+        has_lease
+            && !self.context.stopped.load(Ordering::Acquire)
             && !self.ended.is_cancelled()
-            && self.replica.may_deliver()
             && self.context.lock_of(self.user).is_none()
     }
 

@@ -66,6 +66,11 @@ impl PartialOutcomes<'_> {
         }
         found
     }
+
+    /// See [`Lease::mark`].
+    pub(super) async fn mark(&self) -> bool {
+        self.lease.mark().await
+    }
 }
 
 #[async_trait]

@@ -101,13 +101,13 @@ mod tests {
     }
 
     fn openraft_says() {
-        tracing::warn!(target: "openraft::core::heartbeat::worker",
-            "HeartbeatWorker(id=1, target=2) failed to send a heartbeat: {:?}", Some("refused"));
+        tracing::warn!(target: "openraft::core::heartbeat::failure_log",
+            "id=1 target=2 heartbeat failed; until the target replies in time: {}", "refused");
         tracing::warn!(target: "openraft::replication",
             "ReplicationCore recv RPCError: {}, when:({}); sending error to RaftCore", "x", "y");
         tracing::warn!(target: "openraft::replication::stream_state", "returned empty");
         tracing::error!(target: "openraft::core::raft_core", "storage error");
-        tracing::warn!("failed to send a heartbeat: not openraft's");
+        tracing::warn!("a heartbeat failed; not openraft's");
     }
 
     #[test]

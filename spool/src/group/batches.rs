@@ -10,7 +10,10 @@ use std::{
 };
 
 use futures::StreamExt;
-use openraft::errors::{ClientWriteError, Fatal};
+use openraft::{
+    errors::{ClientWriteError, Fatal},
+    raft::WriteOption,
+};
 use ppsw_base::MutexExt as _;
 use tokio::{
     runtime::Handle,
@@ -234,7 +237,7 @@ async fn follow(raft: Raft, Batch { proposals, hold }: Batch) {
         proposals.into_iter().map(|waiting| (waiting.proposal, waiting.tell)).unzip();
     metrics::counter!("ppsw_raft_batches_total").increment(1);
     metrics::counter!("ppsw_raft_batched_total").increment(told.len() as u64);
-    let mut results = match raft.client_write_many(proposals).await {
+    let mut results = match raft.client_write_many(proposals, WriteOption::default()).await {
         // If the group stops, the stream ends before all proposals are answered.
         Ok(results) => results.fuse(),
         Err(error) => {

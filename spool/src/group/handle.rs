@@ -201,17 +201,29 @@ impl Group {
     /// attempt and before each final dot, so it is cheap.
     #[must_use]
     pub fn has_lease(&self) -> bool {
+        self.has_lease_with(Duration::ZERO)
+    }
+
+    /// Whether this replica has the lease, or has waited for its renewal for less than
+    /// [`limits::LEASE_GAP_MAX`]. Work may then go on, but nothing that another leader could repeat.
+    #[must_use]
+    pub fn expects_lease(&self) -> bool {
+        self.has_lease_with(limits::LEASE_GAP_MAX)
+    }
+
+    fn has_lease_with(&self, gap: Duration) -> bool {
         let (inner, promises) = (&self.inner, &self.inner.parts.peers.promises);
         let claim = Claim {
             led_term: inner.led_term.load(Ordering::Acquire),
             handed_over: inner.handed_over.load(Ordering::Acquire),
         };
+        let length = lease::length(inner.parts.timing) + gap;
         claim.led_term != 0
             && !self.is_stopping()
             && !self.has_diverged()
             // Nothing can be recorded any longer, and this process is about to end.
             && !inner.parts.store.log().has_ended()
-            && lease::holds(&inner.metrics.borrow_watched(), claim, promises, inner.parts.timing)
+            && lease::holds(&inner.metrics.borrow_watched(), claim, promises, length)
     }
 
     /// Whether this replica leads, perhaps without a majority at the moment.
@@ -327,7 +339,7 @@ impl Group {
             term: metrics.current_term,
             leader: metrics.current_leader,
             voters: membership.voter_ids().collect(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             joint: joint.iter().map(|voters| voters.iter().copied().collect()).collect(),
             last_index: metrics.last_log_index,
             applied_index: metrics.last_applied.as_ref().map(|id| id.index),
@@ -472,7 +484,11 @@ impl Group {
     }
 
     pub(super) fn peer(&self, node: NodeId) -> Peer {
-        self.inner.parts.peers.peer(node, false)
+        self.inner.parts.peers.peer(node)
+    }
+
+    pub(super) fn round_trip(&self, node: NodeId) -> Duration {
+        self.inner.parts.peers.links.round_trip(node)
     }
 
     pub(super) fn store(&self) -> &Store {

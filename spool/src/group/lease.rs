@@ -23,12 +23,17 @@ pub(super) struct Claim {
     pub(super) handed_over: u64,
 }
 
-/// Whether a replica in this state holds the lease now.
+/// For how long after a request its answer gives the lease.
+pub(super) const fn length(timing: Timing) -> Duration {
+    timing.election_max.saturating_sub(limits::LEASE_MARGIN)
+}
+
+/// Whether a replica in this state holds a lease of the length `lease` now.
 pub(super) fn holds(
     metrics: &RaftMetrics<TypeConfig>,
     claim: Claim,
     promises: &Promises,
-    timing: Timing,
+    lease: Duration,
 ) -> bool {
     let vote = &metrics.vote;
     let leads = metrics.running_state.is_ok()
@@ -51,7 +56,6 @@ pub(super) fn holds(
         // Nobody else can be elected, and there is nobody to answer.
         return true;
     }
-    let lease = timing.election_max.saturating_sub(limits::LEASE_MARGIN);
     // The leader is part of the majority, and refuses to vote only while openraft's own record is
     // recent. `None`: no answer yet in this term. openraft's clock measures the age, because it
     // also made the time stamp.
@@ -121,7 +125,7 @@ mod tests {
     }
 
     fn holds_by_default(metrics: &RaftMetrics<TypeConfig>, claim: Claim) -> bool {
-        holds(metrics, claim, &promises(&[(2, 5, 0, Kind::Matched)]), Timing::default())
+        holds(metrics, claim, &promises(&[(2, 5, 0, Kind::Matched)]), length(Timing::default()))
     }
 
     #[tokio::test(start_paused = true)]
@@ -131,7 +135,7 @@ mod tests {
             let mut metrics = leader(&[1], Some(Duration::ZERO));
             let membership = Membership::new_with_defaults(sets, []);
             metrics.membership_config = Arc::new(StoredMembership::new(None, membership));
-            holds(&metrics, MINE, &promises(replies), Timing::default())
+            holds(&metrics, MINE, &promises(replies), length(Timing::default()))
         };
         let fresh = |node| (node, 5, 0, Kind::Matched);
         let three: &[&[u64]] = &[&[1, 2, 3]];

@@ -1,36 +1,80 @@
-//! Remembers when the link to each peer last carried entries. A link that does so works, however long a probe has to wait
-//! behind them.
+//! What this node has seen of its links to the others: their round trips, and when they last carried entries. A link that
+//! carries entries works, however long a probe has to wait behind them.
 
-use std::{collections::BTreeMap, sync::Mutex, time::Instant};
+use std::{
+    collections::BTreeMap,
+    sync::Mutex,
+    time::{Duration, Instant},
+};
 
 use ppsw_base::{MutexExt as _, NodeId};
+
+use crate::limits::{BYTES_PER_ROUND_TRIP_MIN, ROUND_TRIP_MAX};
 
 /// Shorter requests may fit into one packet, and so pass a link that drops large packets.
 const LARGE_BYTES: usize = 2_048;
 
 #[derive(Debug, Default)]
-pub(super) struct Links(Mutex<BTreeMap<NodeId, Instant>>);
+pub(super) struct Links(Mutex<BTreeMap<NodeId, Link>>);
+
+#[derive(Debug, Default)]
+struct Link {
+    carried: Option<Instant>,
+    round_trip: Option<Duration>,
+}
 
 impl Links {
     /// Notes that entries of this size have arrived, either from the peer or at the peer.
     pub(super) fn note(&self, peer: NodeId, bytes: usize, now: impl FnOnce() -> Instant) {
         if bytes >= LARGE_BYTES {
-            self.0.locked().insert(peer, now());
+            self.0.locked().entry(peer).or_default().carried = Some(now());
         }
     }
 
     pub(super) fn has_carried_since(&self, peer: NodeId, since: Instant) -> bool {
-        self.0.locked().get(&peer).is_some_and(|at| *at >= since)
+        self.0.locked().get(&peer).is_some_and(|link| link.carried >= Some(since))
+    }
+
+    /// Notes how long a peer took to answer a heartbeat.
+    pub(super) fn note_round_trip(&self, peer: NodeId, took: Duration) {
+        let took = took.min(ROUND_TRIP_MAX);
+        let mut links = self.0.locked();
+        let known = links.entry(peer).or_default().round_trip.get_or_insert(took);
+        // One slow answer may be the fault of a busy node, but a quick one proves a short link.
+        *known = took.min((*known * 7 + took) / 8);
+    }
+
+    /// The round trip to a peer; zero if it has never answered a heartbeat.
+    pub(super) fn round_trip(&self, peer: NodeId) -> Duration {
+        self.0.locked().get(&peer).and_then(|link| link.round_trip).unwrap_or_default()
+    }
+
+    /// The time that TCP may need to send this many bytes to a peer, if the link loses packets.
+    pub(super) fn time_to_send(&self, peer: NodeId, bytes: usize) -> Duration {
+        let round_trips = u32::try_from(bytes / BYTES_PER_ROUND_TRIP_MIN).unwrap_or(u32::MAX);
+        self.round_trip(peer).saturating_mul(round_trips)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use ppsw_base::{Clock as _, SystemClock};
 
     use super::*;
+
+    #[test]
+    fn time_to_send_follows_the_round_trip_but_not_one_slow_answer() {
+        let links = Links::default();
+        let ms = Duration::from_millis;
+        let time = || links.time_to_send(2, 10 * BYTES_PER_ROUND_TRIP_MIN);
+        assert_eq!(time(), Duration::ZERO);
+        links.note_round_trip(2, ms(300));
+        assert_eq!(time(), ms(3_000));
+        links.note_round_trip(2, ms(1));
+        assert_eq!(time(), ms(10));
+        links.note_round_trip(2, ms(1_900));
+        assert!(time() < ms(600), "{:?}", time());
+    }
 
     #[test]
     fn only_large_and_recent_entries_prove_a_link() {

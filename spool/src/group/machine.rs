@@ -27,6 +27,9 @@ use super::{
 };
 use crate::{limits, log::LogError};
 
+/// Entries that are read at a time to be applied, unless they are long.
+const APPLY_ENTRIES_MAX: usize = 4_096;
+
 /// A group as openraft runs it, with our state machine.
 pub(crate) type Raft = openraft::Raft<TypeConfig, Adapter>;
 
@@ -341,12 +344,25 @@ impl RaftStateMachine<TypeConfig> for Adapter {
         Ok((state.applied, state.membership.clone()))
     }
 
-    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
+    /// The stream has only the positions of the entries (see `entries_stream` in `store.rs`).
+    async fn apply<Strm>(&mut self, mut positions: Strm) -> Result<(), io::Error>
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        while let Some(next) = entries.next().await {
-            let (entry, responder) = next?;
+        let mut read = Vec::new().into_iter();
+        while let Some(next) = positions.next().await {
+            let (blank, responder) = next?;
+            let index = blank.log_id.index;
+            if read.len() == 0 {
+                let following = positions.size_hint().0.min(APPLY_ENTRIES_MAX) as u64;
+                let range = index..index + 1 + following;
+                read = self.store.read_committed_entries(range).await?.into_iter();
+            }
+            let Some(entry) = read.next().filter(|entry| entry.log_id == blank.log_id) else {
+                let group = self.store.group();
+                let text = format!("committed entry {index} of group {group} has been replaced");
+                return Err(io::Error::other(text));
+            };
             let reply = self.apply_one(&entry)?;
             if let Some(responder) = responder {
                 responder.send(reply);

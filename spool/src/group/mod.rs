@@ -12,6 +12,7 @@ mod ends;
 pub(crate) mod fuzzing;
 mod groups;
 mod handle;
+mod heartbeats;
 mod history;
 mod leadership;
 mod lease;
@@ -29,6 +30,7 @@ mod space;
 mod store;
 mod transfer;
 mod types;
+mod unsynced;
 
 #[cfg(test)]
 mod tests;

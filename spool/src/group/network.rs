@@ -20,9 +20,8 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential},
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-        StreamAppendResult, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-        VoteRequest, VoteResponse,
+        AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
+        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use ppsw_base::{Clock, NodeId};
@@ -34,6 +33,7 @@ use super::{
     Dial, GroupId, PeerChannel, ProposeError, Reply,
     catch_up::{self, Piece},
     ends::LogEnds,
+    heartbeats::Heartbeats,
     history,
     links::Links,
     notifications,
@@ -75,8 +75,8 @@ pub(crate) struct Factory {
 
 impl Factory {
     /// A client for this group's replica on a node.
-    pub(super) fn peer(&self, node: NodeId, heartbeats: bool) -> Peer {
-        Peer { of: self.clone(), node, heartbeats }
+    pub(super) fn peer(&self, node: NodeId) -> Peer {
+        Peer { of: self.clone(), node, heartbeats: None }
     }
 
     /// Notes the promise, the free space and the end of the log that a reply reports.
@@ -101,45 +101,28 @@ impl Factory {
     }
 }
 
-/// A request under way. openraft gives up heartbeats and votes sooner than [`Peer::answer`] does.
-/// It then drops this, which counts as a failure.
-struct Attempt<'a> {
-    of: &'a Peer,
-    which: PeerChannel,
-    ended: bool,
-}
-
-impl Drop for Attempt<'_> {
-    fn drop(&mut self) {
-        if !self.ended {
-            let late = unreachable(format!("node {} does not answer in time", self.of.node));
-            let _ = self.of.of.ended::<()>(self.of.node, self.which, Err(late));
-        }
-    }
-}
-
 /// A client for one group's replica on one node.
 pub(crate) struct Peer {
     of: Factory,
     node: NodeId,
-    /// Whether this sends heartbeats. They are single calls, because openraft would open a stream
-    /// for each of them.
-    heartbeats: bool,
+    /// Set if this sends heartbeats. They are single calls, because openraft would open a stream for
+    /// each of them.
+    heartbeats: Option<Heartbeats>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Factory {
     type Network = Peer;
 
     async fn new_client(&mut self, target: NodeId, _: &openraft::EmptyNode) -> Peer {
-        self.peer(target, false)
+        self.peer(target)
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, _: &openraft::EmptyNode) -> Peer {
-        self.peer(target, true)
+        Peer { heartbeats: Some(Heartbeats::default()), ..self.peer(target) }
     }
 }
 
-type Answer<T> = Result<T, RPCError<TypeConfig>>;
+pub(super) type Answer<T> = Result<T, RPCError<TypeConfig>>;
 
 impl Peer {
     fn client(&self, which: PeerChannel) -> Answer<RaftClient<Channel>> {
@@ -166,21 +149,34 @@ impl Peer {
         which: PeerChannel,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Answer<T> {
-        let mut attempt = Attempt { of: self, which, ended: false };
-        let answer = self.in_time(call).await;
-        attempt.ended = true;
+        let answer = self.in_time(limits::RPC_ANSWER_MAX, call).await;
         self.of.ended(self.node, which, answer)
     }
 
     async fn in_time<T>(
         &self,
+        limit: Duration,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Answer<T> {
-        match timeout(limits::RPC_ANSWER_MAX, call).await {
+        match timeout(limit, call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(refused(&status)),
             Err(_) => Err(unreachable(format!("node {} does not answer", self.node))),
         }
+    }
+
+    /// Sends one heartbeat, and waits for its own answer.
+    async fn heartbeat(
+        self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+    ) -> Answer<AppendResult<TypeConfig>> {
+        let mut client = self.client(PeerChannel::Control)?;
+        let sent = Sent::now(&rpc);
+        let request = append_to_wire(self.target(), rpc, self.of.ends.tell(self.node));
+        let reply = self.answer(PeerChannel::Control, client.heartbeat(request)).await?;
+        self.of.links.note_round_trip(self.node, sent.at.elapsed());
+        self.of.note(self.node, sent, &reply);
+        reply_from_wire(&reply)
     }
 
     async fn ask_for_vote(
@@ -192,7 +188,7 @@ impl Peer {
             target: self.target(),
             vote: Some(vote_to_wire(&rpc.vote)),
             last: rpc.last_log_id.as_ref().map(log_id_to_wire),
-            leadership_transfer: rpc.leadership_transfer,
+            leadership_transfer: rpc.leadership_transfer_from.is_some(),
             pre_vote,
             ends: self.of.ends.tell(self.node),
         };
@@ -233,7 +229,7 @@ impl Peer {
     async fn stream<'s, S>(
         &'s self,
         mut input: S,
-    ) -> Answer<BoxStream<'s, Answer<StreamAppendResult<TypeConfig>>>>
+    ) -> Answer<BoxStream<'s, Answer<AppendResult<TypeConfig>>>>
     where
         S: futures::Stream<Item = AppendEntriesRequest<TypeConfig>>
             + OptionalSend
@@ -283,7 +279,7 @@ impl Peer {
         });
         let mut client = self.client(PeerChannel::Bulk)?;
         // An open stream does not answer an entry yet, so only a failure counts here.
-        let replies = match self.in_time(client.append(requests)).await {
+        let replies = match self.in_time(limits::RPC_ANSWER_MAX, client.append(requests)).await {
             Err(error) => return self.of.ended(self.node, PeerChannel::Bulk, Err(error)),
             Ok(replies) => replies,
         };
@@ -306,7 +302,7 @@ impl Peer {
     fn believe(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
-    ) -> BoxStream<'static, Answer<StreamAppendResult<TypeConfig>>> {
+    ) -> BoxStream<'static, Answer<AppendResult<TypeConfig>>> {
         let last = request.entries.last().map(|e| e.log_id);
         if let Ok(mut client) = self.client(PeerChannel::Control) {
             let request = append_to_wire(self.target(), request, self.of.ends.tell(self.node));
@@ -328,33 +324,37 @@ struct Exchange {
 impl Exchange {
     /// The next reply, or an error if a request has waited too long for it. `None` if the peer has
     /// ended the stream.
-    async fn next(&mut self) -> Option<Answer<StreamAppendResult<TypeConfig>>> {
+    async fn next(&mut self) -> Option<Answer<AppendResult<TypeConfig>>> {
         let reply = self.reply().await?;
         let reply = self.of.ended(self.node, PeerChannel::Bulk, reply);
         Some(reply.and_then(|reply| reply_from_wire(&reply)))
     }
 
     async fn reply(&mut self) -> Option<Answer<wire::AppendReply>> {
-        loop {
-            let was_idle = self.sent.is_empty();
-            match timeout(limits::APPEND_IDLE_MAX, self.replies.message()).await {
-                Ok(Ok(Some(reply))) => {
-                    let Ok((sent, bytes)) = self.sent.try_recv() else {
-                        return Some(Err(nonsense()));
-                    };
-                    self.of.links.note(self.node, bytes, || self.of.clock.instant());
-                    self.of.note(self.node, sent, &reply);
-                    return Some(Ok(reply));
-                }
-                Ok(Ok(None)) => return None,
-                Ok(Err(status)) => return Some(Err(refused(&status))),
-                // Requests that were sent during this wait have not waited long enough.
-                Err(_) if was_idle => {}
+        let mut waiting = std::pin::pin!(self.replies.message());
+        let mut oldest = self.sent.try_recv().ok();
+        let message = loop {
+            let bytes = oldest.map_or(0, |(_, bytes)| bytes);
+            let limit = limits::APPEND_IDLE_MAX + self.of.links.time_to_send(self.node, bytes);
+            match timeout(limit, &mut waiting).await {
+                Ok(message) => break message,
+                // A request that was sent during this wait has not waited long enough.
+                Err(_) if oldest.is_none() => oldest = self.sent.try_recv().ok(),
                 Err(_) => {
                     return Some(Err(unreachable(format!("node {} does not answer", self.node))));
                 }
             }
-        }
+        };
+        let reply = match message {
+            Ok(reply) => reply?,
+            Err(status) => return Some(Err(refused(&status))),
+        };
+        let Some((sent, bytes)) = oldest.or_else(|| self.sent.try_recv().ok()) else {
+            return Some(Err(nonsense()));
+        };
+        self.of.links.note(self.node, bytes, || self.of.clock.instant());
+        self.of.note(self.node, sent, &reply);
+        Some(Ok(reply))
     }
 }
 
@@ -364,34 +364,29 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        _: RPCOption,
-    ) -> Answer<AppendEntriesResponse<TypeConfig>> {
-        let last = rpc.entries.last().map(|e| e.log_id).or(rpc.prev_log_id);
-        let mut client = self.client(PeerChannel::Control)?;
-        let sent = Sent::now(&rpc);
-        let request = append_to_wire(self.target(), rpc, self.of.ends.tell(self.node));
-        let reply = self.answer(PeerChannel::Control, client.heartbeat(request)).await?;
-        self.of.note(self.node, sent, &reply);
-        Ok(match reply_from_wire(&reply)? {
-            Ok(matched) if matched == last => AppendEntriesResponse::Success,
-            Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
-            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
+        option: RPCOption,
+    ) -> Answer<AppendResult<TypeConfig>> {
+        let previous = rpc.prev_log_id;
+        // Boxed, because moving so large a future into its task costs more than the allocation.
+        let heartbeat = Box::pin(self.of.peer(self.node).heartbeat(rpc));
+        match &mut self.heartbeats {
+            Some(heartbeats) => heartbeats.send(heartbeat, previous, option.hard_ttl()).await,
+            None => heartbeat.await,
+        }
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Answer<BoxStream<'s, Answer<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, Answer<BoxStream<'s, Answer<AppendResult<TypeConfig>>>>>
     where
         S: futures::Stream<Item = AppendEntriesRequest<TypeConfig>>
             + OptionalSend
             + Unpin
             + 'static,
     {
-        if self.heartbeats {
+        if self.heartbeats.is_some() {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(self.stream(input))
@@ -421,6 +416,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let store = &self.of.store;
+        let bytes = snapshot.snapshot.len();
         let mut checkpoint = types::checkpoint_to_wire(&snapshot.meta, snapshot.snapshot);
         checkpoint.terms = history::to_wire(&history::lineage(store.log(), store.group()));
         let request = wire::CheckpointRequest {
@@ -428,11 +424,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             vote: Some(vote_to_wire(&vote)),
             checkpoint: Some(checkpoint),
         };
-        let sent = async {
-            let mut client = self.client(PeerChannel::Bulk)?;
-            self.answer(PeerChannel::Bulk, client.checkpoint(request)).await
-        };
-        let reply = sent.await?;
+        let limit = limits::RPC_ANSWER_MAX + self.of.links.time_to_send(self.node, bytes);
+        let mut client = self.client(PeerChannel::Bulk)?;
+        let answer = self.in_time(limit, client.checkpoint(request)).await;
+        let reply = self.of.ended(self.node, PeerChannel::Bulk, answer)?;
         let vote = reply.vote.as_ref().map(vote_from_wire);
         Ok(SnapshotResponse::new(vote.ok_or_else(nonsense)?))
     }
@@ -499,16 +494,16 @@ fn piece(request: &AppendEntriesRequest<TypeConfig>) -> Piece {
     }
 }
 
-fn reply_from_wire(reply: &wire::AppendReply) -> Answer<StreamAppendResult<TypeConfig>> {
+fn reply_from_wire(reply: &wire::AppendReply) -> Answer<AppendResult<TypeConfig>> {
     let log_id = reply.log_id.as_ref().map(log_id_from_wire);
     match reply.kind() {
         wire::append_reply::Kind::Matched => Ok(Ok(log_id)),
         wire::append_reply::Kind::Conflict => {
-            Ok(Err(StreamAppendError::Conflict(log_id.ok_or_else(nonsense)?)))
+            Ok(Err(AppendError::Conflict { log_id: log_id.ok_or_else(nonsense)?, hint: None }))
         }
         wire::append_reply::Kind::HigherVote => {
             let vote = reply.vote.as_ref().map(vote_from_wire).ok_or_else(nonsense)?;
-            Ok(Err(StreamAppendError::HigherVote(vote)))
+            Ok(Err(AppendError::HigherVote(vote)))
         }
         wire::append_reply::Kind::Unknown => Err(nonsense()),
     }
@@ -522,7 +517,7 @@ fn nonsense() -> RPCError<TypeConfig> {
     unreachable(NONSENSE.to_owned())
 }
 
-fn unreachable(why: String) -> RPCError<TypeConfig> {
+pub(super) fn unreachable(why: String) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&AnyError::error(why)))
 }
 

@@ -171,7 +171,7 @@ impl fmt::Display for Names<'_> {
 const COMPLAINTS: [(&str, &str); 7] = [
     ("openraft::replication", "ReplicationCore recv RPCError: "),
     ("openraft::engine::handler::replication_handler", "update progress error: "),
-    ("openraft::core::heartbeat::worker", " failed to send a heartbeat: "),
+    ("openraft::core::heartbeat::failure_log", " heartbeat failed; "),
     ("openraft::core::raft_core", "timeout while requesting "),
     ("openraft::core::raft_core", "while requesting "),
     ("openraft::core::raft_core", "timeout sending transfer_leader: "),

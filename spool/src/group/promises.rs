@@ -1,8 +1,7 @@
 //! The followers' promises to elect no other leader, on which the lease rests (`lease.rs`).
 //!
-//! openraft keeps such a record too, but matches answers with requests by their last entry. So it
-//! takes a late answer as one to a newer commit notification, which the follower may never receive.
-//! Here, each answer counts for the request that it belongs to.
+//! openraft keeps such a record too, but we let it count an answer for a later heartbeat than its
+//! own (`heartbeats.rs`). Here, each answer counts for the request that it belongs to.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -11,15 +11,15 @@ use std::{
 
 use futures::{Stream, StreamExt};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, VoteRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+    VoteRequest,
 };
 use ppsw_base::NodeId;
 use ppsw_proto::raft::{self as wire, raft_server};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    Group, GroupId, Groups, Position, ProposeError, Reply, divergence,
+    Group, GroupId, Groups, ProposeError, Reply, divergence,
     network::PROTOCOL_VERSION,
     store::Store,
     types::{
@@ -174,32 +174,20 @@ impl raft_server::Raft for Service {
         let raft = group.raft();
         let rpc = self.admit(&group, &request).await?;
         let vote = vote_to_wire(&rpc.vote);
-        let previous = rpc.prev_log_id;
-        let last = rpc.entries.last().map(|e| e.log_id).or(previous);
         let answer = raft.append_entries(rpc).await.map_err(unavailable)?;
         match &answer {
-            AppendEntriesResponse::HigherVote(own) => {
+            Err(AppendError::HigherVote(own)) => {
                 if !self.groups.ends().is_suspect(request.ends.as_ref()) {
                     divergence::check_rival(&group, vote, vote_to_wire(own));
                 }
             }
-            _ => group.hear_leader(),
+            _ => {
+                group.hear_leader();
+                require_working_disk(&group)?;
+            }
         }
         let leader = caller(request.ends.as_ref());
-        Ok(Response::new(self.complete(
-            leader,
-            match answer {
-                AppendEntriesResponse::Success => reply_to_wire(Ok(last)),
-                AppendEntriesResponse::PartialSuccess(matched) => reply_to_wire(Ok(matched)),
-                AppendEntriesResponse::HigherVote(vote) => {
-                    reply_to_wire(Err(StreamAppendError::HigherVote(vote)))
-                }
-                AppendEntriesResponse::Conflict => match previous {
-                    Some(previous) => reply_to_wire(Err(StreamAppendError::Conflict(previous))),
-                    None => return Err(Status::internal("a conflict without a previous entry")),
-                },
-            },
-        )))
+        Ok(Response::new(self.complete(leader, reply_to_wire(answer))))
     }
 
     async fn vote(
@@ -212,8 +200,10 @@ impl raft_server::Raft for Service {
         let raft = group.raft();
         let vote = request.vote.as_ref().map(vote_from_wire).ok_or_else(incomplete)?;
         let mut rpc = VoteRequest::new(vote, request.last.as_ref().map(log_id_from_wire));
-        rpc.leadership_transfer = request.leadership_transfer;
-        if group.is_on_probation() && !rpc.leadership_transfer {
+        if request.leadership_transfer {
+            rpc.leadership_transfer_from = predecessor(&group, &vote).await?;
+        }
+        if group.is_on_probation() && rpc.leadership_transfer_from.is_none() {
             return Err(Status::unavailable(
                 "just started: a leader may still count on this replica",
             ));
@@ -310,7 +300,8 @@ impl raft_server::Raft for Service {
         divergence::check(&group, self.groups.ends(), &history).await?;
         let (meta, snapshot) = types::checkpoint_from_wire(stored)
             .map_err(|e| Status::failed_precondition(e.to_string()))?;
-        let vote = take_checkpoint(&group, vote, Snapshot { meta, snapshot }).await?;
+        let installed = group.raft().install_full_snapshot(vote, Snapshot { meta, snapshot }).await;
+        let vote = installed.map_err(unavailable)?.vote;
         Ok(Response::new(wire::CheckpointReply { vote: Some(vote_to_wire(&vote)) }))
     }
 
@@ -351,29 +342,24 @@ impl raft_server::Raft for Service {
     }
 }
 
-/// Handles a checkpoint from the leader, and returns this replica's vote.
+/// The leader that has asked a candidate to take over, if this replica still follows it.
 ///
-/// A replica that has the checkpoint's last entry only learns that this entry is committed. If it
-/// installed the checkpoint, openraft would lose track of the entries that follow in the log.
-async fn take_checkpoint(group: &Group, vote: Vote, checkpoint: Snapshot) -> Result<Vote, Status> {
-    let (raft, last) = (group.raft(), checkpoint.meta.last_log_id);
-    let is_here =
-        |last: Position| group.store().log().position(group.id(), last.index) == Some(last);
-    if last.as_ref().map(types::position).is_some_and(is_here) {
-        let commit = AppendEntriesRequest {
-            vote,
-            prev_log_id: last,
-            entries: Vec::new(),
-            leader_commit: last,
-        };
-        match raft.append_entries(commit).await.map_err(unavailable)? {
-            AppendEntriesResponse::Success => return Ok(vote),
-            AppendEntriesResponse::HigherVote(higher) => return Ok(higher),
-            // The entry has been removed meanwhile.
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => {}
-        }
+/// The request does not name that leader. But a successor campaigns in the term after the
+/// transfer's, and a term has only one leader.
+async fn predecessor(group: &Group, candidate: &Vote) -> Result<Option<Vote>, Status> {
+    let own = group.raft().with_raft_state(|state| *state.vote_ref()).await;
+    let own = own.map_err(unavailable)?;
+    let is_next_term = own.leader_id.term.checked_add(1) == Some(candidate.leader_id.term);
+    Ok((own.committed && is_next_term).then_some(own))
+}
+
+/// Refuses a heartbeat while entries of the group are overdue at the disk ([`super::unsynced`]).
+fn require_working_disk(group: &Group) -> Result<(), Status> {
+    let waited = group.store().unsynced_for();
+    if waited < limits::APPEND_IDLE_MAX {
+        return Ok(());
     }
-    Ok(raft.install_full_snapshot(vote, checkpoint).await.map_err(unavailable)?.vote)
+    Err(Status::unavailable(format!("entries have waited {} s for the disk", waited.as_secs())))
 }
 
 /// The node that sent a request; 0 if its program does not say it.
@@ -404,8 +390,7 @@ pub(super) fn append_from_wire(
         .iter()
         .map(|e| {
             let id = e.log_id.ok_or_else(incomplete)?;
-            let position = Position { term: id.term, index: id.index };
-            types::entry(position, &e.payload)
+            types::entry(types::position_from_wire(id), &e.payload)
                 .map_err(|e| Status::failed_precondition(e.to_string()))
         })
         .collect::<Result<Vec<_>, Status>>()?;
@@ -418,18 +403,18 @@ pub(super) fn append_from_wire(
     })
 }
 
-fn reply_to_wire(result: StreamAppendResult<TypeConfig>) -> wire::AppendReply {
+fn reply_to_wire(result: AppendResult<TypeConfig>) -> wire::AppendReply {
     let mut reply = wire::AppendReply::default();
     match result {
         Ok(matched) => {
             reply.set_kind(wire::append_reply::Kind::Matched);
             reply.log_id = matched.as_ref().map(log_id_to_wire);
         }
-        Err(StreamAppendError::Conflict(id)) => {
+        Err(AppendError::Conflict { log_id, hint: _ }) => {
             reply.set_kind(wire::append_reply::Kind::Conflict);
-            reply.log_id = Some(log_id_to_wire(&id));
+            reply.log_id = Some(log_id_to_wire(&log_id));
         }
-        Err(StreamAppendError::HigherVote(vote)) => {
+        Err(AppendError::HigherVote(vote)) => {
             reply.set_kind(wire::append_reply::Kind::HigherVote);
             reply.vote = Some(vote_to_wire(&vote));
         }

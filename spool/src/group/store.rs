@@ -5,11 +5,13 @@ use std::{
     io,
     ops::{Bound, Range, RangeBounds},
     sync::Arc,
+    time::Duration,
 };
 
-use futures::{Stream, StreamExt, TryStreamExt, stream};
+use futures::{Stream, stream};
 use openraft::{
     OptionalSend, RaftLogReader,
+    entry::RaftEntry as _,
     storage::{IOFlushed, LogState, RaftLogStorage},
 };
 use ppsw_proto::raft as wire;
@@ -19,6 +21,7 @@ use tokio::sync::oneshot;
 use super::{
     repair::{Need, Recovered, Sources},
     types::{self, Entry, LogId, TypeConfig, Vote, encode_payload, vote_from_wire, vote_to_wire},
+    unsynced::Unsynced,
 };
 use crate::{
     limits,
@@ -33,12 +36,14 @@ pub(crate) struct Store {
     sources: Arc<Sources>,
     /// The last entry that the machine contained when the group started.
     restored: Option<u64>,
+    unsynced: Arc<Unsynced>,
 }
 
 impl Store {
     /// The log of a group without other replicas.
     pub(crate) fn new(log: Log, group: GroupId) -> Self {
-        Self { log, group, sources: Arc::new(Sources::none()), restored: None }
+        let sources = Arc::new(Sources::none());
+        Self { log, group, sources, restored: None, unsynced: Arc::default() }
     }
 
     /// Adds the nodes that may have other copies of the entries.
@@ -61,6 +66,18 @@ impl Store {
 
     pub(crate) fn group(&self) -> GroupId {
         self.group
+    }
+
+    /// How long the oldest entry that is not durable yet has waited for the disk.
+    pub(super) fn unsynced_for(&self) -> Duration {
+        self.unsynced.age()
+    }
+
+    /// Reads the first entries of a committed range, at least one, and repairs them if they are
+    /// damaged.
+    pub(super) async fn read_committed_entries(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
+        let read = self.read_repaired(range.start, range.end, Need::Own).await;
+        Self::entries(read.map_err(io::Error::other)?)
     }
 
     /// Reads entries without blocking the other tasks of this thread while the disk works.
@@ -281,8 +298,9 @@ impl RaftLogReader<TypeConfig> for Store {
         Ok(self.ballot()?.as_ref().map(vote_from_wire))
     }
 
-    /// Reads in pieces: after a start the whole log is applied, and it may be larger than the
-    /// memory.
+    /// Yields blank entries at the right positions, and leaves it to the machine's adapter to read
+    /// the real ones in pieces. openraft collects the whole stream before it applies anything, and
+    /// after a start that is the whole log, which may be larger than the memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -297,22 +315,12 @@ impl RaftLogReader<TypeConfig> for Store {
             None => None,
         };
         let store = self.clone();
-        let pieces = stream::try_unfold(present, move |left: Range<u64>| {
-            let store = store.clone();
-            async move {
-                if left.is_empty() {
-                    return Ok(None);
-                }
-                let read = store.read_repaired(left.start, left.end, Need::Own).await;
-                let entries = Self::entries(read.map_err(io::Error::other)?)?;
-                let next = left.start + entries.len() as u64;
-                Ok::<_, io::Error>(Some((
-                    stream::iter(entries.into_iter().map(Ok)),
-                    next..left.end,
-                )))
-            }
+        let blanks = present.map(move |index| {
+            let missing = || io::Error::other(LogError::Missing { group: store.group, index });
+            let position = store.log.position(store.group, index).ok_or_else(missing)?;
+            Ok(Entry::new_blank(types::log_id(position)))
         });
-        Box::pin(pieces.try_flatten().chain(stream::iter(failed.map(Err))))
+        stream::iter(blanks.chain(failed.map(Err)))
     }
 
     async fn limited_get_log_entries(
@@ -370,8 +378,12 @@ impl RaftLogStorage<TypeConfig> for Store {
                 payload: encode_payload(&e.payload),
             })
             .collect();
-        let done: Done =
-            Box::new(move |result| callback.io_completed(result.map_err(io::Error::other)));
+        let unsynced = Arc::clone(&self.unsynced);
+        unsynced.begin();
+        let done: Done = Box::new(move |result| {
+            unsynced.end();
+            callback.io_completed(result.map_err(io::Error::other));
+        });
         self.log.append(self.group, entries, done);
         Ok(())
     }

@@ -10,10 +10,9 @@ use super::{ChangeError, Group, ProposeError};
 use crate::limits;
 
 impl Group {
-    /// Hands leadership over to `to`, after a check that it is fit. If the transfer is stuck, a
-    /// second one to another voter aborts it: until then this leader would refuse writes and send
-    /// no heartbeats. Once the transfer has begun, this replica has no lease in this term, even if
-    /// leadership does not move.
+    /// Hands leadership over to `to`, after a check that it is fit. Once the transfer has begun, this
+    /// replica has no lease in this term, even if leadership does not move. If the successor does
+    /// not take over within an election timeout, this replica campaigns itself.
     ///
     /// # Errors
     /// `Unfit` if `to` is not a voter, lags or is silent, or if another node leads in the end;
@@ -27,12 +26,13 @@ impl Group {
             return Ok(());
         }
         self.check_successor(to)?;
+        self.await_entries_at(to).await?;
         let term = self.status().term;
         self.give_up_lease(term);
-        let leader =
-            timeout(deadline, self.transfer_or_abort(to, term)).await.map_err(|_| {
-                ChangeError::NotNow(format!("leadership has not moved within {deadline:?}"))
-            })??;
+        let asked = self.raft().trigger().transfer_leader(to).await;
+        asked.map_err(|error| ProposeError::Stopped(error.to_string()))?;
+        let late = |_| ChangeError::NotNow(format!("leadership has not moved within {deadline:?}"));
+        let leader = timeout(deadline, self.leader_after(term)).await.map_err(late)??;
         if leader == to {
             return Ok(());
         }
@@ -44,20 +44,15 @@ impl Group {
     /// entries.
     #[must_use]
     pub fn best_successor(&self) -> Option<NodeId> {
-        self.successor_except(None)
+        let status = self.status();
+        let fit = status.voters.iter().copied().filter(|node| self.transfer_is_possible(*node));
+        fit.max_by_key(|node| status.matched.get(node).copied().flatten())
     }
 
     /// Whether [`Group::transfer`] to this node would be tried now.
     #[must_use]
     pub fn transfer_is_possible(&self, to: NodeId) -> bool {
         self.check_successor(to).is_ok()
-    }
-
-    fn successor_except(&self, except: Option<NodeId>) -> Option<NodeId> {
-        let status = self.status();
-        let fit = |node: &NodeId| Some(*node) != except && self.check_successor(*node).is_ok();
-        let matched = |node: &NodeId| status.matched.get(node).copied().flatten();
-        status.voters.iter().copied().filter(fit).max_by_key(matched)
     }
 
     fn check_successor(&self, to: NodeId) -> Result<(), ChangeError> {
@@ -86,32 +81,28 @@ impl Group {
         Ok(())
     }
 
+    /// Waits until a successor has stored the entries that exist now. One whose disk hangs still
+    /// answers heartbeats for a while, and a transfer to it would stop the group for a second.
+    async fn await_entries_at(&self, to: NodeId) -> Result<(), ChangeError> {
+        let last = self.status().last_index;
+        let mut metrics = self.raft().metrics();
+        let stored = async {
+            while self.status().matched.get(&to).is_some_and(|matched| *matched < last) {
+                if metrics.changed().await.is_err() {
+                    break;
+                }
+            }
+        };
+        let limit = self.timing().election_min + self.round_trip(to);
+        if timeout(limit, stored).await.is_err() {
+            let why = "it has not stored the newest entries in time".to_owned();
+            return Err(ChangeError::Unfit { node: to, why });
+        }
+        // This replica may have been deposed meanwhile.
+        self.check_successor(to)
+    }
+
     /// Returns the next leader after `term`.
-    async fn transfer_or_abort(&self, to: NodeId, term: u64) -> Result<NodeId, ChangeError> {
-        self.ask_to_take_over(to).await?;
-        if let Ok(next) = timeout(limits::TRANSFER_STUCK, self.leader_after(term)).await {
-            return next;
-        }
-        // Choose again, because voters may have fallen behind or silent meanwhile. If none is fit,
-        // the voters elect a leader by themselves after they have missed heartbeats for long
-        // enough.
-        if let Some(other) = self.successor_except(Some(to)) {
-            tracing::warn!(
-                group = self.id(),
-                to,
-                other,
-                "a transfer is stuck; trying another voter"
-            );
-            self.ask_to_take_over(other).await?;
-        }
-        self.leader_after(term).await
-    }
-
-    async fn ask_to_take_over(&self, to: NodeId) -> Result<(), ChangeError> {
-        let asked = self.raft().trigger().transfer_leader(to).await;
-        asked.map_err(|e| ProposeError::Stopped(e.to_string()).into())
-    }
-
     async fn leader_after(&self, term: u64) -> Result<NodeId, ChangeError> {
         let mut metrics = self.raft().server_metrics();
         loop {

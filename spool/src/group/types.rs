@@ -87,7 +87,7 @@ const NORMAL: u8 = 0x11;
 const MEMBERSHIP: u8 = 0x12;
 
 /// An entry's payload in the format of the log.
-pub(crate) fn encode_payload(payload: &EntryPayload<Proposal, u64, openraft::EmptyNode>) -> Bytes {
+pub(crate) fn encode_payload(payload: &EntryPayload<Proposal, Membership>) -> Bytes {
     match payload {
         EntryPayload::Blank => Bytes::from_static(&[BLANK]),
         EntryPayload::Normal(Proposal(framed)) => framed.clone(),
@@ -100,9 +100,7 @@ pub(crate) fn encode_payload(payload: &EntryPayload<Proposal, u64, openraft::Emp
 }
 
 /// Reverses [`encode_payload`].
-pub(crate) fn decode_payload(
-    bytes: &Bytes,
-) -> Result<EntryPayload<Proposal, u64, openraft::EmptyNode>, BadForm> {
+pub(crate) fn decode_payload(bytes: &Bytes) -> Result<EntryPayload<Proposal, Membership>, BadForm> {
     match bytes.first() {
         Some(&BLANK) => Ok(EntryPayload::Blank),
         Some(&NORMAL) => Ok(EntryPayload::Normal(Proposal(bytes.clone()))),
@@ -188,9 +186,7 @@ pub(crate) fn append_to_wire(
                 payload: encode_payload(&e.payload),
             })
             .collect(),
-        leader_commit: safe_commit(&request.vote, request.leader_commit)
-            .as_ref()
-            .map(log_id_to_wire),
+        leader_commit: request.leader_commit.as_ref().map(log_id_to_wire),
         ends,
         terms: Vec::new(),
         previous_checksum: None,
@@ -199,9 +195,9 @@ pub(crate) fn append_to_wire(
 
 /// The commit index of a request, unless it is of a later term than the request itself.
 ///
-/// A replication task of openraft that stalls while its node is deposed and elected again sends its
-/// old entries with the new commit index. The follower would apply them, although they may have been
-/// replaced. Both sides check this, because the other one may run an older version.
+/// In ppswitch 0.4.0 and older, a replication task that stalls while its node is deposed and elected
+/// again may send its old entries with the new commit index. The follower would apply them, although
+/// they may have been replaced.
 pub(crate) fn safe_commit(vote: &Vote, commit: Option<LogId>) -> Option<LogId> {
     commit.filter(|commit| position(commit).term <= vote.leader_id.term)
 }
@@ -273,20 +269,6 @@ pub(crate) fn checkpoint_from_wire(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn request_never_carries_the_commit_of_a_later_term() {
-        let sent = |term| {
-            let request = AppendEntriesRequest {
-                vote: Vote::new_committed(2, 1),
-                prev_log_id: None,
-                entries: Vec::new(),
-                leader_commit: Some(log_id(Position { term, index: 9 })),
-            };
-            append_to_wire(None, request, None).leader_commit.map(|commit| commit.term)
-        };
-        assert_eq!([1, 2, 3].map(sent), [Some(1), Some(2), None]);
-    }
 
     #[test]
     fn payloads_round_trip_and_unknown_ones_are_refused() {

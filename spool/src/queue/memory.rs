@@ -66,6 +66,8 @@ pub struct MemoryGroup {
     pub(super) headroom: AtomicU64,
     /// Whether the leader has its lease.
     pub lease: AtomicBool,
+    /// Whether a leader without its lease may be about to get it back.
+    pub is_renewing: AtomicBool,
     /// Whether reading the log fails.
     pub unreadable: AtomicBool,
     /// One permit for each entry with attempt marks that may be committed.
@@ -141,6 +143,10 @@ impl Proposals for MemoryGroup {
         self.lease.load(Ordering::SeqCst) && *lock(&self.mode) != Mode::Elsewhere
     }
 
+    fn expects_lease(&self) -> bool {
+        self.has_lease() || self.is_renewing.load(Ordering::SeqCst)
+    }
+
     fn headroom(&self) -> u64 {
         self.headroom.load(Ordering::SeqCst)
     }
@@ -180,6 +186,7 @@ impl MemoryGroup {
             leader_known: Mutex::new(true),
             headroom: AtomicU64::new(u64::MAX),
             lease: AtomicBool::new(true),
+            is_renewing: AtomicBool::new(false),
             unreadable: AtomicBool::new(false),
             marks: Semaphore::new(PERMITS),
             errors: Mutex::default(),

@@ -37,6 +37,8 @@ pub(super) trait Proposals: Send + Sync + 'static {
     async fn transfer(&self, to: NodeId, deadline: Duration) -> Result<(), ChangeError>;
     async fn checkpoint(&self) -> Result<(), ChangeError>;
     fn has_lease(&self) -> bool;
+    /// Whether the lease holds, or may be about to be renewed.
+    fn expects_lease(&self) -> bool;
     /// Size of new mail for which a majority of the voters has space.
     fn headroom(&self) -> u64;
     /// Whether the disk of this node is low.
@@ -76,6 +78,10 @@ impl Proposals for Group {
 
     fn has_lease(&self) -> bool {
         Self::has_lease(self)
+    }
+
+    fn expects_lease(&self) -> bool {
+        Self::expects_lease(self)
     }
 
     fn headroom(&self) -> u64 {

@@ -417,11 +417,20 @@ impl Replica {
     /// Whether this node may deliver from this partition: it has the lease, is not handing over, and
     /// is no witness.
     pub fn may_deliver(&self) -> bool {
+        self.is_deliverer() && (self.raft.has_lease() || faults::active(Fault::DeliverWithoutLease))
+    }
+
+    /// Whether an attempt may go on up to its final dot. Unlike [`Self::may_deliver`], this allows a
+    /// short gap in the lease.
+    pub fn may_prepare(&self) -> bool {
+        self.is_deliverer() && self.raft.expects_lease()
+    }
+
+    fn is_deliverer(&self) -> bool {
         !self.witness
             && self.machine.leading().is_some()
             && !self.is_quiesced()
             && !self.machine.handed_over()
-            && (self.raft.has_lease() || faults::active(Fault::DeliverWithoutLease))
     }
 
     fn sessions(&self) -> MutexGuard<'_, Sessions> {

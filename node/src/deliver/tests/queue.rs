@@ -273,6 +273,26 @@ async fn lost_lease_leaves_the_message_alone() {
 }
 
 #[tokio::test]
+async fn gap_in_the_lease_delays_the_final_dot_without_ending_the_attempt() {
+    let greets = Arc::new(Notify::new());
+    let server = Server::start(Script { greets: Some(greets.clone()), ..Script::default() }).await;
+    let there = destination(&[&server], Protocol::Smtp);
+    let setting = Setting::new(table(&[("a@y", vec![deliver_to("a@y", &there)])]));
+    setting.put(1, "s@x", &["a@y"]);
+    setting.until("in flight", || setting.deliverer.attempts_in_flight(1) == 1).await;
+    setting.group.is_renewing.store(true, Ordering::SeqCst);
+    setting.group.lease.store(false, Ordering::SeqCst);
+    greets.notify_one();
+    setting.until("data", || server.commands().iter().any(|c| c == "DATA")).await;
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert!(server.complete().is_empty());
+    assert_eq!(setting.deliverer.attempts_in_flight(1), 1);
+    setting.group.lease.store(true, Ordering::SeqCst);
+    setting.until("delivered", || setting.queue.is_empty()).await;
+    assert_eq!(server.commands().iter().filter(|c| *c == "DATA").count(), 1);
+}
+
+#[tokio::test]
 async fn final_dot_waits_for_the_attempt_mark() {
     let server = good().await;
     let there = destination(&[&server], Protocol::Smtp);

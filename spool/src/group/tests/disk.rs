@@ -12,6 +12,8 @@ pub(super) struct Faults {
     pub(super) dead: AtomicBool,
     /// Additional milliseconds for each sync.
     pub(super) sync_ms: AtomicU64,
+    /// No sync returns.
+    pub(super) is_hanging: AtomicBool,
 }
 
 /// The system's disk with faults.
@@ -67,6 +69,9 @@ impl DiskFile for FaultyFile {
             return Err(io::Error::other("the medium is gone"));
         }
         std::thread::sleep(Duration::from_millis(self.faults.sync_ms.load(Ordering::Relaxed)));
+        while self.faults.is_hanging.load(Ordering::Relaxed) {
+            std::thread::sleep(Duration::from_millis(10));
+        }
         self.file.sync_data()
     }
     fn len(&self) -> io::Result<u64> {

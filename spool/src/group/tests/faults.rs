@@ -126,16 +126,17 @@ async fn transfer_to_a_node_that_has_just_died_is_aborted() {
     let began = tokio::time::Instant::now();
     let moved = cluster.group(1).transfer(2, 10 * SECOND).await;
     assert!(matches!(moved, Err(ChangeError::Unfit { node: 2, .. })), "{moved:?}");
-    assert!(began.elapsed() < patient(2 * limits::TRANSFER_STUCK), "{:?}", began.elapsed());
-    assert!(!cluster.group(1).has_lease());
-    until("3 leads", || cluster.group(3).has_lease()).await;
-    cluster.say(3, "two").await.unwrap();
+    // An election timeout, doubled for a busy machine.
+    assert!(began.elapsed() < patient(2 * SECOND), "{:?}", began.elapsed());
+    let leader = cluster.leader().await;
+    cluster.say(leader, "two").await.unwrap();
 
     // A node that has been silent for a while is not even asked, and the leader keeps its lease.
-    let asked = cluster.group(3).transfer(2, SECOND).await;
+    let asked = cluster.group(leader).transfer(2, SECOND).await;
     assert!(matches!(asked, Err(ChangeError::Unfit { node: 2, .. })), "{asked:?}");
-    assert!(cluster.group(3).has_lease());
-    assert_eq!(cluster.group(3).best_successor(), Some(1));
+    assert!(cluster.group(leader).has_lease());
+    let other = if leader == 1 { 3 } else { 1 };
+    until("the other is fit", || cluster.group(leader).best_successor() == Some(other)).await;
     cluster.net.heal();
     cluster.until_all_have("two").await;
     cluster.stop_all().await;

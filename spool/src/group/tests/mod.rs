@@ -6,6 +6,7 @@ mod damage;
 mod disk;
 mod divergence;
 mod faults;
+mod long_links;
 mod membership;
 mod old_copy;
 mod storage;
@@ -140,6 +141,10 @@ struct NetState {
     mute: Option<NodeId>,
     /// This node is still a member, but its log is gone for good.
     lost: Option<NodeId>,
+    /// The time that bytes need in each direction of every connection.
+    delay: Duration,
+    /// If set, each direction carries this many bytes in every `delay`.
+    window: Option<usize>,
 }
 
 impl Net {
@@ -203,16 +208,43 @@ impl Net {
         to: &mut WriteHalf<'_>,
         blocked: impl Fn(&NetState) -> bool,
     ) -> std::io::Result<()> {
-        let mut state = self.state.subscribe();
-        let mut buffer = vec![0; 64 * 1024];
-        loop {
-            let bytes = from.read(&mut buffer).await?;
-            let _ = state.wait_for(|state| !blocked(state)).await;
-            if bytes == 0 {
-                return Ok(());
+        let (send, mut under_way) = tokio::sync::mpsc::unbounded_channel();
+        let read = async move {
+            let mut buffer = vec![0; 64 * 1024];
+            loop {
+                let (delay, window) = self.distance();
+                let room = window.unwrap_or(usize::MAX).min(buffer.len());
+                let bytes = from.read(&mut buffer[..room]).await?;
+                let due = tokio::time::Instant::now() + self.distance().0;
+                if bytes == 0 || send.send((due, buffer[..bytes].to_vec())).is_err() {
+                    return std::io::Result::Ok(());
+                }
+                if let Some(window) = window {
+                    tokio::time::sleep(delay.mul_f64(bytes as f64 / window as f64)).await;
+                }
             }
-            to.write_all(&buffer[..bytes]).await?;
-        }
+        };
+        let write = async {
+            let mut state = self.state.subscribe();
+            while let Some((due, bytes)) = under_way.recv().await {
+                if due > tokio::time::Instant::now() {
+                    tokio::time::sleep_until(due).await;
+                }
+                let _ = state.wait_for(|state| !blocked(state)).await;
+                to.write_all(&bytes).await?;
+            }
+            Ok(())
+        };
+        tokio::try_join!(read, write).map(|_| ())
+    }
+
+    fn distance(&self) -> (Duration, Option<usize>) {
+        let state = self.state.borrow();
+        (state.delay, state.window)
+    }
+
+    fn set_round_trip(&self, round_trip: Duration) {
+        self.state.send_modify(|state| state.delay = round_trip / 2);
     }
 
     fn set_address(&self, node: NodeId, address: Option<SocketAddr>) {

@@ -1,4 +1,4 @@
-//! Tests requests and answers that arrive late, which openraft alone would misinterpret.
+//! Tests requests and answers that arrive late.
 
 use ppsw_proto::raft::{self as wire, raft_client::RaftClient};
 use tokio::time::Instant;
@@ -106,7 +106,7 @@ async fn commit_of_a_later_term_does_not_commit_the_entries_of_an_old_request() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn checkpoint_that_ends_inside_the_log_only_commits_entries() {
+async fn checkpoint_that_ends_inside_the_log_keeps_the_later_entries() {
     let mut cluster = Cluster::new().await;
     let mut leader = Leader::of(&cluster).await;
     // The leader missed the answer to this request, and has purged its log since.
@@ -120,7 +120,25 @@ async fn checkpoint_that_ends_inside_the_log_only_commits_entries() {
     assert_eq!(leader.checkpoint(2, id(2, 2), "a,b").await, ballot(3), "it learns of the new term");
     until("all are applied", || tape.has("e")).await;
     assert_eq!(tape.entries(), ["a", "b", "c", "d", "e"]);
-    assert_eq!(tape.restored.load(Ordering::Relaxed), 0);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transfer_overrides_the_promise_only_in_the_next_term() {
+    let mut cluster = Cluster::new().await;
+    let mut leader = Leader::of(&cluster).await;
+    for (term, is_granted) in [(4, false), (3, true)] {
+        leader.append(2, id(0, 0), &["a"], id(0, 0)).await;
+        let request = wire::VoteRequest {
+            target: TARGET,
+            vote: Some(wire::Ballot { term, node: 3, committed: false }),
+            last: Some(id(2, 1)),
+            leadership_transfer: true,
+            ..Default::default()
+        };
+        let reply = leader.0.vote(request).await.unwrap().into_inner();
+        assert_eq!(reply.granted, is_granted, "term {term}");
+    }
     cluster.stop_all().await;
 }
 

@@ -1,4 +1,4 @@
-//! If the chosen successor cannot take over, another voter must lead within a second. Also measures
+//! If the chosen successor cannot take over, the group must soon have a leader again. Also measures
 //! what a transfer costs.
 
 use ppsw_kit::patient;
@@ -46,7 +46,7 @@ fn talk(cluster: &Cluster, ends: &Arc<AtomicBool>) -> tokio::task::JoinHandle<Ve
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn transfer_to_a_node_with_a_slow_disk_moves_to_another_node() {
+async fn transfer_to_a_node_with_a_slow_disk_leaves_the_group_with_a_leader() {
     for (load, sync_ms) in [(false, 1_000), (true, 500)] {
         let (mut cluster, faults) = with_slow_disk().await;
         faults.sync_ms.store(sync_ms, Ordering::Relaxed);
@@ -80,6 +80,27 @@ async fn transfer_to_a_node_with_a_slow_disk_moves_to_another_node() {
         cluster.until_all_have("end").await;
         cluster.stop_all().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_whose_disk_hangs_is_no_successor_and_gives_no_lease() {
+    let (mut cluster, faults) = with_slow_disk().await;
+    cluster.say(1, "one").await.unwrap();
+    cluster.until_all_have("one").await;
+    faults.is_hanging.store(true, Ordering::Relaxed);
+    cluster.say(1, "two").await.unwrap();
+    let refused = cluster.group(1).transfer(2, 10 * SECOND).await;
+    assert!(matches!(refused, Err(ChangeError::Unfit { .. })), "{refused:?}");
+    let term = cluster.group(1).status().term;
+    until("the leader still has its lease", || cluster.group(1).has_lease()).await;
+    assert_eq!(cluster.group(1).status().term, term);
+
+    cluster.stop(3).await;
+    until("the leader has no majority", || !cluster.group(1).is_led()).await;
+    faults.is_hanging.store(false, Ordering::Relaxed);
+    let leader = cluster.leader().await;
+    cluster.say(leader, "three").await.unwrap();
+    cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,107 @@
+//! Keeps several heartbeats to a follower under way.
+//!
+//! openraft sends the next heartbeat only when it has the answer to the last one. On a link with a
+//! round trip of 300 ms, the lease would then end before each answer. So we let every heartbeat run
+//! by itself, and give openraft whichever answer arrives next.
+//!
+//! openraft then believes that the answer is up to a round trip newer than it is. This makes the
+//! leader refuse votes for a little longer. The lease does not rely on that record, but on
+//! [`super::promises`].
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use openraft::raft::{AppendError, AppendResult};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout_at},
+};
+
+use super::{
+    network::{Answer, unreachable},
+    types::{LogId, TypeConfig},
+};
+
+type Outcome = Answer<AppendResult<TypeConfig>>;
+
+/// The heartbeats to one follower whose outcome openraft has not been told, each with the time at
+/// which it ended. Their number is bounded, because each ends within `RPC_ANSWER_MAX`.
+#[derive(Default)]
+pub(super) struct Heartbeats(JoinSet<(Instant, Outcome)>);
+
+impl Heartbeats {
+    /// Starts a heartbeat whose previous entry is `previous`. Returns the next outcome of any
+    /// heartbeat, or an error if there is none within `interval`.
+    pub(super) async fn send(
+        &mut self,
+        heartbeat: BoxFuture<'static, Outcome>,
+        previous: Option<LogId>,
+        interval: Duration,
+    ) -> Outcome {
+        let now = Instant::now();
+        let mut outcome = None;
+        while let Some(ended) = self.0.try_join_next() {
+            // An old answer does not show that the follower is still there.
+            if let Ok((at, earlier)) = ended
+                && now < at + interval
+            {
+                outcome = Some(earlier);
+            }
+        }
+        self.0.spawn(async move {
+            let outcome = heartbeat.await;
+            (Instant::now(), outcome)
+        });
+        if outcome.is_none()
+            && let Ok(Some(Ok((_, next)))) = timeout_at(now + interval, self.0.join_next()).await
+        {
+            outcome = Some(next);
+        }
+        match outcome {
+            // openraft would apply this conflict to the entry of the newest heartbeat.
+            Some(Ok(Err(AppendError::Conflict { log_id, .. }))) if Some(log_id) != previous => {
+                Ok(Ok(None))
+            }
+            Some(outcome) => outcome,
+            None => Err(unreachable("no answer has arrived yet".to_owned())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::group::{Position, types::log_id};
+
+    const INTERVAL: Duration = Duration::from_millis(150);
+
+    fn after(ms: u64, result: AppendResult<TypeConfig>) -> BoxFuture<'static, Outcome> {
+        Box::pin(async move {
+            sleep(Duration::from_millis(ms)).await;
+            Ok(result)
+        })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn late_answer_counts_only_while_it_is_recent() {
+        let mut heartbeats = Heartbeats::default();
+        assert!(heartbeats.send(after(200, Ok(None)), None, INTERVAL).await.is_err());
+        assert!(heartbeats.send(after(200, Ok(None)), None, INTERVAL).await.is_ok());
+        sleep(10 * INTERVAL).await;
+        assert!(heartbeats.send(after(200, Ok(None)), None, INTERVAL).await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn conflict_is_reported_only_for_the_entry_that_it_names() {
+        let id = |index| log_id(Position { term: 1, index });
+        let conflict = || Err(AppendError::Conflict { log_id: id(5), hint: None });
+        for (newest, is_reported) in [(Some(id(5)), true), (Some(id(6)), false), (None, false)] {
+            let mut heartbeats = Heartbeats::default();
+            assert!(heartbeats.send(after(200, conflict()), Some(id(5)), INTERVAL).await.is_err());
+            let result = heartbeats.send(after(200, Ok(None)), newest, INTERVAL).await.unwrap();
+            assert_eq!(result.is_err(), is_reported, "{newest:?}");
+        }
+    }
+}
