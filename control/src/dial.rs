@@ -10,6 +10,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use hyper_util::client::legacy::connect::HttpConnector;
 use ppsw_base::{MutexExt as _, NodeId};
 use ppsw_proto::control::node_client::NodeClient;
 use ppsw_spool::group::{Dial, PeerChannel};
@@ -23,7 +24,7 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 
 use crate::{
     identity::Identity,
-    limits,
+    limits::{self, KeepAlive},
     pki::{self, PkiError},
 };
 
@@ -129,7 +130,7 @@ impl Dialer {
     #[must_use]
     pub(crate) fn node_at(&self, node: NodeId, address: &str) -> Option<NodeClient<Channel>> {
         let tls = self.book.locked().tls.clone();
-        let channel = self.open(node, address, tls);
+        let channel = self.open(node, address, tls, limits::KEEP_ALIVE_FILES);
         let channel = channel.inspect_err(
             |error| tracing::warn!(node, address, %error, "cannot connect to this address"),
         );
@@ -153,7 +154,11 @@ impl Dialer {
             return Some(channel.clone());
         }
         let address = book.address(node)?;
-        match self.open(node, address, book.tls.clone()) {
+        let keep_alive = match which {
+            Some(PeerChannel::Bulk) => limits::KEEP_ALIVE_ENTRIES,
+            Some(PeerChannel::Control) | None => limits::KEEP_ALIVE_CALLS,
+        };
+        match self.open(node, address, book.tls.clone(), keep_alive) {
             Ok(channel) => {
                 book.channels.insert((node, which), channel.clone());
                 Some(channel)
@@ -170,10 +175,17 @@ impl Dialer {
         node: NodeId,
         address: &str,
         tls: ClientTlsConfig,
+        keep_alive: KeepAlive,
     ) -> Result<Channel, tonic::transport::Error> {
         let name = pki::server_name(node, &self.cluster);
-        let endpoint = endpoint(address)?.tls_config(tls.domain_name(name))?;
-        Ok(endpoint.connect_lazy())
+        let endpoint = http2(address, keep_alive)?.tls_config(tls.domain_name(name))?;
+        // tonic's own connector cannot limit the time for acknowledgements.
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(limits::CONNECT_TIMEOUT));
+        tcp.set_tcp_user_timeout(Some(limits::UNACKNOWLEDGED_MAX));
+        Ok(endpoint.connect_with_connector_lazy(tcp))
     }
 }
 
@@ -191,16 +203,19 @@ impl Dial for Dialer {
     }
 }
 
-/// Returns the settings for all outgoing connections.
+/// Returns the settings for a connection of an operator, or of a machine that joins.
 ///
 /// # Errors
 /// If the address is not `HOST:PORT`.
 pub(crate) fn endpoint(address: &str) -> Result<Endpoint, tonic::transport::Error> {
+    let endpoint = http2(address, limits::KEEP_ALIVE_CALLS)?;
+    Ok(endpoint.connect_timeout(limits::CONNECT_TIMEOUT).tcp_nodelay(true))
+}
+
+fn http2(address: &str, keep_alive: KeepAlive) -> Result<Endpoint, tonic::transport::Error> {
     Ok(Endpoint::from_shared(format!("https://{address}"))?
-        .connect_timeout(limits::CONNECT_TIMEOUT)
-        .tcp_nodelay(true)
-        .http2_keep_alive_interval(limits::KEEP_ALIVE)
-        .keep_alive_timeout(limits::KEEP_ALIVE)
+        .http2_keep_alive_interval(keep_alive.interval)
+        .keep_alive_timeout(keep_alive.timeout)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(limits::WINDOW_BYTES)
         .initial_connection_window_size(limits::WINDOW_BYTES)

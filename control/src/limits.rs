@@ -28,8 +28,29 @@ pub const HANDOVER_RETRY: Duration = Duration::from_secs(3);
 /// Time to connect to a node, including TLS.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Interval of HTTP/2 keep-alive pings, and the time to answer one: a dead node is noticed within two seconds.
-pub const KEEP_ALIVE: Duration = Duration::from_secs(1);
+/// A connection ends when the peer's kernel has acknowledged nothing for this long. On a long link, that allows for a packet
+/// which is lost twice.
+pub const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(3);
+
+/// After how long without a message a connection sends an HTTP/2 ping, and how long the answer may take.
+#[derive(Clone, Copy, Debug)]
+pub struct KeepAlive {
+    pub interval: Duration,
+    pub timeout: Duration,
+}
+
+/// For connections with short messages: a process that hangs is noticed within three seconds.
+pub const KEEP_ALIVE_CALLS: KeepAlive =
+    KeepAlive { interval: Duration::from_secs(1), timeout: Duration::from_secs(2) };
+
+/// For connections with files and search results. A ping may wait behind a part of a file.
+pub const KEEP_ALIVE_FILES: KeepAlive =
+    KeepAlive { interval: Duration::from_secs(1), timeout: Duration::from_secs(15) };
+
+/// For connections with entries, and for the server. A ping may wait behind a frame of [`FRAME_BYTES`], which takes half a minute
+/// on a long link that loses packets. Appends have their own time limit, and [`UNACKNOWLEDGED_MAX`] finds a dead peer.
+pub const KEEP_ALIVE_ENTRIES: KeepAlive =
+    KeepAlive { interval: Duration::from_secs(3), timeout: Duration::from_secs(60) };
 
 /// HTTP/2 flow-control window. The largest appends (4 × 256 KiB for each of several messages) must fit in.
 pub const WINDOW_BYTES: u32 = 8 << 20;

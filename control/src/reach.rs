@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures::future::{join, join_all};
 use ppsw_base::NodeId;
 use ppsw_proto::control::{self as pb, node_client::NodeClient};
-use ppsw_spool::group::PeerChannel;
-use tokio::time::timeout;
+use ppsw_spool::{group::PeerChannel, limits::ROUND_TRIP_MAX};
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, transport::Channel};
 
 use crate::{dial::Dialer, limits};
@@ -35,6 +35,25 @@ pub(crate) async fn reaches(dialer: &Dialer, node: NodeId) -> bool {
     answers(dialer.node_by(node, PeerChannel::Bulk)).await
 }
 
+/// Returns the round trip to a node if it is longer than a cluster can work with. A lost packet, a new connection or a busy
+/// moment slows only some answers, so the quickest of several counts.
+pub(crate) async fn excessive_round_trip(dialer: &Dialer, node: NodeId) -> Option<Duration> {
+    let mut client = dialer.node(node)?;
+    let deadline = Instant::now() + limits::PROBE_TIMEOUT;
+    let mut took = Vec::new();
+    loop {
+        let begun = Instant::now();
+        let answer = timeout_at(deadline, client.time(pb::TimeRequest::default())).await;
+        if !matches!(answer, Ok(Ok(_))) {
+            return took.into_iter().min();
+        }
+        if begun.elapsed() <= ROUND_TRIP_MAX {
+            return None;
+        }
+        took.push(begun.elapsed());
+    }
+}
+
 /// Has another node probed. `None` if it sends no result.
 pub(crate) async fn probe(
     dialer: &Dialer,
@@ -52,5 +71,7 @@ pub(crate) async fn is_running(dialer: &Dialer, node: NodeId) -> bool {
     let request = || pb::ProbeRequest { peers: vec![node], ..pb::ProbeRequest::default() };
     let asked = join_all(others.map(|other| probe(dialer, other, request())));
     let (directly, replies) = join(reaches(dialer, node), asked).await;
-    directly || replies.into_iter().flatten().any(|reply| reply.unreached.is_empty())
+    let has_answered =
+        |reply: pb::ProbeReply| reply.unreached.is_empty() || !reply.too_far.is_empty();
+    directly || replies.into_iter().flatten().any(has_answered)
 }

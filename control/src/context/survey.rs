@@ -63,17 +63,24 @@ impl Context {
         let stored = timeout(limits::PROBE_TIMEOUT, self.groups.probe_disk());
         let own = join(stored, timeout(limits::PROBE_TIMEOUT, catch_up));
         let begun = self.clock.instant();
-        let links = request
-            .peers
-            .iter()
-            .map(|peer| async { (!self.link_works(*peer, begun).await).then_some(*peer) });
-        let ((stored, _), unreached) = join(own, join_all(links)).await;
+        let links = request.peers.iter().map(|peer| async move {
+            let round_trip = reach::excessive_round_trip(&self.dialer, *peer);
+            (*peer, join(self.link_works(*peer, begun), round_trip).await)
+        });
+        let ((stored, _), links) = join(own, join_all(links)).await;
         let mut behind = behind();
         behind.sort_unstable();
-        pb::ProbeReply {
-            stores: stored.unwrap_or(false),
-            unreached: unreached.into_iter().flatten().collect(),
-            behind,
+        let stores = stored.unwrap_or(false);
+        let mut reply = pb::ProbeReply { stores, behind, ..pb::ProbeReply::default() };
+        for (peer, (works, excessive)) in links {
+            if let Some(round_trip) = excessive {
+                let ms = u32::try_from(round_trip.as_millis()).unwrap_or(u32::MAX);
+                reply.too_far.insert(peer, ms);
+            }
+            if !works || excessive.is_some() {
+                reply.unreached.push(peer);
+            }
         }
+        reply
     }
 }

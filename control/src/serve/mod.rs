@@ -84,8 +84,8 @@ pub(crate) fn run(
         .initial_stream_window_size(limits::WINDOW_BYTES)
         .initial_connection_window_size(limits::WINDOW_BYTES)
         .max_frame_size(limits::FRAME_BYTES)
-        .http2_keepalive_interval(Some(limits::KEEP_ALIVE))
-        .http2_keepalive_timeout(Some(limits::KEEP_ALIVE))
+        .http2_keepalive_interval(Some(limits::KEEP_ALIVE_ENTRIES.interval))
+        .http2_keepalive_timeout(Some(limits::KEEP_ALIVE_ENTRIES.timeout))
         .add_routes(routes(&context, guard));
     let closed = context.closed.clone().cancelled_owned();
     let tls = context.server_tls.subscribe();
@@ -104,6 +104,10 @@ fn encrypt(
 ) -> impl Stream<Item = io::Result<TlsStream<ReadAhead>>> {
     let handshakes = connections.filter_map(|accepted| ready(accepted.ok())).map(move |accepted| {
         let acceptor = TlsAcceptor::from(tls.borrow().clone());
+        let socket = socket2::SockRef::from(&accepted);
+        if let Err(error) = socket.set_tcp_user_timeout(Some(limits::UNACKNOWLEDGED_MAX)) {
+            tracing::debug!(%error, "cannot limit the time for acknowledgements");
+        }
         let accepted = ReadAhead::new(accepted);
         async move { timeout(limits::CONNECT_TIMEOUT, acceptor.accept(accepted)).await.ok() }
     });

@@ -2850,7 +2850,7 @@ pub struct ProbeRequest {
     #[prost(map = "uint32, uint64", tag = "2")]
     pub applied: ::std::collections::HashMap<u32, u64>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProbeReply {
     /// It has written and synced a record in time.
     #[prost(bool, tag = "1")]
@@ -2861,6 +2861,9 @@ pub struct ProbeReply {
     /// The groups whose entry it has not applied in time.
     #[prost(uint32, repeated, tag = "3")]
     pub behind: ::prost::alloc::vec::Vec<u32>,
+    /// The round trips in milliseconds to the peers that are too far away. These peers are also in `unreached`, for older readers.
+    #[prost(map = "uint64, uint32", tag = "4")]
+    pub too_far: ::std::collections::HashMap<u64, u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RebuildRequest {

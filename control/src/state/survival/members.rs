@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
+use ppsw_spool::limits::ROUND_TRIP_MAX;
 
 use super::names;
 use crate::state::unknown::node_names;
@@ -78,8 +79,19 @@ impl Members {
         } else if let Some(probe) = probe.filter(|probe| !probe.behind.is_empty()) {
             defects.push(format!("lacks entries of {}", names(&probe.behind)));
         }
-        if let Some(probe) = probe.filter(|probe| !probe.unreached.is_empty()) {
-            defects.push(format!("cannot reach {}", node_names(&probe.unreached)));
+        let Some(probe) = probe else { return defects };
+        let mut silent = Vec::new();
+        for peer in &probe.unreached {
+            match probe.too_far.get(peer) {
+                Some(ms) => defects.push(format!(
+                    "has a round trip of {ms} ms to node {peer}, which is too slow (at most {} ms)",
+                    ROUND_TRIP_MAX.as_millis()
+                )),
+                None => silent.push(*peer),
+            }
+        }
+        if !silent.is_empty() {
+            defects.push(format!("cannot reach {}", node_names(&silent)));
         }
         defects
     }

@@ -121,6 +121,14 @@ fn voter_that_only_answers_does_not_count() {
     assert_eq!((cut.nodes, stoppable(&cut)), (0, vec![1, 3]), "only node 2 reaches both");
     assert_eq!(cut.defects(3), ["cannot reach node 1"]);
 
+    let far = probed(|probe| {
+        probe.unreached = vec![1, 2];
+        probe.too_far.insert(2, 520);
+    });
+    assert_eq!((far.nodes, stoppable(&far)), (0, vec![3]));
+    let slow = "has a round trip of 520 ms to node 2, which is too slow (at most 400 ms)";
+    assert_eq!(far.defects(3), [slow, "cannot reach node 1"]);
+
     let mut low = status("---", 3, &[]);
     low.nodes[2].report.as_mut().unwrap().disk = Some(pb::DiskSpace { free_bytes: 1, low: true });
     assert_eq!(stoppable(&Survival::of(&low)), [3]);
