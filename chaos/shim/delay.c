@@ -1,8 +1,9 @@
 /*
- * A long network link, for kernels without netem: delay DEVICE MICROSECONDS
+ * A long network link, for kernels without netem: delay DEVICE MICROSECONDS JITTER LOSS
  *
  * Every packet that is routed into the TUN device comes out of it again after the delay. TCP therefore behaves as it does over
- * a real distance. The bandwidth is not limited, and packets are dropped only if more than QUEUED_MAX bytes are under way.
+ * a real distance. Up to JITTER microseconds are added at random, without changing the order. LOSS of a million packets are
+ * dropped, and so are those beyond QUEUED_MAX bytes under way. The bandwidth is not limited.
  */
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -36,16 +37,19 @@ static int64_t now(void) {
 }
 
 int main(int count, char **arguments) {
-    if (count != 3) {
-        fputs("usage: delay DEVICE MICROSECONDS\n", stderr);
+    if (count != 5) {
+        fputs("usage: delay DEVICE MICROSECONDS JITTER LOSS\n", stderr);
         return 2;
     }
     int64_t delay = atoll(arguments[2]) * 1000;
-    /* With offloads, TCP passes up to 64 KiB in one packet, which keeps this program cheap. */
+    int64_t jitter = atoll(arguments[3]) * 1000;
+    double loss = atof(arguments[4]) / 1e6;
+    /* With offloads, TCP passes up to 64 KiB in one packet, which keeps this program cheap. But losses must hit real packets. */
+    unsigned offloads = loss > 0 ? TUN_F_CSUM : TUN_F_CSUM | TUN_F_TSO4;
     struct ifreq request = {.ifr_flags = IFF_TUN | IFF_NO_PI | IFF_VNET_HDR};
     strncpy(request.ifr_name, arguments[1], IFNAMSIZ - 1);
     int device = open("/dev/net/tun", O_RDWR | O_NONBLOCK);
-    if (device < 0 || ioctl(device, TUNSETIFF, &request) < 0 || ioctl(device, TUNSETOFFLOAD, TUN_F_CSUM | TUN_F_TSO4) < 0) {
+    if (device < 0 || ioctl(device, TUNSETIFF, &request) < 0 || ioctl(device, TUNSETOFFLOAD, offloads) < 0) {
         perror(arguments[1]);
         return 1;
     }
@@ -71,11 +75,11 @@ int main(int count, char **arguments) {
         }
         ssize_t length;
         for (int turn = 0; turn < BURST && (length = read(device, buffer, sizeof buffer)) > 0; turn++) {
-            struct packet *packet = queued < QUEUED_MAX ? malloc(sizeof *packet + length) : NULL;
+            struct packet *packet = queued < QUEUED_MAX && drand48() >= loss ? malloc(sizeof *packet + length) : NULL;
             if (!packet) {
                 continue;
             }
-            *packet = (struct packet){.due = now() + delay, .length = length};
+            *packet = (struct packet){.due = now() + delay + (int64_t)(drand48() * jitter), .length = length};
             memcpy(packet->bytes, buffer, length);
             *(first ? &last->next : &first) = packet;
             last = packet;

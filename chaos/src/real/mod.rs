@@ -83,6 +83,8 @@ pub(crate) struct RealArgs {
     /// Round-trip times between sites, for --sites [default: 20] and --speed [default: 2,20,80].
     #[arg(long, value_name = "MS", value_delimiter = ',')]
     pub(crate) round_trip: Vec<u64>,
+    #[command(flatten)]
+    pub(crate) impairments: wan::Impairments,
     /// Instead of random faults, compare self-healing with doing nothing for so many schedules, from --seed on. Needs nftables.
     #[arg(long, value_name = "SCHEDULES", conflicts_with_all = ["only", "round", "sites", "speed", "sick"])]
     pub(crate) compare: Option<u64>,

@@ -20,8 +20,11 @@ use super::{
 };
 use crate::report::{Report, Row};
 
-/// The other sites must accept mail again, and lead the partitions of the lost one, within this time.
+/// The other sites must accept mail again, and lead the partitions of the lost one, within this time
+/// and [`RECOVERY_ROUND_TRIPS`].
 const RECOVERY_MAX: Duration = Duration::from_secs(5);
+/// A pre-vote, a vote and the first entries, and the same again if a witness hands over.
+const RECOVERY_ROUND_TRIPS: u32 = 10;
 /// How long a site is lost. Its return must not be what ends a pause.
 const OUTAGE: Duration = Duration::from_secs(10);
 /// For so long before its loss, a site stores its mail only on the witness.
@@ -80,15 +83,16 @@ pub(super) fn run(
         given => given,
     };
     run.network = run.network.with_sites(layout.sites())?;
-    let mut wan = Wan::create(run.dir, Duration::ZERO)?;
+    let mut wan = Wan::create(run.dir, args.impairments)?;
     let (mut report, mut round) = (Report::default(), 0);
     for &ms in round_trips {
         wan.set(Duration::from_millis(ms))?;
+        let limit = RECOVERY_MAX + RECOVERY_ROUND_TRIPS * Duration::from_millis(ms);
         let mut takeovers = Vec::new();
         for (site, plan) in layout.plans() {
             round += 1;
             if args.round.is_none_or(|only| only == round) {
-                let (row, takeover) = lose(run, round, site, &plan)?;
+                let (row, takeover) = lose(run, round, site, &plan, limit)?;
                 report.rows.push(row);
                 takeovers.extend(takeover);
             }
@@ -105,6 +109,7 @@ fn lose(
     round: u64,
     site: Site,
     plan: &Plan,
+    limit: Duration,
 ) -> Result<(Row, Option<Duration>), HarnessError> {
     let cluster = match run.cluster.take() {
         Some(cluster) => cluster,
@@ -120,11 +125,11 @@ fn lose(
     });
     let mut row = row?;
     let mut problems = Vec::new();
-    if let Some(pause) = row.pause_elsewhere.filter(|pause| *pause > RECOVERY_MAX) {
+    if let Some(pause) = row.pause_elsewhere.filter(|pause| *pause > limit) {
         problems.push(format!("a node of another site accepted nothing for {pause:.1?}"));
     }
-    if takeover.is_none_or(|time| time > RECOVERY_MAX) {
-        problems.push(format!("other sites did not lead all partitions within {RECOVERY_MAX:?}"));
+    if takeover.is_none_or(|time| time > limit) {
+        problems.push(format!("other sites did not lead all partitions within {limit:?}"));
     }
     for (node, log) in (1..).zip(logs).filter(|(node, _)| network.is_witness(*node)) {
         let text = std::fs::read_to_string(&log)

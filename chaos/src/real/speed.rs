@@ -55,7 +55,7 @@ pub(super) fn run(run: &mut Run<'_>, args: &RealArgs) -> Result<Report, HarnessE
         given => given,
     };
     run.network = run.network.with_sites(&SITES)?;
-    let mut wan = Wan::create(run.dir, Duration::ZERO)?;
+    let mut wan = Wan::create(run.dir, args.impairments)?;
     let mut table = Table::new();
     table.load_style(presets::UTF8_BORDERS_ONLY);
     table.set_header([

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use clap::Args;
 use ppsw_kit::patient;
 
 use super::{
@@ -24,15 +25,27 @@ const TABLE: &str = "100";
 const START_MAX: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(20);
 
+/// What the link does to packets besides delaying them.
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct Impairments {
+    /// Adds up to this much to each round trip between sites, at random.
+    #[arg(long, value_name = "MS", default_value_t = 0)]
+    jitter: u64,
+    /// Drops this share of the packets between sites.
+    #[arg(long, value_name = "PERCENT", default_value_t = 0.0)]
+    loss: f64,
+}
+
 /// The link between all sites. It ends when this is dropped.
 pub(super) struct Wan {
     program: PathBuf,
     process: Option<Process>,
+    impairments: Impairments,
 }
 
 impl Wan {
     /// Creates the link in the namespace of this process, which must be that of the harness.
-    pub(super) fn create(dir: &Path, round_trip: Duration) -> Result<Self, HarnessError> {
+    pub(super) fn create(dir: &Path, impairments: Impairments) -> Result<Self, HarnessError> {
         let (source, program) = (dir.join("delay.c"), dir.join("delay"));
         write(&source, SOURCE.as_bytes())?;
         process::run(
@@ -51,8 +64,8 @@ impl Wan {
         for (name, value) in settings {
             write(&Path::new("/proc/sys/net/ipv4").join(name), value.as_bytes())?;
         }
-        let mut wan = Self { program, process: None };
-        wan.set(round_trip)?;
+        let mut wan = Self { program, process: None, impairments };
+        wan.set(Duration::ZERO)?;
         Ok(wan)
     }
 
@@ -62,6 +75,8 @@ impl Wan {
         let log = self.program.with_extension("log");
         let mut command = Command::new(&self.program);
         command.arg(DEVICE).arg((round_trip / 2).as_micros().to_string());
+        command.arg((self.impairments.jitter * 1_000 / 2).to_string());
+        command.arg((self.impairments.loss * 10_000.0).to_string());
         self.process = Some(Process::start(&mut command, &log)?);
         let begin = Instant::now();
         while !process::run(Command::new("ip").args(["link", "show", DEVICE]))?.contains("LOWER_UP")

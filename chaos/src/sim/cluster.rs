@@ -61,6 +61,9 @@ pub(crate) fn simulate(seed: u64, faults: bool) -> Outcome {
         faults,
         steps: 0,
     };
+    if faults {
+        run.nemesis.spread(&sim);
+    }
     let failed = run.run(&mut sim, load_for).err();
     let ledger = run.world.ledger.clone();
     if let Some(error) = failed {

@@ -20,6 +20,9 @@ const BETWEEN: std::ops::Range<u64> = 300..3_500;
 /// Milliseconds between two commands of an operator or the control plane.
 const BETWEEN_COMMANDS: std::ops::Range<u64> = 200..1_500;
 
+/// Milliseconds that a message needs on a long link.
+const LONG_LINK: std::ops::Range<u64> = 75..151;
+
 /// The way in which a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
@@ -57,6 +60,8 @@ pub(crate) struct Nemesis {
     rng: StdRng,
     nodes: Vec<NodeId>,
     ills: BTreeMap<NodeId, Ills>,
+    /// The one-way delay of the links that are long for the whole run.
+    distances: BTreeMap<(NodeId, NodeId), Duration>,
     /// Links with a fault.
     links: BTreeMap<(NodeId, NodeId), ()>,
     undo: Vec<(Duration, Undo)>,
@@ -69,7 +74,31 @@ impl Nemesis {
     pub(crate) fn new(rng: StdRng, nodes: Vec<NodeId>, begin: Duration) -> Self {
         let ills = nodes.iter().map(|node| (*node, Ills::default())).collect();
         let (links, undo) = (BTreeMap::new(), Vec::new());
-        Self { rng, nodes, ills, links, undo, next: begin, next_command: begin }
+        let distances = BTreeMap::new();
+        Self { rng, nodes, ills, distances, links, undo, next: begin, next_command: begin }
+    }
+
+    /// In a quarter of the runs, moves one node or all of them to other continents.
+    pub(crate) fn spread(&mut self, sim: &Sim<'_>) {
+        if !self.rng.random_ratio(1, 4) {
+            return;
+        }
+        let far = if self.rng.random() { vec![self.node()] } else { self.nodes.clone() };
+        for (a, b) in
+            far.iter().flat_map(|a| self.nodes.iter().map(|b| (*a, *b))).collect::<Vec<_>>()
+        {
+            if a != b {
+                let delay = self.span(LONG_LINK);
+                self.distances.insert((a.min(b), a.max(b)), delay);
+                sim.set_link_latency(host(a), host(b), delay);
+                self.set_jitter(sim, a, b, LATENCY_MAX);
+            }
+        }
+    }
+
+    fn set_jitter(&self, sim: &Sim<'_>, a: NodeId, b: NodeId, jitter: Duration) {
+        let distance = self.distances.get(&(a.min(b), a.max(b))).copied().unwrap_or_default();
+        sim.set_link_max_message_latency(host(a), host(b), distance + jitter);
     }
 
     /// Starts and ends the faults that are due. `calm`: starts no new ones.
@@ -293,7 +322,7 @@ impl Nemesis {
             return;
         }
         let (delay, lasts) = (self.span(50..700), self.span(1_000..8_000));
-        sim.set_link_max_message_latency(host(node), host(other), delay);
+        self.set_jitter(sim, node, other, delay);
         self.undo.push((at + lasts, Undo::Latency(node, other)));
         world.ledger.fault(at, fault(format!("slow-link {node} {other}"), at, lasts));
     }
@@ -341,9 +370,7 @@ impl Nemesis {
                 sim.repair_oneway(host(from), host(to));
                 self.links.remove(&(from.min(to), from.max(to)));
             }
-            Undo::Latency(a, b) => {
-                sim.set_link_max_message_latency(host(a), host(b), LATENCY_MAX);
-            }
+            Undo::Latency(a, b) => self.set_jitter(sim, a, b, LATENCY_MAX),
             Undo::Disk(node) => {
                 world.machine(node, |machine| machine.disk_latency.store(0, Ordering::Relaxed));
             }

@@ -23,8 +23,10 @@ use turmoil::net::{TcpListener, TcpStream};
 /// The longest latency of a healthy network.
 pub(crate) const LATENCY_MAX: Duration = Duration::from_millis(8);
 
-/// The same as in ppswd: a connection is given up when it is silent for this long.
-const KEEP_ALIVE: Duration = Duration::from_secs(1);
+/// The same as for heartbeats in ppswd. Here they apply to entries too, because the simulated TCP
+/// has no timeout of its own.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same as in ppswd, so that the simulated requests have the sizes of real ones.
 const WINDOW_BYTES: u32 = 8 << 20;
@@ -53,8 +55,8 @@ impl Dial for Dialer {
             Some(
                 endpoint
                     .connect_timeout(CONNECT_TIMEOUT)
-                    .http2_keep_alive_interval(KEEP_ALIVE)
-                    .keep_alive_timeout(KEEP_ALIVE)
+                    .http2_keep_alive_interval(PING_INTERVAL)
+                    .keep_alive_timeout(PING_TIMEOUT)
                     .keep_alive_while_idle(true)
                     .initial_stream_window_size(WINDOW_BYTES)
                     .initial_connection_window_size(WINDOW_BYTES)
