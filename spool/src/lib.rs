@@ -30,5 +30,6 @@ pub mod log;
 mod opaque;
 pub mod queue;
 mod rate;
+pub mod ticks;
 
 pub use opaque::Opaque;

@@ -400,9 +400,13 @@ pub const RPC_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// reason, a follower stops answering heartbeats when entries have waited this long for its disk.
 pub const APPEND_IDLE_MAX: Duration = Duration::from_secs(2);
 
-/// The longest round trip that counts as a working link. A heartbeat is sent every 150 ms, and its
+/// The longest round trip that counts as a working link. A heartbeat is then sent every 125 ms, and its
 /// answer must arrive before the lease of 600 ms from the previous one ends.
 pub const ROUND_TRIP_MAX: Duration = Duration::from_millis(400);
+
+/// Above this round trip, each heartbeat is sent a second time after half an interval. On shorter
+/// links, that would only keep idle nodes awake.
+pub const ROUND_TRIP_SHORT: Duration = Duration::from_millis(50);
 
 /// The least that a working link carries in one round trip. TCP sends about twice as much if 1 % of
 /// the packets are lost.
@@ -466,7 +470,7 @@ pub const LEARNER_LAG_MAX: u64 = 2_000;
 pub const LINEAGE_TERMS_MAX: usize = 256;
 
 /// Age at which a peer's last report of its free space is no longer valid. Heartbeats are answered
-/// every 150 ms.
+/// every 250 ms.
 pub const SPACE_KNOWN_MAX: Duration = Duration::from_secs(2);
 
 /// How often damaged entries that the scrub has found are repaired, and the ends of other nodes' logs

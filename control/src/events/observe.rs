@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use ppsw_base::PartitionId;
 use ppsw_proto::control::{self as pb, drain_progress::Phase};
-use tokio::time::sleep;
+use ppsw_spool::ticks;
 
 use super::{EventKind, changes};
 use crate::{
@@ -33,7 +33,7 @@ pub(crate) async fn run(context: Arc<Context>) {
             () = stop.cancelled() => return,
             _ = view.changed() => {}
             _ = progress.changed() => {}
-            () = sleep(INTERVAL) => {}
+            () = ticks::pause(INTERVAL) => {}
         }
     }
 }

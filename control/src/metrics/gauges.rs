@@ -9,8 +9,9 @@ use ppsw_base::NodeId;
 use ppsw_spool::{
     group::{Group, GroupStatus},
     queue::{MessageState, Partition},
+    ticks,
 };
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::task::spawn_blocking;
 
 use crate::{context::Context, state::CONTROL_GROUP};
 
@@ -43,7 +44,7 @@ pub(crate) async fn run(context: Arc<Context>) {
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = sleep(INTERVAL) => {}
+            () = ticks::pause(INTERVAL) => {}
         }
     }
 }

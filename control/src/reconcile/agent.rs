@@ -12,11 +12,8 @@ use ppsw_base::{
     levels::{NAMES_LEVEL, SITE_LEVEL},
 };
 use ppsw_proto::control::{self as pb, command::Change};
-use ppsw_spool::queue::Partition;
-use tokio::{
-    task::JoinHandle,
-    time::{sleep, timeout},
-};
+use ppsw_spool::{queue::Partition, ticks};
+use tokio::{task::JoinHandle, time::timeout};
 
 use super::{
     drain,
@@ -100,7 +97,7 @@ impl Agent {
                 _ = changes.changed() => {}
                 _ = leadership.changed() => {}
                 () = self.context.refresh.notified() => {}
-                () = sleep(limits::RECONCILE_INTERVAL) => {}
+                () = ticks::pause(limits::RECONCILE_INTERVAL) => {}
             }
         }
         let tasks = self.changing.into_values().chain(self.announcing).chain(self.drain);

@@ -5,7 +5,8 @@ use std::{io, sync::Arc, time::Duration};
 
 use ppsw_base::levels::CREDENTIAL_LEVEL;
 use ppsw_proto::control::{self as pb, command::Change};
-use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
+use ppsw_spool::ticks;
+use tokio::{sync::mpsc, task::spawn_blocking};
 
 use crate::{
     context::Context,
@@ -34,7 +35,7 @@ pub(crate) async fn run(context: Arc<Context>, mut strangers: mpsc::Receiver<Pee
             () = stop.cancelled() => return,
             _ = changes.changed() => {}
             Some(stranger) = strangers.recv() => record(&context, &stranger).await,
-            () = sleep(INTERVAL) => {}
+            () = ticks::pause(INTERVAL) => {}
         }
     }
 }

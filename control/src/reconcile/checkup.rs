@@ -6,7 +6,8 @@ use futures::future::join_all;
 use ppsw_base::{MutexExt as _, NodeId, PartitionId};
 use ppsw_healing::fitness::{self, Checkups, Round};
 use ppsw_proto::control::{self as pb, FaultKind};
-use tokio::time::{sleep, timeout};
+use ppsw_spool::ticks;
+use tokio::time::timeout;
 
 use crate::{context::Context, limits};
 
@@ -23,7 +24,7 @@ pub(crate) async fn run(context: Arc<Context>) {
         let mut progress = Progress::default();
         loop {
             update_gauges(&context);
-            sleep(INTERVAL).await;
+            ticks::pause(INTERVAL).await;
             round(&context, &mut progress).await;
         }
     };

@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 use ppsw_base::{MutexExt as _, NodeId};
 use ppsw_proto::control as pb;
-use tokio::time::{sleep, timeout};
+use ppsw_spool::ticks;
+use tokio::time::timeout;
 use tonic::Code;
 
 use crate::{
@@ -30,7 +31,7 @@ pub(crate) async fn run(context: Arc<Context>) {
             if context.confirmed_clock().is_none() || age.is_some_and(|age| age >= INTERVAL) {
                 compare(&context, before).await;
             }
-            sleep(POLL).await;
+            ticks::pause(POLL).await;
         }
     };
     context.stop.run_until_cancelled(work).await;

@@ -10,7 +10,7 @@ use std::{
 
 use ppsw_base::{NodeId, UnixMs};
 use ppsw_proto::control::{self as pb, command::Change};
-use tokio::time::sleep;
+use ppsw_spool::ticks;
 
 use crate::{
     context::Context,
@@ -48,7 +48,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
-            () = sleep(INTERVAL) => {}
+            () = ticks::pause(INTERVAL) => {}
         }
         if !context.control.leads() {
             monitor = HealthMonitor::default();

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use ppsw_base::NodeId;
-use tokio::time::sleep;
+use ppsw_spool::ticks;
 
 use crate::{context::Context, reach};
 
@@ -23,7 +23,7 @@ pub(crate) async fn run(context: Arc<Context>) {
                 let others = context.dialer.known().into_iter().filter(|it| *it != context.node);
                 join_all(others.map(|node| find(&context, node))).await;
             }
-            sleep(INTERVAL).await;
+            ticks::pause(INTERVAL).await;
         }
     };
     context.stop.run_until_cancelled(search).await;

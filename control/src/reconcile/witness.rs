@@ -6,13 +6,13 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use ppsw_base::{NodeId, PartitionId};
-use ppsw_spool::group::Group;
+use ppsw_spool::{group::Group, ticks};
 use tokio::{task::JoinHandle, time::sleep};
 
 use super::drain;
 use crate::context::Context;
 
-/// How often a witness checks whether it leads, and whether a successor has caught up.
+/// How often a witness that leads checks whether a successor has caught up. Otherwise it looks at every tick.
 const POLL: Duration = Duration::from_millis(50);
 
 /// Runs until the control plane stops. Returns at once on other nodes.
@@ -22,7 +22,12 @@ pub(crate) async fn run(context: Arc<Context>) {
     }
     // Each has its own task, so that a transfer that hangs does not delay the others.
     let mut transfers: HashMap<PartitionId, JoinHandle<()>> = HashMap::new();
-    while context.stop.run_until_cancelled(sleep(POLL)).await.is_some() {
+    loop {
+        let leads = context.control.leads() || !context.led().is_empty();
+        let pause = if leads { sleep(POLL) } else { ticks::pause(POLL) };
+        if context.stop.run_until_cancelled(pause).await.is_none() {
+            break;
+        }
         transfers.retain(|_, task| !task.is_finished());
         let partitions = context.led().into_iter().map(|partition| partition.group());
         for group in partitions.chain(context.control.leads().then(|| context.control.clone())) {

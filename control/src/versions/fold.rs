@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use ppsw_base::{Review, levels::JOURNAL_LEVEL};
 use ppsw_proto::control::{self as pb, command::Change};
+use ppsw_spool::ticks;
 use tokio::time::sleep;
 
 use super::{
@@ -35,7 +36,7 @@ const FOLD_AGE_MS: u64 = 3_600_000;
 pub(crate) async fn run(context: Arc<Context>) {
     let work = async {
         loop {
-            sleep(INTERVAL).await;
+            ticks::pause(INTERVAL).await;
             let state = context.state();
             if context.control.leads()
                 && is_due(&state, context.now().0)

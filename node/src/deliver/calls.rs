@@ -3,7 +3,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ppsw_spool::queue::{MessageState, Replica, Turn};
+use ppsw_spool::{
+    queue::{MessageState, Replica, Turn},
+    ticks,
+};
 use tokio::{sync::mpsc, task::JoinSet, time::sleep};
 
 use super::{
@@ -79,7 +82,7 @@ async fn wake(shared: &Arc<Shared>, message @ (partition, id): Waiter) {
 async fn probe(shared: &Arc<Shared>) {
     let mut probes = JoinSet::new();
     loop {
-        sleep(PROBE_POLL).await;
+        ticks::pause(PROBE_POLL).await;
         while probes.try_join_next().is_some() {}
         let hosts = shared.context().transmitter.down_hosts();
         for way in hosts.begin_probes(|message| is_queued(shared, message)) {

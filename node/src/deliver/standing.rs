@@ -8,10 +8,10 @@ use ppsw_base::{MessageId, PartitionId, Reason, UnixMs};
 use ppsw_control::{Order, Suspension, Verb};
 use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_policy::retry::DeliveryError;
-use ppsw_spool::queue::{
-    Attempt, Delivered, MessageState, Outcome, QueuedMessage, Replica, Verdict,
+use ppsw_spool::{
+    queue::{Attempt, Delivered, MessageState, Outcome, QueuedMessage, Replica, Verdict},
+    ticks,
 };
-use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::{
@@ -154,7 +154,7 @@ pub(super) async fn follow_suspensions(context: &DeliveryContext) {
     let mut clock = Some(0);
     let mut has_started = false;
     loop {
-        sleep(STANDING_POLL).await;
+        ticks::pause(STANDING_POLL).await;
         let now = context.parts.clock.now();
         let active_rules = (context.parts.active_rules)();
         let locked = active_rules.locks.users(now);

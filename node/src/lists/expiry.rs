@@ -7,8 +7,11 @@ use metrics::{describe_gauge, gauge};
 use ppsw_base::{Clock, FilterVerdict, MessageId, Owner, Quarantine, Recipient, UnixMs};
 use ppsw_control::{Plane, Verb, Wanted};
 use ppsw_policy::{Configuration, Options};
-use ppsw_spool::queue::{Partition, QueuedMessage};
-use tokio::{sync::watch, time::sleep};
+use ppsw_spool::{
+    queue::{Partition, QueuedMessage},
+    ticks,
+};
+use tokio::sync::watch;
 
 use crate::{deliver::Deliverer, lists::is_held_by_list, sys::blocking};
 
@@ -37,7 +40,7 @@ impl Expiry {
         let mut searched = self.clock.instant();
         loop {
             // In short steps, because a new policy may shorten the period.
-            sleep(PERIOD_MIN).await;
+            ticks::pause(PERIOD_MIN).await;
             let configuration = Arc::clone(&self.configuration.borrow());
             awaiting.set(self.awaiting_review(&configuration) as f64);
             let Options { hold_expiry, lists_hold_expiry, .. } = configuration.options();

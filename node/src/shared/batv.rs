@@ -24,7 +24,7 @@ const BOUNCES_FOR: Duration = Duration::from_secs(30 * 86_400);
 const PRECISION: Duration = Duration::from_secs(86_400);
 
 /// Interval between broadcasts. A bounce can arrive within a second.
-const TELL_PERIOD: Duration = Duration::from_millis(200);
+const TELL_PERIOD: Duration = Duration::from_millis(250);
 
 /// Senders that are remembered. Others get all their bounces.
 const SENDERS_MAX: usize = 200_000;

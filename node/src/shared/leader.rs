@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ppsw_spool::ticks;
 use tokio::time::sleep;
 
 /// How often a node checks whether it has become the leader, while work is due.
@@ -38,7 +39,7 @@ impl<L: Fn() -> bool> OnLeader<L> {
         }
         while !(self.leads)() {
             follow();
-            sleep(POLL_PERIOD).await;
+            ticks::pause(POLL_PERIOD).await;
         }
     }
 }

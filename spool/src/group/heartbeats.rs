@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use openraft::raft::{AppendError, AppendResult};
 use tokio::{
     task::JoinSet,
-    time::{Instant, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use super::{
@@ -30,6 +30,17 @@ type Outcome = Answer<AppendResult<TypeConfig>>;
 pub(super) struct Heartbeats(JoinSet<(Instant, Outcome)>);
 
 impl Heartbeats {
+    /// Starts a heartbeat after a delay, and leaves its outcome to [`Self::send`].
+    pub(super) fn start(&mut self, delay: Duration, heartbeat: BoxFuture<'static, Outcome>) {
+        self.0.spawn(async move {
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
+            let outcome = heartbeat.await;
+            (Instant::now(), outcome)
+        });
+    }
+
     /// Starts a heartbeat whose previous entry is `previous`. Returns the next outcome of any
     /// heartbeat, or an error if there is none within `interval`.
     pub(super) async fn send(
@@ -48,10 +59,7 @@ impl Heartbeats {
                 outcome = Some(earlier);
             }
         }
-        self.0.spawn(async move {
-            let outcome = heartbeat.await;
-            (Instant::now(), outcome)
-        });
+        self.start(Duration::ZERO, heartbeat);
         if outcome.is_none()
             && let Ok(Some(Ok((_, next)))) = timeout_at(now + interval, self.0.join_next()).await
         {
@@ -70,8 +78,6 @@ impl Heartbeats {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::sleep;
-
     use super::*;
     use crate::group::{Position, types::log_id};
 

@@ -367,12 +367,16 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         option: RPCOption,
     ) -> Answer<AppendResult<TypeConfig>> {
         let previous = rpc.prev_log_id;
+        let is_far = self.of.links.round_trip(self.node) > limits::ROUND_TRIP_SHORT;
+        let copy = is_far.then(|| rpc.clone());
         // Boxed, because moving so large a future into its task costs more than the allocation.
         let heartbeat = Box::pin(self.of.peer(self.node).heartbeat(rpc));
-        match &mut self.heartbeats {
-            Some(heartbeats) => heartbeats.send(heartbeat, previous, option.hard_ttl()).await,
-            None => heartbeat.await,
+        let Some(heartbeats) = &mut self.heartbeats else { return heartbeat.await };
+        let interval = option.hard_ttl();
+        if let Some(copy) = copy {
+            heartbeats.start(interval / 2, Box::pin(self.of.peer(self.node).heartbeat(copy)));
         }
+        heartbeats.send(heartbeat, previous, interval).await
     }
 
     fn stream_append<'s, S>(

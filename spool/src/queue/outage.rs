@@ -9,6 +9,7 @@ use std::{
 use ppsw_base::MutexExt as _;
 
 use super::{Spool, spool::Inner};
+use crate::ticks;
 
 /// How often a node notes that it can store messages. An outage may be measured too long by this.
 const PERIOD: Duration = Duration::from_millis(250);
@@ -40,7 +41,7 @@ impl LastUsable {
 pub(super) async fn run(inner: Weak<Inner>) {
     while let Some(inner) = inner.upgrade() {
         Spool::from_inner(inner).outage();
-        tokio::time::sleep(PERIOD).await;
+        ticks::pause(PERIOD).await;
     }
 }
 

@@ -22,7 +22,7 @@ use super::{
 use crate::shared::broadcast::{PAGE_RECORDS, Topic};
 
 /// A node that has new mail for a limited destination waits one or two of these periods.
-const PERIOD: Duration = Duration::from_millis(200);
+const PERIOD: Duration = Duration::from_millis(250);
 
 /// The wire has limits in millionths.
 const MILLION: f64 = 1e6;

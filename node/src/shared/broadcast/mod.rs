@@ -19,6 +19,7 @@ use futures::{TryStreamExt as _, future::join_all};
 use ppsw_base::{Clock, MutexExt as _, NodeId, UnixMs};
 use ppsw_control::{Plane, PlaneError};
 use ppsw_proto::control as pb;
+use ppsw_spool::ticks;
 use rand::seq::SliceRandom as _;
 use tokio::time::{sleep, timeout};
 
@@ -158,7 +159,7 @@ impl Broadcast {
                 let now = self.clock.now();
                 channel.update(now, |peers| peers.called(&others, &answered, now));
             }
-            sleep(channel.topic.period()).await;
+            ticks::pause(channel.topic.period()).await;
         }
     }
 

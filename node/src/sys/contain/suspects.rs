@@ -10,7 +10,8 @@ use std::{
 use ppsw_base::{Clock, MessageId, MutexExt as _, NodeId, levels::HOLD_LEVEL};
 use ppsw_control::Plane;
 use ppsw_proto::control::{self as pb, suspicion::Role};
-use tokio::{task::spawn_blocking, time::sleep};
+use ppsw_spool::ticks;
+use tokio::task::spawn_blocking;
 use tracing::{error, warn};
 
 use super::{
@@ -163,7 +164,7 @@ impl Suspects {
                     let _ = spawn_blocking(move || journal.save(evidence)).await;
                 }
             };
-            tokio::join!(tell, save, sleep(TELL_PERIOD));
+            tokio::join!(tell, save, ticks::pause(TELL_PERIOD));
         }
     }
 
