@@ -2,7 +2,7 @@
 //! replay begins.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     io,
     sync::{Arc, Mutex, MutexGuard},
 };
@@ -212,6 +212,24 @@ impl Adapter {
         state.saved = Some(saved);
     }
 
+    /// Returns a committed entry. If `read_ahead` is empty, fills it with some of the `following`
+    /// ones.
+    async fn read(
+        &self,
+        id: LogId,
+        following: usize,
+        read_ahead: &mut VecDeque<types::Entry>,
+    ) -> io::Result<types::Entry> {
+        if read_ahead.is_empty() {
+            let end = id.index + 1 + following.min(APPLY_ENTRIES_MAX) as u64;
+            *read_ahead = self.store.read_committed_entries(id.index..end).await?.into();
+        }
+        read_ahead.pop_front().filter(|entry| entry.log_id == id).ok_or_else(|| {
+            let group = self.store.group();
+            io::Error::other(format!("committed entry {} of group {group} was replaced", id.index))
+        })
+    }
+
     /// Applies an entry.
     ///
     /// # Errors
@@ -344,25 +362,18 @@ impl RaftStateMachine<TypeConfig> for Adapter {
         Ok((state.applied, state.membership.clone()))
     }
 
-    /// The stream has only the positions of the entries (see `entries_stream` in `store.rs`).
-    async fn apply<Strm>(&mut self, mut positions: Strm) -> Result<(), io::Error>
+    /// Replaces the placeholders of `entries_stream` (`store.rs`) by the entries in the log.
+    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut read = Vec::new().into_iter();
-        while let Some(next) = positions.next().await {
-            let (blank, responder) = next?;
-            let index = blank.log_id.index;
-            if read.len() == 0 {
-                let following = positions.size_hint().0.min(APPLY_ENTRIES_MAX) as u64;
-                let range = index..index + 1 + following;
-                read = self.store.read_committed_entries(range).await?.into_iter();
+        let mut read_ahead = VecDeque::new();
+        while let Some(next) = entries.next().await {
+            let (mut entry, responder) = next?;
+            if types::is_placeholder(&entry) {
+                let following = entries.size_hint().0;
+                entry = self.read(entry.log_id, following, &mut read_ahead).await?;
             }
-            let Some(entry) = read.next().filter(|entry| entry.log_id == blank.log_id) else {
-                let group = self.store.group();
-                let text = format!("committed entry {index} of group {group} has been replaced");
-                return Err(io::Error::other(text));
-            };
             let reply = self.apply_one(&entry)?;
             if let Some(responder) = responder {
                 responder.send(reply);

@@ -1,19 +1,20 @@
 //! Stores a group's Raft log for openraft, in the node's log.
 
 use std::{
+    collections::BTreeMap,
     fmt::Debug,
     io,
     ops::{Bound, Range, RangeBounds},
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use futures::{Stream, stream};
 use openraft::{
-    OptionalSend, RaftLogReader,
-    entry::RaftEntry as _,
+    EntryPayload, OptionalSend, RaftLogReader,
     storage::{IOFlushed, LogState, RaftLogStorage},
 };
+use ppsw_base::MutexExt as _;
 use ppsw_proto::raft as wire;
 use prost::Message;
 use tokio::sync::oneshot;
@@ -37,13 +38,22 @@ pub(crate) struct Store {
     /// The last entry that the machine contained when the group started.
     restored: Option<u64>,
     unsynced: Arc<Unsynced>,
+    /// The changes of membership that were appended and are not applied yet, by index. openraft
+    /// answers such a change with the entry that `entries_stream` yields, so it gets no placeholder.
+    memberships: Arc<Mutex<BTreeMap<u64, Entry>>>,
 }
 
 impl Store {
     /// The log of a group without other replicas.
     pub(crate) fn new(log: Log, group: GroupId) -> Self {
-        let sources = Arc::new(Sources::none());
-        Self { log, group, sources, restored: None, unsynced: Arc::default() }
+        Self {
+            log,
+            group,
+            sources: Arc::new(Sources::none()),
+            restored: None,
+            unsynced: Arc::default(),
+            memberships: Arc::default(),
+        }
     }
 
     /// Adds the nodes that may have other copies of the entries.
@@ -298,8 +308,8 @@ impl RaftLogReader<TypeConfig> for Store {
         Ok(self.ballot()?.as_ref().map(vote_from_wire))
     }
 
-    /// Yields blank entries at the right positions, and leaves it to the machine's adapter to read
-    /// the real ones in pieces. openraft collects the whole stream before it applies anything, and
+    /// Yields placeholders, and leaves it to the machine's adapter to read the real entries in
+    /// pieces. openraft collects the whole stream before it applies anything, and
     /// after a start that is the whole log, which may be larger than the memory.
     async fn entries_stream<RB>(
         &mut self,
@@ -315,12 +325,16 @@ impl RaftLogReader<TypeConfig> for Store {
             None => None,
         };
         let store = self.clone();
-        let blanks = present.map(move |index| {
+        let mut memberships: BTreeMap<u64, Entry> =
+            self.memberships.locked().extract_if(..present.end, |_, _| true).collect();
+        let placeholders = present.map(move |index| {
             let missing = || io::Error::other(LogError::Missing { group: store.group, index });
             let position = store.log.position(store.group, index).ok_or_else(missing)?;
-            Ok(Entry::new_blank(types::log_id(position)))
+            let membership = memberships.remove(&index);
+            let membership = membership.filter(|entry| types::position(&entry.log_id) == position);
+            Ok(membership.unwrap_or_else(|| types::placeholder(position)))
         });
-        stream::iter(blanks.chain(failed.map(Err)))
+        stream::iter(placeholders.chain(failed.map(Err)))
     }
 
     async fn limited_get_log_entries(
@@ -371,20 +385,21 @@ impl RaftLogStorage<TypeConfig> for Store {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries
-            .into_iter()
-            .map(|e| log::Entry {
-                position: types::position(&e.log_id),
-                payload: encode_payload(&e.payload),
-            })
-            .collect();
+        let mut encoded = Vec::new();
+        for entry in entries {
+            let position = types::position(&entry.log_id);
+            encoded.push(log::Entry { position, payload: encode_payload(&entry.payload) });
+            if matches!(entry.payload, EntryPayload::Membership(_)) {
+                self.memberships.locked().insert(position.index, entry);
+            }
+        }
         let unsynced = Arc::clone(&self.unsynced);
         unsynced.begin();
         let done: Done = Box::new(move |result| {
             unsynced.end();
             callback.io_completed(result.map_err(io::Error::other));
         });
-        self.log.append(self.group, entries, done);
+        self.log.append(self.group, encoded, done);
         Ok(())
     }
 

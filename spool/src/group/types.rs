@@ -140,6 +140,16 @@ pub(crate) fn entry(position: Position, payload: &Bytes) -> Result<Entry, BadFor
     Ok(Entry { log_id: log_id(position), payload: decode_payload(payload)? })
 }
 
+/// An entry that stands for the one at this position in the log. No real proposal is empty, because
+/// each begins with its kind.
+pub(crate) fn placeholder(position: Position) -> Entry {
+    Entry { log_id: log_id(position), payload: EntryPayload::Normal(Proposal(Bytes::new())) }
+}
+
+pub(crate) const fn is_placeholder(entry: &Entry) -> bool {
+    matches!(&entry.payload, EntryPayload::Normal(Proposal(framed)) if framed.is_empty())
+}
+
 pub(crate) const fn position_to_wire(Position { term, index }: Position) -> wire::LogId {
     wire::LogId { term, index }
 }

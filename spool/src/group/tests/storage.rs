@@ -3,7 +3,7 @@
 use futures::{StreamExt, TryStreamExt};
 use openraft::{
     RaftLogReader, StorageError,
-    storage::{RaftLogStorage, RaftLogStorageExt},
+    storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine as _},
     testing::log::StoreBuilder,
 };
 
@@ -50,12 +50,26 @@ async fn long_log_is_read_in_pieces_without_a_gap() {
     let capped = store.limited_get_log_entries(3, 40).await.unwrap();
     assert!(capped.len() * bytes <= limits::APPEND_BYTES_MAX + bytes, "{}", capped.len());
 
-    let all: Vec<Entry> = store.entries_stream(..).await.try_collect().await.unwrap();
-    assert_eq!(all, (3..40).map(|index| entry(index, bytes)).collect::<Vec<_>>());
     let some: Vec<Entry> = store.entries_stream(5..=30).await.try_collect().await.unwrap();
-    assert_eq!(some, (5..=30).map(|index| entry(index, bytes)).collect::<Vec<_>>());
+    assert!(some.iter().map(|entry| entry.log_id.index).eq(5..=30));
     let none: Vec<_> = store.entries_stream(40..50).await.collect().await;
     assert!(none.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn openraft_collects_no_payloads() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = Store::new(open_log(dir.path()), 1);
+    let bytes = limits::CHUNK_BYTES_MAX;
+    store.blocking_append((0..40).map(|index| entry(index, bytes))).await.unwrap();
+    let collected: Vec<Entry> = store.entries_stream(..).await.try_collect().await.unwrap();
+    assert!(collected.iter().all(|entry| types::encode_payload(&entry.payload).is_empty()));
+
+    let tape = Arc::new(Tape::default());
+    let mut adapter = Adapter::new(tape.clone(), store).unwrap();
+    let entries = futures::stream::iter(collected).map(|entry| Ok((entry, None)));
+    adapter.apply(entries).await.unwrap();
+    assert!(tape.entries().into_iter().eq((0..40).map(|index| vec![index; bytes])));
 }
 
 #[tokio::test(flavor = "multi_thread")]
