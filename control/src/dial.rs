@@ -16,7 +16,7 @@ use ppsw_proto::control::node_client::NodeClient;
 use ppsw_spool::group::{Dial, PeerChannel};
 use rustls::{
     ServerConfig,
-    crypto::ring,
+    crypto::aws_lc_rs,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::WebPkiClientVerifier,
 };
@@ -238,7 +238,7 @@ pub(crate) fn server_tls(identity: &Identity) -> Result<Arc<ServerConfig>, PkiEr
     let unfit = |error: &dyn std::error::Error| {
         PkiError::Unfit(format!("the certificates in data/identity cannot be used: {error}"))
     };
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(aws_lc_rs::default_provider());
     let roots = pki::roots(&identity.ca)?;
     let clients = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
         .allow_unauthenticated()

@@ -2,6 +2,10 @@
 //! as a body. Whatever we sign or seal must verify.
 #![no_main]
 
+use aws_lc_rs::{
+    digest::{SHA256, digest},
+    signature::{Ed25519KeyPair, KeyPair as _},
+};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ppsw_auth::{
     BodyHashes, Hashes,
@@ -12,10 +16,6 @@ use ppsw_auth::{
 use ppsw_fuzz::{
     dns::{Everywhere, block_on},
     generate, without_recursion,
-};
-use ring::{
-    digest::{SHA256, digest},
-    signature::{Ed25519KeyPair, KeyPair as _},
 };
 
 const PIECES: &[&str] = &[

@@ -13,7 +13,7 @@ use ppsw_tests::{
     sink::{self, ID_FIELD},
     wait_for,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng, rngs::StdRng};
 
 use crate::university::{self, DOMAIN, LISTS, NEGLECTED};
 

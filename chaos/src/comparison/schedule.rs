@@ -3,7 +3,7 @@
 use std::{fmt, ops::Range, time::Duration};
 
 use rand::{
-    Rng, SeedableRng,
+    RngExt as _, SeedableRng,
     rngs::StdRng,
     seq::{IndexedRandom as _, SliceRandom as _},
 };

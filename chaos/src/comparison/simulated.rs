@@ -14,7 +14,7 @@ use ppsw_healing::{
     paths::{Choice, Obstacle, Outcome, Path, Search},
 };
 use ppsw_proto::control::{CheckupReply, FaultKind, SelfCheck};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng, rngs::StdRng};
 
 use super::{
     Fate, Ledger, STANDS_ASIDE,

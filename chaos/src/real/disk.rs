@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use rand::{Rng, seq::SliceRandom};
+use rand::{Rng, RngExt as _, seq::SliceRandom};
 
 use super::{HarnessError, process};
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 use ppsw_kit::{Client, stuff};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng, rngs::StdRng};
 
 use super::{
     cluster::{self, Node},

@@ -8,7 +8,7 @@ use std::{
 };
 
 use ppsw_kit::patient;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng, rngs::StdRng};
 use rustix::process::Signal;
 
 use super::{

@@ -3,7 +3,7 @@
 
 use std::{fmt, time::Duration};
 
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::SliceRandom};
+use rand::{RngExt as _, SeedableRng, rngs::StdRng, seq::SliceRandom};
 
 use super::network::Site;
 

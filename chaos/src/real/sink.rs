@@ -14,7 +14,7 @@ use std::{
 };
 
 use ppsw_kit::server::{Connection, path};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng, rngs::StdRng};
 use tokio::{
     net::{TcpListener, TcpStream},
     runtime::Runtime,

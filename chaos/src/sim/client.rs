@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ppsw_base::{Clock as _, Envelope, Quarantine, Recipient};
 use ppsw_spool::queue::AcceptError;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::{
     ledger::Ledger,

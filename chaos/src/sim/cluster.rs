@@ -12,7 +12,7 @@ use ppsw_spool::{
     env::sim::{Lies, SimDisk},
     group::{Group, GroupStatus},
 };
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use turmoil::{Builder, Sim};
 
 use super::{

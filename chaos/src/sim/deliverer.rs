@@ -12,7 +12,7 @@ use ppsw_spool::{
         Attempt, Created, Delivered, Outcome, Partition, QueuedMessage, RecordError, Turn, Verdict,
     },
 };
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

@@ -9,7 +9,7 @@ use ppsw_spool::{
     group::ProposeError,
     queue::{Attempt, Created, Delivered, Outcome, Partition, QueuedMessage, RecordError, Verdict},
 };
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::world::{Process, now, pause};
 use crate::traffic::{

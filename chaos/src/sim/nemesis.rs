@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use ppsw_base::{NodeId, PartitionId};
 use ppsw_spool::env::sim::DiskFault;
-use rand::{Rng as _, rngs::StdRng, seq::IndexedRandom as _};
+use rand::{RngExt as _, rngs::StdRng, seq::IndexedRandom as _};
 use turmoil::Sim;
 
 use super::{

@@ -14,7 +14,7 @@ use ppsw_spool::{
     log::{Driver, Log, LogError, Options},
     queue::Spool,
 };
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::time::sleep;
 
 use super::{

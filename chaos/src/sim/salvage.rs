@@ -17,7 +17,7 @@ use ppsw_spool::{
     log::LogError,
     queue::{Damage, Import, Salvage, Salvaged},
 };
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::sleep;
 use turmoil::Sim;
 

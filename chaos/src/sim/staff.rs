@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ppsw_base::{Clock as _, Quarantine, Reason};
 use ppsw_spool::queue::{Created, Delivered, Outcome, Partition, QueuedMessage, Verdict};
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::time::sleep;
 
 use super::{

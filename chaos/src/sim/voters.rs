@@ -13,7 +13,7 @@ use ppsw_spool::{
     group::{ChangeError, Group, GroupStatus},
     queue::Partition,
 };
-use rand::{Rng as _, seq::IndexedRandom as _};
+use rand::{RngExt as _, seq::IndexedRandom as _};
 use tokio::time::sleep;
 
 use super::world::{Process, now};

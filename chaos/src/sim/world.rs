@@ -15,7 +15,7 @@ use ppsw_spool::{
     log::{Log, LogError},
     queue::{Salvage, Spool},
 };
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::time::sleep;
 
 use super::ledger::Ledger;

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use rand::{Rng, seq::IndexedRandom as _};
+use rand::{Rng, RngExt as _, seq::IndexedRandom as _};
 
 use super::{
     DOMAINS, domain,
@@ -194,7 +194,7 @@ impl Plan {
     /// Adds one or more of the open lists.
     fn post_openly(&mut self, rng: &mut impl Rng, fate: Fate) {
         let count = rng.random_range(1..=lists::OPEN.len());
-        lists::OPEN.choose_multiple(rng, count).for_each(|list| self.post(list, fate));
+        lists::OPEN.sample(rng, count).for_each(|list| self.post(list, fate));
     }
 
     fn post(&mut self, list: &List, fate: Fate) {

@@ -1,6 +1,6 @@
 //! Sizes of messages around the limits at which the relay changes its way.
 
-use rand::Rng;
+use rand::{Rng, RngExt as _};
 
 const KIB: usize = 1 << 10;
 

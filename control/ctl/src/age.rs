@@ -25,7 +25,7 @@ pub(crate) fn time(text: &str) -> Result<Time, String> {
     if let Ok(ago) = duration(text) {
         return Ok(Time::Ago(ago));
     }
-    let in_utc = |time: jiff::civil::DateTime| time.to_zoned(jiff::tz::TimeZone::UTC);
+    let in_utc = |time: jiff::civil::DateTime| time.to_zoned_datetime(jiff::tz::TimeZone::UTC);
     let time = text
         .parse::<jiff::Timestamp>()
         .or_else(|_| text.parse().and_then(in_utc).map(|time| time.timestamp()));

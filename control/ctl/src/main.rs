@@ -159,7 +159,7 @@ fn main() -> ExitCode {
     let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let json = args.json;
     // Fails only if a provider is already installed, and nothing else installs one.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     // The connection has a thread of its own. A node closes it if a ping is not answered within a second, and a command
     // can be busy for longer: with a large table, or with output that nobody reads yet.
     let runtime =

@@ -156,7 +156,7 @@ impl Authority {
     /// # Errors
     /// From the library.
     pub fn found(cluster: &str, now: UnixMs) -> Result<(Self, String), PkiError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let params = ca_params(cluster, &format!("ppswitch cluster {cluster}"), now);
         let certificate = params.self_signed(&key)?.pem();
         let text = key.serialize_pem();
@@ -192,7 +192,7 @@ impl Authority {
     /// # Errors
     /// From the library.
     pub(crate) fn successor(&self, now: UnixMs) -> Result<Successor, PkiError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         // Names of CAs must differ: verifiers look for an issuer by name.
         let id = HEXLOWER.encode(&Sha256::digest(key.public_key_raw())[..4]);
         let name = format!("ppswitch cluster {} CA {id}", self.cluster);
@@ -266,7 +266,15 @@ impl Authority {
 /// # Errors
 /// From the library.
 pub fn new_key() -> Result<String, PkiError> {
-    Ok(KeyPair::generate()?.serialize_pem())
+    Ok(generate_key()?.serialize_pem())
+}
+
+/// Makes a key on the curve P-256, which ACME accounts need. rcgen's default changes between its releases.
+///
+/// # Errors
+/// If the system has no random bytes.
+pub fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 /// Creates a certificate request for a key, both PEM.
@@ -491,7 +499,7 @@ fn date(now: UnixMs, years: i16) -> (i32, u8, u8) {
         .ok()
         .and_then(|ms| Timestamp::from_millisecond(ms).ok())
         .unwrap_or(Timestamp::UNIX_EPOCH)
-        .to_zoned(TimeZone::UTC);
+        .to_zoned_datetime(TimeZone::UTC);
     let later = at.checked_add(i64::from(years).years()).unwrap_or(at);
     // Months and days are positive and small.
     (i32::from(later.year()), later.month().unsigned_abs(), later.day().unsigned_abs())

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use ppsw_base::UnixMs;
 use rustls::{
     CertificateError, Error,
-    crypto::ring,
+    crypto::aws_lc_rs,
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
     server::WebPkiClientVerifier,
     sign::CertifiedKey,
@@ -21,7 +21,7 @@ pub(crate) fn check(ca: &str, certificate: &str, key: &str, now: UnixMs) -> Resu
     let expected = |file: &str, what: &str, error: &dyn std::error::Error| {
         format!("{file}: expected {what} in PEM form: {error}")
     };
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(aws_lc_rs::default_provider());
     let roots = roots(ca).map_err(|error| format!("ca.pem: {error}"))?;
     let chain = CertificateDer::pem_slice_iter(certificate.as_bytes())
         .collect::<Result<Vec<_>, _>>()

@@ -10,7 +10,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
     crypto::{
-        CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls12_signature,
+        CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature,
         verify_tls13_signature,
     },
     pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject},
@@ -49,7 +49,7 @@ impl AnyNode {
     }
 
     fn with(trust: Trust) -> Self {
-        Self { trust, provider: Arc::new(ring::default_provider()) }
+        Self { trust, provider: Arc::new(aws_lc_rs::default_provider()) }
     }
 }
 

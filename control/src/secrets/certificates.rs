@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::Opaque;
 use prost::Message as _;
-use ring::digest::{SHA256, digest};
 use rustls::{
     client::verify_server_name,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
@@ -57,7 +57,7 @@ pub enum Unfit {
 pub fn certified(chain: &[Bytes], key: &[u8]) -> Result<CertifiedKey, Unfit> {
     let chain = chain.iter().map(|der| CertificateDer::from(der.to_vec())).collect();
     let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| Unfit::NoKey)?;
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
     CertifiedKey::from_der(chain, key, &provider).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => Unfit::OtherKey,
         rustls::Error::General(_) => Unfit::UnsupportedKey,

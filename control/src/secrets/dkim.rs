@@ -1,15 +1,16 @@
 //! Private keys that sign mail (DKIM, RFC 6376): makes new ones, reads existing ones, and signs with them.
 
-use std::fmt;
+use std::{fmt, ops::Range};
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
-use ring::{
+use aws_lc_rs::{
     digest::{SHA256, digest},
+    encoding::AsDer as _,
     rand::SystemRandom,
+    rsa::KeySize,
     signature::{Ed25519KeyPair, KeyPair as _, RSA_PKCS1_SHA256, RsaKeyPair},
 };
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use rsa::{
-    RsaPrivateKey, RsaPublicKey,
     pkcs1::DecodeRsaPrivateKey as _,
     pkcs8::{
         DecodePrivateKey as _, DecodePublicKey as _, EncodePrivateKey as _, EncodePublicKey as _,
@@ -19,13 +20,17 @@ use rsa::{
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject as _};
 use zeroize::Zeroizing;
 
-use super::short_rsa::{self, ShortRsaKey};
-
 pub(crate) const RSA: &str = "rsa";
 pub(crate) const ED25519: &str = "ed25519";
 
 /// Size of new RSA keys. Larger ones do not fit into one answer of the DNS over UDP.
-const RSA_BITS: usize = 2048;
+const RSA_SIZE: KeySize = KeySize::Rsa2048;
+
+/// Sizes of RSA keys that DKIM allows (RFC 8301 §3.2), but that are too short for AWS-LC.
+const SHORT_RSA_BITS: Range<u32> = 1024..2048;
+
+/// The lengths of longer keys in bytes. Nodes of version 0.4.0 and older cannot sign with others.
+const LONG_RSA_BYTES: [usize; 3] = [256, 384, 512];
 
 /// A private key that signs mail now.
 pub struct SigningKey {
@@ -36,7 +41,7 @@ pub struct SigningKey {
 
 enum PrivateKey {
     Rsa(RsaKeyPair),
-    ShortRsa(Box<ShortRsaKey>),
+    ShortRsa(Box<rsa::PrivateKey>),
     Ed25519(Ed25519KeyPair),
 }
 
@@ -76,13 +81,15 @@ impl SigningKey {
     pub fn sign(&self, text: &[u8]) -> Result<Vec<u8>, String> {
         match &self.key {
             PrivateKey::Rsa(key) => {
-                let mut signature = vec![0; key.public().modulus_len()];
+                let mut signature = vec![0; key.public_modulus_len()];
                 key.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), text, &mut signature).map_err(
                     |_| "the system's random number generator failed while signing".to_owned(),
                 )?;
                 Ok(signature)
             }
-            PrivateKey::ShortRsa(key) => Ok(key.sign(text)),
+            PrivateKey::ShortRsa(key) => key
+                .pkcs1v15_sign::<sha2::Sha256>(text)
+                .map_err(|error| format!("the RSA key has failed to sign: {error}")),
             // RFC 8463 §3: the hash is signed, not the text.
             PrivateKey::Ed25519(key) => {
                 Ok(key.sign(digest(&SHA256, text).as_ref()).as_ref().to_vec())
@@ -100,10 +107,12 @@ pub(crate) struct NewKey {
     pub(crate) value: String,
 }
 
-/// Makes an RSA key. This takes up to some seconds.
+/// Makes an RSA key. This takes up to a second.
 pub(crate) fn new_rsa() -> Result<NewKey, String> {
-    let key = RsaPrivateKey::new(&mut rsa::rand_core::OsRng, RSA_BITS);
-    rsa_key(&key.map_err(|error| format!("cannot make an RSA key: {error}"))?)
+    let failed = |error: &dyn fmt::Display| format!("cannot make an RSA key: {error}");
+    let made = RsaKeyPair::generate(RSA_SIZE).map_err(|error| failed(&error))?;
+    let der = made.as_der().map_err(|error| failed(&error))?;
+    rsa_key(&rsa::PrivateKey::from_pkcs8_der(der.as_ref()).map_err(|error| failed(&error))?)
 }
 
 pub(crate) fn new_ed25519() -> Result<NewKey, String> {
@@ -117,14 +126,14 @@ pub(crate) fn new_ed25519() -> Result<NewKey, String> {
 /// Reads an existing key, PEM.
 pub(crate) fn import(pem: &str) -> Result<NewKey, String> {
     let expected = || {
-        "expected an unencrypted private key for DKIM in PEM form, RSA or ed25519: the file begins with \
-         -----BEGIN PRIVATE KEY----- or -----BEGIN RSA PRIVATE KEY-----"
+        "expected an unencrypted private key for DKIM in PEM form, ed25519 or RSA of 1024 to 4096 bits: \
+         the file begins with -----BEGIN PRIVATE KEY----- or -----BEGIN RSA PRIVATE KEY-----"
             .to_owned()
     };
     let der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| expected())?;
     let rsa = match &der {
-        PrivateKeyDer::Pkcs1(der) => RsaPrivateKey::from_pkcs1_der(der.secret_pkcs1_der()).ok(),
-        PrivateKeyDer::Pkcs8(der) => RsaPrivateKey::from_pkcs8_der(der.secret_pkcs8_der()).ok(),
+        PrivateKeyDer::Pkcs1(der) => rsa::PrivateKey::from_pkcs1_der(der.secret_pkcs1_der()).ok(),
+        PrivateKeyDer::Pkcs8(der) => rsa::PrivateKey::from_pkcs8_der(der.secret_pkcs8_der()).ok(),
         _ => None,
     };
     match rsa {
@@ -133,7 +142,7 @@ pub(crate) fn import(pem: &str) -> Result<NewKey, String> {
     }
 }
 
-fn rsa_key(key: &RsaPrivateKey) -> Result<NewKey, String> {
+fn rsa_key(key: &rsa::PrivateKey) -> Result<NewKey, String> {
     let wrong = |error: &dyn fmt::Display| format!("this RSA key cannot be used: {error}");
     let private = key.to_pkcs8_der().map_err(|error| wrong(&error))?;
     let public = key.to_public_key().to_public_key_der().map_err(|error| wrong(&error))?;
@@ -154,16 +163,27 @@ fn ed25519_key(der: &[u8]) -> Result<NewKey, String> {
 
 fn parse(algorithm: &str, der: &[u8]) -> Result<PrivateKey, String> {
     match algorithm {
-        RSA => RsaKeyPair::from_pkcs8(der).map(PrivateKey::Rsa).or_else(|error| {
-            let short = ShortRsaKey::from_pkcs8(der).map(Box::new);
-            short.map(PrivateKey::ShortRsa).ok_or_else(|| {
-                format!(
-                    "this RSA key cannot sign ({error}): expected 1024 to 2048, 3072 or 4096 bits"
-                )
-            })
-        }),
+        RSA => rsa(der),
         ED25519 => ed25519(der).map(PrivateKey::Ed25519),
         _ => Err(format!("keys of the kind {algorithm} are not known here: update ppswd")),
+    }
+}
+
+fn rsa(der: &[u8]) -> Result<PrivateKey, String> {
+    let why = match RsaKeyPair::from_pkcs8(der) {
+        Ok(key) if LONG_RSA_BYTES.contains(&key.public_modulus_len()) => {
+            return Ok(PrivateKey::Rsa(key));
+        }
+        Ok(key) => format!("it has {} bits", 8 * key.public_modulus_len()),
+        Err(error) => error.to_string(),
+    };
+    match rsa::PrivateKey::from_pkcs8_der(der) {
+        Ok(key) if SHORT_RSA_BITS.contains(&key.n().bit_width()) => {
+            Ok(PrivateKey::ShortRsa(Box::new(key)))
+        }
+        _ => Err(format!(
+            "this RSA key cannot sign ({why}): expected 1024 to 2048, 3072 or 4096 bits"
+        )),
     }
 }
 
@@ -178,8 +198,8 @@ fn ed25519(der: &[u8]) -> Result<Ed25519KeyPair, String> {
 #[must_use]
 pub fn short_rsa_bits(value: &str) -> Option<usize> {
     let der = BASE64_STANDARD.decode(value.split_once("p=")?.1).ok()?;
-    let bits = RsaPublicKey::from_public_key_der(&der).ok()?.n().bits();
-    short_rsa::BITS.contains(&bits).then_some(bits)
+    let bits = rsa::PublicKey::from_public_key_der(&der).ok()?.n().bit_width();
+    SHORT_RSA_BITS.contains(&bits).then_some(bits as usize)
 }
 
 /// Quotes the text of a TXT record for a zone file, in strings of at most 255 bytes (RFC 1035 §3.3, §5.1).
@@ -208,13 +228,25 @@ pub fn is_published(value: &str, records: &[String]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use ring::signature::{ED25519 as VERIFY_ED25519, UnparsedPublicKey};
+    use aws_lc_rs::signature::{ED25519 as VERIFY_ED25519, UnparsedPublicKey};
 
     use super::*;
 
     /// From `openssl genpkey -algorithm ed25519`.
     const OPENSSL: &str = "-----BEGIN PRIVATE KEY-----\n\
         MC4CAQAwBQYDK2VwBCIEIJ1hsZ3v/VpguoRK9JLsLMREScVpezJpGXA7rAMcrn9g\n\
+        -----END PRIVATE KEY-----\n";
+
+    /// From `openssl genrsa 512`.
+    const TOO_SHORT: &str = "-----BEGIN PRIVATE KEY-----\n\
+        MIIBVgIBADANBgkqhkiG9w0BAQEFAASCAUAwggE8AgEAAkEAzAxcSL8DPlFPwXwZ\n\
+        JgTkbU+bNSEVZi+TvExAI76ey7EeCVoo0sY5bnszwPcuA675nVV6fxPYsYmMZ/t6\n\
+        eNwLzQIDAQABAkA1Pyx910qzYmibpxSw9Sne1J09+gophlTZGFTMfxvVL0XMPZAm\n\
+        fhNBNpbg1GjjWpQPwUkNelS3YB/wQEo/eM+JAiEA5YeJ4mbmSI7dTdnhZ9qNJZKK\n\
+        DnaSO3alSdevQXmn6TMCIQDjlIjOo3dfBrAwVlhrmglRW5PBULIzX6SXlP6dpu42\n\
+        /wIhAKcEYUjlJ1xU2KP1jxdK6LoWT28GyJGMW+nHkDdMluoRAiEAi9X/veCpf4Uv\n\
+        i3PyvqMWaJw5jMYVyQVSsCVH0fz5UGcCIQC/aB7RoMQp7CoL8sUR1IkujjcpzCvz\n\
+        Y9oudkB3WQttpw==\n\
         -----END PRIVATE KEY-----\n";
 
     #[test]
@@ -238,18 +270,17 @@ mod tests {
             let why = import(pem).err().unwrap();
             assert!(why.starts_with("expected an unencrypted private key"), "{why}");
         }
-        let small = RsaPrivateKey::new(&mut rsa::rand_core::OsRng, 1016).unwrap();
-        let why = rsa_key(&small).err().unwrap();
-        assert!(why.contains("expected 1024 to"), "{why}");
+        let why = import(TOO_SHORT).err().unwrap();
+        assert!(why.contains("1024"), "{why}");
     }
 
     #[test]
-    fn short_rsa_keys_make_signatures_that_ring_accepts() {
-        use ring::signature::RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY as VERIFY_RSA;
+    fn short_rsa_keys_make_signatures_that_aws_lc_accepts() {
+        use aws_lc_rs::signature::RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY as VERIFY_RSA;
         use rsa::pkcs1::{EncodeRsaPrivateKey as _, EncodeRsaPublicKey as _, LineEnding};
 
         for bits in [1024, 1028, 1536] {
-            let made = RsaPrivateKey::new(&mut rsa::rand_core::OsRng, bits).unwrap();
+            let made = rsa::PrivateKey::new(&mut rand::rng(), bits).unwrap();
             let key = import(&made.to_pkcs1_pem(LineEnding::LF).unwrap()).unwrap();
             assert_eq!(short_rsa_bits(&key.value), Some(bits));
             let signing =

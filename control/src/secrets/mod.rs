@@ -4,13 +4,12 @@
 pub mod certificates;
 pub mod dkim;
 pub mod grants;
-mod short_rsa;
 pub(crate) mod vault;
 
+use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use futures::FutureExt as _;
 use ppsw_base::levels::SECRETS_LEVEL;
 use ppsw_proto::control::{self as pb, command::Change};
-use ring::rand::{SecureRandom as _, SystemRandom};
 use tonic::Status;
 use zeroize::Zeroizing;
 

@@ -4,7 +4,7 @@
 //! The key is derived from that of the cluster's first CA. When a CA is replaced, this key is stored under the new one,
 //! and so is the new CA's key under this one: nodes that have the old CA's key learn the new one.
 
-use ring::{
+use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
     hkdf::{HKDF_SHA256, Salt},
     rand::{SecureRandom, SystemRandom},

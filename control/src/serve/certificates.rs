@@ -213,7 +213,8 @@ fn unusable_key(pem: &str) -> Status {
 
 /// Makes a key of P-256.
 fn generate() -> Result<KeyPair, Status> {
-    KeyPair::generate().map_err(|error| Status::internal(format!("cannot make a key: {error}")))
+    crate::pki::generate_key()
+        .map_err(|error| Status::internal(format!("cannot make a key: {error}")))
 }
 
 /// Returns the first name, and all names once in lower case.

@@ -1,6 +1,6 @@
 //! Hashes the canonical forms of a body (RFC 6376 §3.4.3 and §3.4.4) while it arrives.
 
-use ring::digest::{Context, Digest, SHA256};
+use aws_lc_rs::digest::{Context, Digest, SHA256};
 
 use crate::header::{self, ARC_SIGNATURE, DKIM_SIGNATURE, Form, forms};
 
@@ -203,8 +203,8 @@ fn is_relaxed(run: &[u8; RUN_BYTES], next: &[u8; RUN_BYTES]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use aws_lc_rs::digest::digest;
     use proptest::{collection::vec, prelude::*, sample::select};
-    use ring::digest::digest;
 
     use super::*;
 

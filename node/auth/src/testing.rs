@@ -3,11 +3,11 @@
 use std::{net::IpAddr, sync::Mutex};
 
 use async_trait::async_trait;
-use base64::{Engine as _, prelude::BASE64_STANDARD};
-use ring::{
+use aws_lc_rs::{
     digest::{SHA256, digest},
     signature::{Ed25519KeyPair, KeyPair as _},
 };
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 
 use crate::{
     BodyHashes, Family, Hashes, Lookup, LookupError,

@@ -1,7 +1,7 @@
 //! Random texts for sessions, sign-ins and tokens.
 
+use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
-use ring::rand::{SecureRandom as _, SystemRandom};
 
 /// Returns a text that nobody can guess.
 pub(crate) fn random() -> String {

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, RwLock};
 
+use aws_lc_rs::hmac::{self, HMAC_SHA256, Key};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use ppsw_base::RwLockExt as _;
-use ring::hmac::{self, HMAC_SHA256, Key};
 
 /// Derives our keys from secrets that serve other purposes, too.
 const CONTEXT: &[u8] = b"ppswitch pages";

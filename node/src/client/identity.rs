@@ -8,7 +8,7 @@ use std::{
 
 use ppsw_policy::route::{Auth, ClientOptions, OwnCertificate, PasswordMechanism};
 use rustls::{
-    crypto::ring,
+    crypto::aws_lc_rs,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
     sign::{CertifiedKey, SingleCertAndKey},
 };
@@ -120,9 +120,10 @@ fn read_certificate(
     let pem = read(key_file, SECRET_FILE_BYTES_MAX).map_err(|e| bad_key(e.to_string()))?;
     let key = PrivateKeyDer::from_pem_slice(&pem)
         .map_err(|_| bad_key("expected an unencrypted private key in PEM".to_owned()))?;
-    let own = CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(|error| {
-        bad_key(format!("expected the key of {}: {error}", chain_file.display()))
-    })?;
+    let own =
+        CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider()).map_err(|error| {
+            bad_key(format!("expected the key of {}: {error}", chain_file.display()))
+        })?;
     Ok(Arc::new(own.into()))
 }
 

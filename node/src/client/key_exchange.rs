@@ -1,33 +1,40 @@
-//! Key exchange on the curve P-521, which ring does not have. In TLS 1.2, a server may use a
-//! certificate only if the client offers the curve of its key (RFC 8422 §5.1).
+//! The groups for key exchange that deliveries offer.
 
-use p521::{PublicKey, SecretKey, elliptic_curve::sec1::ToSec1Point as _};
-use ring::rand::{SecureRandom as _, SystemRandom};
+use aws_lc_rs::agreement::{self, ECDH_P521, PrivateKey, PublicKey, UnparsedPublicKey};
 use rustls::{
     Error, NamedGroup, PeerMisbehaved,
-    crypto::{ActiveKeyExchange, SharedSecret, SupportedKxGroup},
+    crypto::{ActiveKeyExchange, SharedSecret, SupportedKxGroup, aws_lc_rs::kx_group},
 };
-use zeroize::Zeroizing;
 
 /// First byte of an uncompressed point, the only form that TLS allows (RFC 8446 §4.2.8.2).
 const UNCOMPRESSED: u8 = 4;
 
+/// Returns the groups. The `ClientHello` has a key only for the first. With a post-quantum key it
+/// would fill two packets, which some firewalls drop, so a server that wants one has to ask for it.
+pub(super) fn groups() -> Vec<&'static dyn SupportedKxGroup> {
+    vec![
+        kx_group::X25519,
+        kx_group::X25519MLKEM768,
+        kx_group::SECP256R1,
+        kx_group::SECP384R1,
+        &P521,
+    ]
+}
+
+/// The curve P-521, which rustls does not have. In TLS 1.2, a server may use a certificate only if
+/// the client offers the curve of its key (RFC 8422 §5.1).
 #[derive(Debug)]
-pub(super) struct P521;
+struct P521;
 
 struct Exchange {
-    secret: SecretKey,
-    public: Vec<u8>,
+    secret: PrivateKey,
+    public: PublicKey,
 }
 
 impl SupportedKxGroup for P521 {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
-        let mut bytes = Zeroizing::new([0; 66]);
-        SystemRandom::new().fill(&mut *bytes).map_err(|_| Error::FailedToGetRandomBytes)?;
-        // Of the numbers with 521 bits, only one in 2^260 is not a valid key.
-        bytes[0] &= 1;
-        let secret = SecretKey::from_slice(&*bytes).map_err(|_| Error::FailedToGetRandomBytes)?;
-        let public = secret.public_key().to_sec1_point(false).as_bytes().to_vec();
+        let secret = PrivateKey::generate(&ECDH_P521).map_err(|_| Error::FailedToGetRandomBytes)?;
+        let public = secret.compute_public_key().map_err(|_| Error::FailedToGetRandomBytes)?;
         Ok(Box::new(Exchange { secret, public }))
     }
 
@@ -38,14 +45,16 @@ impl SupportedKxGroup for P521 {
 
 impl ActiveKeyExchange for Exchange {
     fn complete(self: Box<Self>, peer: &[u8]) -> Result<SharedSecret, Error> {
-        let key = PublicKey::from_sec1_bytes(peer).ok();
-        let key = key.filter(|_| peer.first() == Some(&UNCOMPRESSED));
-        let shared = self.secret.diffie_hellman(&key.ok_or(PeerMisbehaved::InvalidKeyShare)?);
-        Ok(SharedSecret::from(&shared.raw_secret_bytes()[..]))
+        let invalid = Error::from(PeerMisbehaved::InvalidKeyShare);
+        if peer.first() != Some(&UNCOMPRESSED) {
+            return Err(invalid);
+        }
+        let peer = UnparsedPublicKey::new(&ECDH_P521, peer);
+        agreement::agree(&self.secret, peer, invalid, |shared| Ok(SharedSecret::from(shared)))
     }
 
     fn pub_key(&self) -> &[u8] {
-        &self.public
+        self.public.as_ref()
     }
 
     fn group(&self) -> NamedGroup {

@@ -1,13 +1,9 @@
 //! Verifies signatures with the key of any certificate that DANE allows. rustls alone refuses
-//! certificates of version 1, and ring has neither P-521 nor RSA keys of less than 2,048 bits.
+//! certificates of version 1, and AWS-LC refuses RSA keys of less than 2,048 bits.
 
 use std::sync::LazyLock;
 
-use p521::ecdsa::signature::hazmat::PrehashVerifier as _;
-use ring::{digest, signature as ring_signature};
-use rsa::{
-    Pkcs1v15Sign, Pss, RsaPublicKey, pkcs1::DecodeRsaPublicKey as _, traits::PublicKeyParts,
-};
+use rsa::{PublicKey, pkcs1::DecodeRsaPublicKey as _, traits::PublicKeyParts as _};
 use rustls::{
     CertificateError, Error, PeerMisbehaved, ProtocolVersion, SignatureScheme,
     client::danger::HandshakeSignatureValid,
@@ -20,8 +16,8 @@ use x509_parser::{
     nom::Parser as _,
 };
 
-/// Sizes of RSA keys that ring refuses, but that servers still have.
-const SHORT_RSA_BITS: std::ops::Range<usize> = 1_024..2_048;
+/// Sizes of RSA keys that AWS-LC refuses, but that servers still have.
+const SHORT_RSA_BITS: std::ops::Range<u32> = 1_024..2_048;
 
 /// The schemes of handshakes in the order of our preference, each with its algorithm and the only
 /// type of key that TLS 1.3 allows for it, if any (RFC 8446 §4.2.3).
@@ -38,28 +34,25 @@ const SCHEMES: [(SignatureScheme, AlgorithmIdentifier, Option<AlgorithmIdentifie
     (SignatureScheme::ECDSA_NISTP521_SHA512, alg_id::ECDSA_SHA512, Some(alg_id::ECDSA_P521)),
 ];
 
-/// Algorithms that add to those of ring. In TLS 1.2 a scheme does not name a curve, so a client that
-/// offers that of P-521 must accept SHA-512 with the other curves too.
-static ADDED: [Added; 11] = [
-    Added(Method::P521, Hash::Sha256),
-    Added(Method::P521, Hash::Sha384),
-    Added(Method::P521, Hash::Sha512),
-    Added(Method::P256, Hash::Sha512),
-    Added(Method::P384, Hash::Sha512),
-    Added(Method::Pkcs1, Hash::Sha256),
-    Added(Method::Pkcs1, Hash::Sha384),
-    Added(Method::Pkcs1, Hash::Sha512),
-    Added(Method::Pss, Hash::Sha256),
-    Added(Method::Pss, Hash::Sha384),
-    Added(Method::Pss, Hash::Sha512),
+/// The algorithms for RSA, which also take short keys.
+static RSA: [AnyRsa; 6] = [
+    AnyRsa(alg_id::RSA_PKCS1_SHA256, PublicKey::pkcs1v15_verify::<Sha256>),
+    AnyRsa(alg_id::RSA_PKCS1_SHA384, PublicKey::pkcs1v15_verify::<Sha384>),
+    AnyRsa(alg_id::RSA_PKCS1_SHA512, PublicKey::pkcs1v15_verify::<Sha512>),
+    AnyRsa(alg_id::RSA_PSS_SHA256, PublicKey::pss_verify::<Sha256>),
+    AnyRsa(alg_id::RSA_PSS_SHA384, PublicKey::pss_verify::<Sha384>),
+    AnyRsa(alg_id::RSA_PSS_SHA512, PublicKey::pss_verify::<Sha512>),
 ];
+
+static USUAL: LazyLock<&[&dyn SignatureVerificationAlgorithm]> = LazyLock::new(|| {
+    rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms.all
+});
 
 /// All algorithms. The first one that fits the key and the signature decides.
 pub(super) static ALGORITHMS: LazyLock<Vec<&dyn SignatureVerificationAlgorithm>> =
     LazyLock::new(|| {
-        let usual = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
-        let added = ADDED.iter().map(|added| added as &dyn SignatureVerificationAlgorithm);
-        added.chain(usual.iter().copied()).collect()
+        let rsa = RSA.iter().map(|rsa| rsa as &dyn SignatureVerificationAlgorithm);
+        rsa.chain(USUAL.iter().copied()).collect()
     });
 
 /// Returns the schemes that [`verify_handshake`] supports.
@@ -132,115 +125,32 @@ fn field(sequence: &[u8], index: usize) -> Result<&[u8], CertificateError> {
     Ok(next(rest)?.1.data)
 }
 
+/// An algorithm for RSA, with the function that verifies a signature of a short key.
 #[derive(Debug)]
-struct Added(Method, Hash);
+struct AnyRsa(AlgorithmIdentifier, fn(&PublicKey, &[u8], &[u8]) -> rsa::Result<()>);
 
-#[derive(Clone, Copy, Debug)]
-enum Method {
-    P256,
-    P384,
-    P521,
-    Pkcs1,
-    Pss,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Hash {
-    Sha256,
-    Sha384,
-    Sha512,
-}
-
-impl Hash {
-    /// Returns the one of three values that belongs to this function.
-    fn choose<T>(self, [sha256, sha384, sha512]: [T; 3]) -> T {
-        match self {
-            Self::Sha256 => sha256,
-            Self::Sha384 => sha384,
-            Self::Sha512 => sha512,
-        }
-    }
-
-    /// Returns the padding of PKCS #1, with the `DigestInfo` of RFC 8017 §9.2.
-    fn pkcs1(self) -> Pkcs1v15Sign {
-        const SHA2: [u8; 12] = [0x30, 0x0d, 6, 9, 0x60, 0x86, 0x48, 1, 0x65, 3, 4, 2];
-        let (number, length) = self.choose([(1, 32), (2, 48), (3, 64)]);
-        let prefix = [&[0x30, length + 17][..], &SHA2, &[number, 5, 0, 4, length]].concat();
-        Pkcs1v15Sign { hash_len: Some(length.into()), prefix: prefix.into() }
-    }
-}
-
-impl SignatureVerificationAlgorithm for Added {
+impl SignatureVerificationAlgorithm for AnyRsa {
     fn verify_signature(
         &self,
         key: &[u8],
         message: &[u8],
         signature: &[u8],
     ) -> Result<(), InvalidSignature> {
-        let Self(method, hash) = *self;
-        let function = hash.choose([&digest::SHA256, &digest::SHA384, &digest::SHA512]);
-        let digest = digest::digest(function, message);
-        let digest = digest.as_ref();
-        macro_rules! ecdsa {
-            ($curve:ident) => {{
-                let key = $curve::ecdsa::VerifyingKey::from_sec1_bytes(key);
-                let signature = $curve::ecdsa::Signature::from_der(signature);
-                key.and_then(|key| key.verify_prehash(digest, &signature?)).is_ok()
-            }};
+        let Self(algorithm, verify_short) = self;
+        if let Ok(key) = PublicKey::from_pkcs1_der(key)
+            && SHORT_RSA_BITS.contains(&key.n().bit_width())
+        {
+            return verify_short(&key, message, signature).map_err(|_| InvalidSignature);
         }
-        let by_ring = |all: [&'static dyn ring_signature::VerificationAlgorithm; 3]| {
-            let key = ring_signature::UnparsedPublicKey::new(hash.choose(all), key);
-            key.verify(message, signature).is_ok()
-        };
-        let short_rsa = || {
-            let key = RsaPublicKey::from_pkcs1_der(key).ok();
-            key.filter(|key| SHORT_RSA_BITS.contains(&PublicKeyParts::n(key).bits()))
-        };
-        let is_valid = match method {
-            Method::P256 => ecdsa!(p256),
-            Method::P384 => ecdsa!(p384),
-            Method::P521 => ecdsa!(p521),
-            Method::Pkcs1 => match short_rsa() {
-                Some(key) => key.verify(hash.pkcs1(), digest, signature).is_ok(),
-                None => by_ring([
-                    &ring_signature::RSA_PKCS1_2048_8192_SHA256,
-                    &ring_signature::RSA_PKCS1_2048_8192_SHA384,
-                    &ring_signature::RSA_PKCS1_2048_8192_SHA512,
-                ]),
-            },
-            Method::Pss => match short_rsa() {
-                Some(key) => {
-                    let all = [Pss::new::<Sha256>, Pss::new::<Sha384>, Pss::new::<Sha512>];
-                    key.verify(hash.choose(all)(), digest, signature).is_ok()
-                }
-                None => by_ring([
-                    &ring_signature::RSA_PSS_2048_8192_SHA256,
-                    &ring_signature::RSA_PSS_2048_8192_SHA384,
-                    &ring_signature::RSA_PSS_2048_8192_SHA512,
-                ]),
-            },
-        };
-        if is_valid { Ok(()) } else { Err(InvalidSignature) }
+        let usual = USUAL.iter().find(|usual| usual.signature_alg_id() == *algorithm);
+        usual.ok_or(InvalidSignature)?.verify_signature(key, message, signature)
     }
 
     fn public_key_alg_id(&self) -> AlgorithmIdentifier {
-        match self.0 {
-            Method::P256 => alg_id::ECDSA_P256,
-            Method::P384 => alg_id::ECDSA_P384,
-            Method::P521 => alg_id::ECDSA_P521,
-            Method::Pkcs1 | Method::Pss => alg_id::RSA_ENCRYPTION,
-        }
+        alg_id::RSA_ENCRYPTION
     }
 
     fn signature_alg_id(&self) -> AlgorithmIdentifier {
-        self.1.choose(match self.0 {
-            Method::P256 | Method::P384 | Method::P521 => {
-                [alg_id::ECDSA_SHA256, alg_id::ECDSA_SHA384, alg_id::ECDSA_SHA512]
-            }
-            Method::Pkcs1 => {
-                [alg_id::RSA_PKCS1_SHA256, alg_id::RSA_PKCS1_SHA384, alg_id::RSA_PKCS1_SHA512]
-            }
-            Method::Pss => [alg_id::RSA_PSS_SHA256, alg_id::RSA_PSS_SHA384, alg_id::RSA_PSS_SHA512],
-        })
+        self.0
     }
 }

@@ -16,7 +16,7 @@ use ppsw_policy::{
 use rustls::{
     ClientConfig, ConfigBuilder, RootCertStore,
     client::{WantsClientCert, WebPkiServerVerifier, danger::ServerCertVerifier},
-    crypto::ring,
+    crypto::{CryptoProvider, aws_lc_rs},
     pki_types::{CertificateDer, ServerName, pem::PemObject as _},
     sign::SingleCertAndKey,
 };
@@ -27,7 +27,7 @@ use super::{
     connect::Stream,
     dane::{self, Recorded},
     hosts::Candidate,
-    key_exchange::P521,
+    key_exchange,
     named::Named,
     opportunistic::Opportunistic,
     tls_fault::TlsFault,
@@ -159,13 +159,17 @@ fn trial(file: Option<&Path>) -> Result<Arc<Opportunistic>, String> {
 }
 
 pub(crate) fn verifier(file: Option<&Path>) -> Result<Arc<WebPkiServerVerifier>, String> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(aws_lc_rs::default_provider());
     let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots(file)?), provider);
     builder.build().map_err(|error| error.to_string())
 }
 
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(CryptoProvider { kx_groups: key_exchange::groups(), ..aws_lc_rs::default_provider() })
+}
+
 fn authorities(file: Option<&Path>) -> Result<Builder, String> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|e| e.to_string())?;
     Ok(builder.with_root_certificates(roots(file)?))
@@ -199,9 +203,7 @@ pub(crate) fn anybody() -> Arc<ClientConfig> {
 
 #[allow(clippy::expect_used, reason = "the provider of this program has both versions of TLS")]
 fn verified_by(verifier: Arc<dyn ServerCertVerifier>) -> Builder {
-    let mut provider = ring::default_provider();
-    provider.kx_groups.push(&P521);
-    ClientConfig::builder_with_provider(Arc::new(provider))
+    ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("TLS 1.2 and 1.3")
         .dangerous()

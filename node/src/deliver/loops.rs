@@ -12,13 +12,13 @@ use std::{
     sync::Arc,
 };
 
+use aws_lc_rs::hmac;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use ppsw_base::SenderKind;
 use ppsw_mail::message::{Status, field_texts};
 use ppsw_policy::route::Protocol;
 use ppsw_spool::queue::{BodyReader, QueuedMessage, Replica};
-use ring::hmac;
 
 use super::plan::{Address, Decided, Decision, Delivery, Plan};
 use crate::auth::{provenance::kind_of, sign::read_header};

@@ -42,7 +42,7 @@ pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 /// Sets up what a process needs first: the crypto provider and logging.
 pub fn prepare_process() {
     // Fails only if another provider is installed. No dependency has one (deny.toml).
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     logging::start();
 }
 

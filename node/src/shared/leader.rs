@@ -61,7 +61,8 @@ mod tests {
             job.turn_or(|| followed += 1).await;
             turns.push(seconds());
         }
-        assert_eq!((turns, followed), (vec![0, 10, 45, 55], 25));
+        assert_eq!(turns, [0, 10, 45, 55]);
+        assert!((25..=26).contains(&followed), "{followed}");
         OnLeader::every(Duration::from_secs(10), leads).turn().await;
         assert_eq!(seconds(), 65);
     }

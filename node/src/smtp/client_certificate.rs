@@ -13,7 +13,7 @@ use ppsw_policy::ClientCertificate;
 use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
     client::{danger::HandshakeSignatureValid, verify_server_cert_signed_by_trust_anchor},
-    crypto::ring,
+    crypto::aws_lc_rs,
     pki_types::{CertificateDer, UnixTime},
     server::{
         ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier,
@@ -41,7 +41,7 @@ pub(super) struct Authorities {
 
 impl Authorities {
     pub(super) fn new(roots: RootCertStore) -> Result<Self, VerifierBuilderError> {
-        let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+        let (roots, provider) = (Arc::new(roots), Arc::new(aws_lc_rs::default_provider()));
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider);
         Ok(Self { roots, verifier: builder.allow_unauthenticated().build()? })
     }
@@ -56,7 +56,8 @@ impl Authorities {
         match self.verifier.verify_client_cert(own, chain, now) {
             Ok(_) => Ok(()),
             Err(_) if usage == Usage::ClientOrServer => {
-                let algorithms = ring::default_provider().signature_verification_algorithms.all;
+                let algorithms =
+                    aws_lc_rs::default_provider().signature_verification_algorithms.all;
                 let own = ParsedCertificate::try_from(own)?;
                 verify_server_cert_signed_by_trust_anchor(&own, &self.roots, chain, now, algorithms)
             }

@@ -13,7 +13,7 @@ use ppsw_policy::ClientCertificate;
 use ppsw_proto::control::CertificateInfo;
 use rustls::{
     Error, RootCertStore, ServerConfig, ServerConnection,
-    crypto::ring,
+    crypto::aws_lc_rs,
     pki_types::{
         CertificateDer, PrivateKeyDer,
         pem::{self, PemObject},
@@ -281,7 +281,7 @@ impl Certificates {
             source => TlsError::Unusable { name: name.to_owned(), source },
         };
         let key =
-            CertifiedKey::from_der(chain, key, &ring::default_provider()).map_err(unusable)?;
+            CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider()).map_err(unusable)?;
         let mut held = self.held.write_locked();
         let own = Own::new(name, key, &held.keys).map_err(unusable)?;
         let name = name.to_ascii_lowercase();
@@ -369,7 +369,7 @@ fn config(
     keys: &Keys,
     verifier: Option<Arc<dyn ClientCertVerifier>>,
 ) -> Result<ServerConfig, Error> {
-    let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let builder = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()?;
     let builder = match verifier {
         Some(verifier) => builder.with_client_cert_verifier(verifier),

@@ -10,7 +10,7 @@ use std::{
 };
 
 use ppsw_base::MutexExt as _;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng, rngs::StdRng};
 
 use self::file::File;
 use super::{Disk, DiskFile};

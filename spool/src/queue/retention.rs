@@ -5,7 +5,7 @@ use std::sync::Weak;
 
 use metrics::gauge;
 use ppsw_base::{MessageId, NodeId, UnixMs};
-use rand::Rng as _;
+use rand::RngExt as _;
 use tracing::{debug, warn};
 
 use super::{

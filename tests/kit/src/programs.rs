@@ -66,7 +66,7 @@ fn cargo_build(dir: &Path) -> Command {
     } else {
         cargo.arg("--profile").args(dir.file_name());
     }
-    // These describe the package of the test. The build script of ring watches them, so they would
+    // These describe the package of the test. The build script of AWS-LC watches them, so they would
     // make each build start again from there.
     for (variable, _) in env::vars_os() {
         let name = variable.to_string_lossy();

@@ -5,7 +5,7 @@ use std::{io, sync::Arc};
 use rustls::{
     ClientConfig, ClientConnection, DigitallySignedStruct, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature},
+    crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime},
 };
 
@@ -14,7 +14,7 @@ pub type Own = (CertificateDer<'static>, PrivateKeyDer<'static>);
 
 /// Prepares a handshake. Shows the certificate `own` if the server asks for one.
 pub(crate) fn client(own: Option<Own>) -> io::Result<ClientConnection> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(aws_lc_rs::default_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?

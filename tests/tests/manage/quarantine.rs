@@ -8,8 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use aws_lc_rs::digest::{SHA256, digest};
 use ppsw_tests::{client::Client, cluster::Cluster, wait_for};
-use ring::digest::{SHA256, digest};
 
 use crate::{
     user_scale::{add_users, curl},

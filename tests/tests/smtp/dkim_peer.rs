@@ -5,17 +5,17 @@
 use std::{env, fs, io::Write as _, net::IpAddr, path::Path, process::Command};
 
 use async_trait::async_trait;
+use aws_lc_rs::{
+    rand::SystemRandom,
+    signature::{RSA_PKCS1_SHA256, RsaKeyPair},
+};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use ppsw_auth::{
     BodyHashes, Family, Hashes, Lookup, LookupError,
     arc::{self, ChainResult},
     dkim::{self, DkimResult, Key},
 };
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
-use ring::{
-    rand::SystemRandom,
-    signature::{RSA_PKCS1_SHA256, RsaKeyPair},
-};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 const NAMES: [&str; 10] =
     ["To", "to", "Cc", "CC", "Subject", "Date", "References", "List-Id", "Sender", "X-Other"];
@@ -105,7 +105,7 @@ impl Key for OurKey {
     }
 
     fn sign(&self, text: &[u8]) -> Result<Vec<u8>, String> {
-        let mut signature = vec![0; self.0.public().modulus_len()];
+        let mut signature = vec![0; self.0.public_modulus_len()];
         self.0.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), text, &mut signature).unwrap();
         Ok(signature)
     }

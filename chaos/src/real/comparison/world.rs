@@ -9,7 +9,7 @@ use std::{
 
 use ppsw_base::MutexExt as _;
 use ppsw_kit::server::Connection;
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng, rngs::StdRng};
 use tokio::{
     net::{TcpListener, TcpStream},
     runtime::Runtime,

@@ -3,12 +3,12 @@
 //! The `age` crate would add 75 crates to the build, for kinds of keys and translations that we do not use. A test
 //! compares this with the `age` program.
 
-use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD as BASE64};
-use ring::{
+use aws_lc_rs::{
     aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
     hkdf, hmac,
     rand::{SecureRandom as _, SystemRandom},
 };
+use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD as BASE64};
 use zeroize::Zeroizing;
 
 const FIRST_LINE: &str = "age-encryption.org/v1";

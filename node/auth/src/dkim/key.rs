@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ring::{
+use aws_lc_rs::{
     digest::{SHA256, digest},
     signature::{
         ED25519, ED25519_PUBLIC_KEY_LEN, RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY,

@@ -65,7 +65,7 @@ impl Stamps {
 
 fn format(time: UnixMs, how: &str) -> String {
     let timestamp = timestamp(time).unwrap_or(Timestamp::UNIX_EPOCH);
-    timestamp.to_zoned(TimeZone::UTC).strftime(how).to_string()
+    timestamp.to_zoned_datetime(TimeZone::UTC).strftime(how).to_string()
 }
 
 fn timestamp(time: UnixMs) -> Option<Timestamp> {

@@ -70,7 +70,7 @@ impl Trace<'_> {
 /// Formats a time as RFC 5322 §3.3 requires it, in the time zone of the machine.
 pub fn rfc5322_date(time: UnixMs) -> String {
     let time = i64::try_from(time.0).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    let zoned = time.unwrap_or(Timestamp::UNIX_EPOCH).to_zoned(TimeZone::system());
+    let zoned = time.unwrap_or(Timestamp::UNIX_EPOCH).to_zoned_datetime(TimeZone::system());
     rfc2822::to_string(&zoned).unwrap_or_else(|_| "Thu, 1 Jan 1970 00:00:00 +0000".into())
 }
 

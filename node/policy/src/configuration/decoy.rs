@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ring::{digest, hmac};
+use aws_lc_rs::{digest, hmac};
 
 use super::Configuration;
 use crate::tables::Tables;

@@ -1,6 +1,6 @@
 //! The name and the time zone that people see on the web pages and in notices.
 
-use jiff::{Timestamp, Zoned, civil::Date, tz::TimeZone};
+use jiff::{Timestamp, ZonedDateTime, civil::Date, tz::TimeZone};
 use kdl::KdlEntry;
 
 use super::{diagnostic::Errors, source::text};
@@ -24,9 +24,9 @@ impl Default for Organisation {
 impl Organisation {
     /// Converts milliseconds since 1970 into local time.
     #[must_use]
-    pub fn local(&self, unix_ms: u64) -> Zoned {
+    pub fn local(&self, unix_ms: u64) -> ZonedDateTime {
         let time = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-        time.unwrap_or(Timestamp::MAX).to_zoned(self.zone.clone())
+        time.unwrap_or(Timestamp::MAX).to_zoned_datetime(self.zone.clone())
     }
 
     /// Formats a time like `2027-01-31 14:00 CET`.

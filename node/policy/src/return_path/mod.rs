@@ -13,9 +13,9 @@ use std::{
     },
 };
 
+use aws_lc_rs::hmac;
 use ppsw_base::{Clock, RwLockExt as _, SystemClock};
 use ppsw_mail::{AddrSpec, local_part::unquoted, preferably_ascii, smtp::mailbox_fault};
-use ring::hmac;
 
 /// Longest local part (RFC 5321 §4.5.3.1.1).
 const LOCAL_PART_BYTES_MAX: usize = 64;

@@ -6,8 +6,8 @@
 
 use std::{borrow::Cow, fmt::Write as _};
 
+use aws_lc_rs::hmac;
 use ppsw_mail::AddrSpec;
-use ring::hmac;
 
 use super::PathSecret;
 

@@ -318,7 +318,8 @@ mod tests {
 
     #[tokio::test]
     async fn blank_body_counts_as_empty() {
-        let empty = BASE64_STANDARD.encode(ring::digest::digest(&ring::digest::SHA256, b""));
+        let empty =
+            BASE64_STANDARD.encode(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, b""));
         for text in [
             b"From: a@x.example\r\n\r\n".as_slice(),
             b"From: a@x.example\r\n\r\n\r\n",

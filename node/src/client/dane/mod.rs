@@ -2,8 +2,8 @@
 
 mod chain;
 
+use aws_lc_rs::digest::{SHA256, SHA512, digest};
 use ppsw_policy::dns::{Dane, Tlsa};
-use ring::digest::{SHA256, SHA512, digest};
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, ProtocolVersion, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},

@@ -7,7 +7,7 @@ use rcgen::{
 };
 use rustls::{
     ServerConfig,
-    crypto::ring,
+    crypto::aws_lc_rs,
     pki_types::PrivateKeyDer,
     sign::{CertifiedKey, SingleCertAndKey},
 };
@@ -233,13 +233,14 @@ async fn copy_of_a_certificate_encrypts_but_does_not_pass_dane() {
     for version in rustls::ALL_VERSIONS {
         for (trust, expected) in [(&recorded, false), (&Trust::Anybody, true)] {
             let other = PrivateKeyDer::try_from(KeyPair::generate().unwrap().serialize_der());
-            let other = ring::sign::any_supported_type(&other.unwrap()).unwrap();
+            let other = aws_lc_rs::sign::any_supported_type(&other.unwrap()).unwrap();
             let shown = SingleCertAndKey::from(CertifiedKey::new(vec![certificate.clone()], other));
-            let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-                .with_protocol_versions(&[version])
-                .unwrap()
-                .with_no_client_auth()
-                .with_cert_resolver(Arc::new(shown));
+            let config =
+                ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+                    .with_protocol_versions(&[version])
+                    .unwrap()
+                    .with_no_client_auth()
+                    .with_cert_resolver(Arc::new(shown));
             let (near, far) = tokio::io::duplex(1 << 16);
             let (client, _server) = tokio::join!(
                 handshake(Box::new(near), "mx.example", [192, 0, 2, 1].into(), trust, None),

@@ -9,7 +9,7 @@ use std::{
 
 use ppsw_control::Verb;
 use ppsw_mail::smtp::scope::Step;
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{
     fake::OWN_DOMAIN,

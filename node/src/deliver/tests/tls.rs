@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ppsw_policy::route::{Protocol, Tls};
-use rustls::{ServerConfig, crypto::ring, pki_types::PrivateKeyDer};
+use rustls::{ServerConfig, crypto::aws_lc_rs, pki_types::PrivateKeyDer};
 
 use super::{
     dialogue::destination,
@@ -15,7 +15,7 @@ use super::{
 fn certificate() -> Arc<ServerConfig> {
     let made = rcgen::generate_simple_self_signed(["another.example".to_owned()]).unwrap();
     let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

@@ -188,8 +188,9 @@ fn answers(name: &str, kind: RecordType) -> Result<Answers, ResponseCode> {
     let a = |last| RData::A(A::new(192, 0, 2, last));
     let ptr = |host| RData::PTR(PTR(name_of(host)));
     let alias = |target| vec![RData::CNAME(CNAME(name_of(target)))];
-    let text =
-        |words: &[&str]| RData::TXT(TXT::new(words.iter().map(ToString::to_string).collect()));
+    let text = |words: &[&str]| {
+        RData::TXT(TXT::try_new(words.iter().map(|word| word.as_bytes())).unwrap())
+    };
     let found = match (name, kind) {
         ("example.org.", RecordType::MX) => vec![
             RData::MX(MX::new(20, name_of("B.example.org."))),

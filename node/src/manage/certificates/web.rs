@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use axum::{
     Router,
     extract::{Path, State},
@@ -12,7 +13,6 @@ use axum::{
 use data_encoding::BASE64URL_NOPAD;
 use ppsw_control::{Plane, secrets::certificates::CertificateStore};
 use ppsw_policy::{Configuration, sts};
-use ring::digest::{SHA256, digest};
 use tokio::sync::watch;
 
 /// Longest token of a challenge. Usual ones have 43 characters.

@@ -4,7 +4,7 @@
 
 use std::{io, path::Path};
 
-use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
+use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 
 use super::Record;
 use crate::sys::files;

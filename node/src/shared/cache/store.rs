@@ -184,8 +184,8 @@ fn update(tree: &sled::Tree, mut records: Vec<Record>) -> sled::Result<()> {
 mod tests {
     use std::{path::Path, process::Command, sync::Mutex};
 
+    use aws_lc_rs::digest::{SHA256, digest};
     use ppsw_base::SystemClock;
-    use ring::digest::{SHA256, digest};
     use tempfile::{TempDir, tempdir};
 
     use super::*;

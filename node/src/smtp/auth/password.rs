@@ -1,7 +1,7 @@
 //! Checks passwords against the hashes of `users/passwd`.
 
+use aws_lc_rs::{digest, pbkdf2};
 use ppsw_policy::passwords::{Algorithm, BadHash, Hash};
-use ring::{digest, pbkdf2};
 use sha_crypt::{PasswordVerifier, ShaCrypt};
 
 use super::{

@@ -3,14 +3,14 @@
 
 use std::num::NonZeroU32;
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-use ppsw_policy::{Decoy, passwords::Hash};
-use ring::{
+use aws_lc_rs::{
     digest::{SHA256, digest},
     hmac::{self, HMAC_SHA256},
     pbkdf2,
     rand::{SecureRandom as _, SystemRandom},
 };
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use ppsw_policy::{Decoy, passwords::Hash};
 
 /// Name of the mechanism.
 pub(in crate::smtp) const NAME: &str = "SCRAM-SHA-256";

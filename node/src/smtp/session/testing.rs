@@ -497,7 +497,7 @@ fn trusting(
     versions: &[&'static rustls::SupportedProtocolVersion],
     shown: Option<Shown>,
 ) -> rustls::ClientConfig {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(versions)
         .unwrap()
@@ -505,7 +505,7 @@ fn trusting(
         .with_custom_certificate_verifier(Arc::new(Anyone(provider)));
     let Some((chain, key)) = shown else { return builder.with_no_client_auth() };
     // Unlike the builder of rustls, this does not check whether the two belong together.
-    let key = rustls::crypto::ring::sign::any_supported_type(&key).unwrap();
+    let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key).unwrap();
     let own = rustls::sign::CertifiedKey::new(chain, key);
     builder.with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(own)))
 }

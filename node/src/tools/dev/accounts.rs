@@ -2,7 +2,8 @@
 
 use std::io;
 
-use rand::{Rng, distr::Alphanumeric};
+use ppsw_control::pki::generate_key;
+use rand::{RngExt as _, distr::Alphanumeric};
 use rcgen::{CertificateParams, CertifiedIssuer, DnType, KeyPair};
 use sha_crypt::{CustomizedPasswordHasher, Params, ShaCrypt};
 
@@ -65,7 +66,7 @@ pub(super) fn hashes(accounts: &[Account]) -> io::Result<Vec<(String, String)>> 
 
 /// Creates a self-signed certificate for the submission service. Returns it and its key in PEM.
 pub(super) fn certificate() -> Result<(String, String), rcgen::Error> {
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     let mut params = CertificateParams::new(vec![SUBMISSION_NAME.to_owned()])?;
     params.distinguished_name.push(DnType::CommonName, SUBMISSION_NAME);
     let certificate = params.self_signed(&key)?;
@@ -77,12 +78,12 @@ pub(super) fn authority() -> Result<Authority, rcgen::Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "CA of ppswd dev");
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-    CertifiedIssuer::self_signed(params, KeyPair::generate()?)
+    CertifiedIssuer::self_signed(params, generate_key()?)
 }
 
 /// Creates the certificate of a service that other mail servers use. Returns it and its key in PEM.
 pub(super) fn signed(name: &str, by: &Authority) -> Result<(String, String), rcgen::Error> {
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     let mut params = CertificateParams::new(vec![name.to_owned()])?;
     params.distinguished_name.push(DnType::CommonName, name);
     let certificate = params.signed_by(&key, by)?;

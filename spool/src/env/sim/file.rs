@@ -1,7 +1,7 @@
 //! A file in memory: the content that reads see, the content of the medium, and the writes in
 //! between.
 
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt as _, rngs::StdRng};
 
 /// A disk writes sectors in any order. A sector itself may still be torn.
 const SECTOR: usize = 512;

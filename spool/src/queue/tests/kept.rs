@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::{
     cluster::{Node, PATIENCE},

@@ -5,12 +5,14 @@
 
 use std::path::{Path, PathBuf};
 
-use base64::{Engine, engine::general_purpose::STANDARD};
-use ring::{
+use aws_lc_rs::{
     digest::{SHA256, digest},
     rand::SystemRandom,
-    signature::{RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_SHA256, RsaKeyPair, UnparsedPublicKey},
+    signature::{
+        KeyPair as _, RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_SHA256, RsaKeyPair, UnparsedPublicKey,
+    },
 };
+use base64::{Engine, engine::general_purpose::STANDARD};
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject};
 
 /// The selector that [`crate::dkim::new_key`] gives its key.
@@ -76,7 +78,7 @@ impl Key {
              bh={body_hash}; b="
         );
         let text = Fields::parse(header).signed_text(SIGNED, &unsigned);
-        let mut signature = vec![0; self.pair.public().modulus_len()];
+        let mut signature = vec![0; self.pair.public_modulus_len()];
         let random = SystemRandom::new();
         self.pair.sign(&RSA_PKCS1_SHA256, &random, text.as_bytes(), &mut signature).unwrap();
         let folded = unsigned.replace("; h=", ";\r\n\th=").replace("; b", ";\r\n\tb");
@@ -97,7 +99,7 @@ impl Key {
         };
         let compact = |name| tag(name).replace(' ', "");
         let text = fields.signed_text(&compact("h"), &signature.replace(tag("b"), ""));
-        let key = UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA256, self.pair.public());
+        let key = UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA256, self.pair.public_key());
         let bytes = STANDARD.decode(compact("b")).unwrap_or_default();
         compact("d") == domain
             && compact("bh") == body_hash

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use rand::{
-    Rng, SeedableRng,
+    RngExt as _, SeedableRng,
     rngs::StdRng,
     seq::{IndexedRandom, SliceRandom},
 };

@@ -9,7 +9,7 @@ use rustls::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    crypto::ring::default_provider,
+    crypto::aws_lc_rs::default_provider,
     pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime},
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -28,7 +28,9 @@ pub(super) fn connector() -> TlsConnector {
 
 /// Prepares a server with a self-signed certificate. It lets clients resume their sessions.
 pub(super) fn acceptor() -> TlsAcceptor {
-    let own = rcgen::generate_simple_self_signed(["sink.example".to_owned()]).unwrap();
+    let signing_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let params = rcgen::CertificateParams::new(["sink.example".to_owned()]).unwrap();
+    let own = rcgen::CertifiedKey { cert: params.self_signed(&signing_key).unwrap(), signing_key };
     let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der());
     let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
@@ -37,7 +39,7 @@ pub(super) fn acceptor() -> TlsAcceptor {
         .with_single_cert(vec![own.cert.der().clone()], key.into())
         .unwrap();
     // Postfix uses a ticket many times, which the default store of sessions does not allow.
-    config.ticketer = rustls::crypto::ring::Ticketer::new().unwrap();
+    config.ticketer = rustls::crypto::aws_lc_rs::Ticketer::new().unwrap();
     Arc::new(config).into()
 }
 

@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt as _, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use regex::Regex;
 
 /// Values that no configuration objects to, so that later checks are reached.

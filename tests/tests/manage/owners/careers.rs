@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use ppsw_tests::{client::Client, wait_for};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::office::{CHIEF, Office, SPAMMER, WRITER, address};
 use crate::{quarantine::PAGE, visitor::PATIENCE};

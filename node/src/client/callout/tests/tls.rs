@@ -1,7 +1,7 @@
 //! Callouts treat TLS as deliveries do.
 
 use ppsw_policy::dns::{Dane, DnsError, Mx, Tlsa};
-use rustls::{ServerConfig, crypto::ring, pki_types::PrivateKeyDer};
+use rustls::{ServerConfig, crypto::aws_lc_rs, pki_types::PrivateKeyDer};
 
 use super::*;
 use crate::{
@@ -45,7 +45,7 @@ impl Fetch for Published {
 async fn obeying(records: Vec<Tlsa>) -> (Bench, Server) {
     let made = rcgen::generate_simple_self_signed(["host1".to_owned()]).unwrap();
     let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()

@@ -3,14 +3,14 @@
 //! `instant-acme` sends these only with a key that it generates itself. Our key must be stored
 //! first: all nodes answer challenges with it, and a crash must not lose a single-use binding.
 
-use data_encoding::BASE64URL_NOPAD;
-use instant_acme::Error;
-use ppsw_proto::control as pb;
-use ring::{
+use aws_lc_rs::{
     hmac,
     rand::SystemRandom,
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING as ES256, EcdsaKeyPair},
 };
+use data_encoding::BASE64URL_NOPAD;
+use instant_acme::Error;
+use ppsw_proto::control as pb;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use serde_json::{Value, json};
 
@@ -26,7 +26,7 @@ impl Registration {
         key: &PrivatePkcs8KeyDer<'_>,
         binding_key: &[u8],
     ) -> Result<Self, Error> {
-        let key = EcdsaKeyPair::from_pkcs8(&ES256, key.secret_pkcs8_der(), &SystemRandom::new());
+        let key = EcdsaKeyPair::from_pkcs8(&ES256, key.secret_pkcs8_der());
         Ok(Self {
             settings: settings.clone(),
             account_key: key.map_err(|_| Error::KeyRejected)?,

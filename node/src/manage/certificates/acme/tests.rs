@@ -96,7 +96,7 @@ impl Customer {
             binding_id: "customer".to_owned(),
             ..<_>::default()
         };
-        let key = || KeyPair::generate().unwrap().serialize_pem().into();
+        let key = || ppsw_control::pki::new_key().unwrap().into();
         let acme = pb::AcmeRenewal { account_key: key(), key: key(), ..<_>::default() };
         Self { ca, settings, acme, replaces: None, dns_command: None }
     }

@@ -10,7 +10,7 @@ use ppsw_policy::{
     example, files,
     offline::{ASSUMED_ADDRESS, Content, Session},
 };
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::super::testing::{Bench, Client};
 
