@@ -220,6 +220,8 @@ impl Adapter {
         following: usize,
         read_ahead: &mut VecDeque<types::Entry>,
     ) -> io::Result<types::Entry> {
+        // Entries that had no placeholder were read ahead in vain.
+        while read_ahead.pop_front_if(|entry| entry.log_id.index < id.index).is_some() {}
         if read_ahead.is_empty() {
             let end = id.index + 1 + following.min(APPLY_ENTRIES_MAX) as u64;
             *read_ahead = self.store.read_committed_entries(id.index..end).await?.into();

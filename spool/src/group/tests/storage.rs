@@ -62,9 +62,11 @@ async fn openraft_collects_no_payloads() {
     let mut store = Store::new(open_log(dir.path()), 1);
     let bytes = limits::CHUNK_BYTES_MAX;
     store.blocking_append((0..40).map(|index| entry(index, bytes))).await.unwrap();
-    let collected: Vec<Entry> = store.entries_stream(..).await.try_collect().await.unwrap();
+    let mut collected: Vec<Entry> = store.entries_stream(..).await.try_collect().await.unwrap();
     assert!(collected.iter().all(|entry| types::encode_payload(&entry.payload).is_empty()));
 
+    // A change of membership is a real entry between placeholders.
+    collected[1] = entry(1, bytes);
     let tape = Arc::new(Tape::default());
     let mut adapter = Adapter::new(tape.clone(), store).unwrap();
     let entries = futures::stream::iter(collected).map(|entry| Ok((entry, None)));
