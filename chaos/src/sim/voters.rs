@@ -1,16 +1,11 @@
-//! Removes voters and adds them again, as the control plane of ppswd does. Some changes are
-//! interrupted between their two steps, as by a timeout. Injected faults interrupt others.
+//! Removes voters and adds them again, as the control plane of ppswd does. Some changes are left
+//! between the two steps that older versions take.
 
-use std::{
-    future::{Future, poll_fn},
-    pin::pin,
-    task::Poll,
-    time::Duration,
-};
+use std::time::Duration;
 
 use ppsw_base::NodeId;
 use ppsw_spool::{
-    group::{ChangeError, Group, GroupStatus},
+    group::{Group, GroupStatus},
     queue::Partition,
 };
 use rand::{RngExt as _, seq::IndexedRandom as _};
@@ -36,7 +31,7 @@ pub(crate) async fn take_out(process: &Process, partition: &Partition, voter: No
     };
     let others = voters.iter().filter(|node| **node != voter);
     if group.leads() && voter != process.node && joint.is_empty() && others.clone().all(up) {
-        change(process, &group, "out", voter, group.remove_voter(voter, CHANGE_MAX)).await;
+        change(process, &group, "out", voter).await;
     }
 }
 
@@ -59,30 +54,26 @@ pub(crate) async fn tend(process: Process) {
                 let what = format!("partition {id}: {joint:?} becomes {way:?}: {finished}");
                 process.world.ledger.trace(now(), &what);
             } else if let Some(missing) = wanted.iter().find(|node| !voters.contains(node)) {
-                let added = group.add_voter(*missing, CHANGE_MAX);
-                change(&process, &group, "in", *missing, added).await;
+                change(&process, &group, "in", *missing).await;
             }
         }
     }
 }
 
-/// Changes the voters, or sometimes makes only the first step of the change.
-async fn change(
-    process: &Process,
-    group: &Group,
-    way: &str,
-    voter: NodeId,
-    change: impl Future<Output = Result<(), ChangeError>>,
-) {
-    let interrupts = rand::rng().random_ratio(1, 2);
-    let mut change = pin!(change);
-    let made = poll_fn(|context| {
-        if interrupts && !group.status().joint.is_empty() {
-            return Poll::Ready("interrupted");
-        }
-        change.as_mut().poll(context).map(|done| if done.is_ok() { "done" } else { "failed" })
-    });
-    let ended = made.await;
+/// Adds or removes a voter. Sometimes makes only the first of the two steps that older versions take.
+async fn change(process: &Process, group: &Group, way: &str, voter: NodeId) {
+    let mut voters = group.status().voters;
+    let is_added = !voters.contains(&voter);
+    voters.retain(|node| *node != voter);
+    voters.extend(is_added.then_some(voter));
+    let (step, made) = if rand::rng().random_ratio(1, 2) {
+        ("interrupted", group.begin_joint_change(&voters, CHANGE_MAX).await)
+    } else if is_added {
+        ("done", group.add_voter(voter, CHANGE_MAX).await)
+    } else {
+        ("done", group.remove_voter(voter, CHANGE_MAX).await)
+    };
+    let ended = if made.is_ok() { step } else { "failed" };
     let what = format!("partition {}: voter {voter} {way}: {ended}", group.id());
     process.world.ledger.trace(now(), &what);
 }

@@ -1,9 +1,9 @@
 //! Changes of a group's voters.
 //!
-//! openraft makes a change in two steps: a joint configuration, in which the voters before and
-//! after the change each need a majority, and then the new voters alone. Both steps run in the
-//! caller's future. If that is dropped, or the leader fails, between the two, the group stays joint
-//! until somebody finishes the change.
+//! A change adds or removes one voter, which takes a single entry. Leaders of ppswitch 0.4.0 and
+//! older take two steps: a joint configuration, in which the voters before and after the change each
+//! need a majority, and then the new voters alone. If such a leader fails in between, the group
+//! stays joint until somebody finishes the change.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -145,6 +145,28 @@ impl Group {
             Ok(Err(error)) => Err(change_error(error, deadline)),
             Err(_) => Err(ProposeError::Timeout(deadline).into()),
         }
+    }
+
+    /// Takes only the first step towards other voters, like an older leader that is interrupted.
+    ///
+    /// # Errors
+    /// As for any other change.
+    #[cfg(any(test, feature = "simulation"))]
+    pub async fn begin_joint_change(
+        &self,
+        voters: &[NodeId],
+        deadline: Duration,
+    ) -> Result<(), ChangeError> {
+        let now = self.raft().metrics().borrow_watched().membership_config.clone();
+        let sets = vec![now.voter_ids().collect(), voters.iter().copied().collect()];
+        let nodes = now.membership().nodes().map(|(node, _)| *node);
+        let joint = super::types::Membership::new_with_defaults(sets, nodes);
+        let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *now.log_id() };
+        let appended =
+            self.raft().append_membership(joint, openraft::EntryPayload::Blank, [unchanged]);
+        let appended = timeout(deadline, appended).await;
+        let appended = appended.map_err(|_| ProposeError::Timeout(deadline))?;
+        appended.map(drop).map_err(|error| change_error(error, deadline))
     }
 
     /// Waits until a learner lacks at most [`limits::LEARNER_LAG_MAX`] entries.

@@ -1,21 +1,10 @@
-//! Tests changes of voters that are interrupted between their two steps.
-
-use std::{
-    future::{Future, poll_fn},
-    pin::pin,
-    task::Poll,
-};
+//! Tests changes of voters that an older leader has left between their two steps.
 
 use super::*;
 
-/// Drives a change of voters up to its joint configuration, and drops it there.
-async fn interrupt(group: &Group, change: impl Future<Output = Result<(), ChangeError>>) {
-    let mut change = pin!(change);
-    poll_fn(|context| match group.status().joint.is_empty() {
-        false => Poll::Ready(()),
-        true => change.as_mut().poll(context).map(|done| panic!("not interrupted: {done:?}")),
-    })
-    .await;
+/// Leaves the addition of node 3 at its joint configuration.
+async fn interrupt(group: &Group) {
+    group.begin_joint_change(&[1, 2, 3], 10 * SECOND).await.unwrap();
 }
 
 /// Voters 1 and 2, led by 1.
@@ -30,7 +19,7 @@ async fn of_two() -> Cluster {
 async fn adding_a_voter_again_finishes_an_interrupted_addition() {
     let mut cluster = of_two().await;
     let group = cluster.group(1).clone();
-    interrupt(&group, group.add_voter(3, 10 * SECOND)).await;
+    interrupt(&group).await;
     let status = group.status();
     assert_eq!((status.voters, status.joint), (vec![1, 2, 3], vec![vec![1, 2], vec![1, 2, 3]]));
 
@@ -47,7 +36,7 @@ async fn interrupted_change_is_completed_or_undone() {
     let mut cluster = of_two().await;
     let group = cluster.group(1).clone();
     for voters in [vec![1, 2], vec![1, 2, 3]] {
-        interrupt(&group, group.add_voter(3, 10 * SECOND)).await;
+        interrupt(&group).await;
         cluster.say(1, "the joint configuration is committed").await.unwrap();
         let refused = group.finish_change(&[1, 3], SECOND).await;
         assert!(matches!(refused, Err(ChangeError::NotNow(_))), "{refused:?}");
