@@ -314,6 +314,11 @@ impl Board {
         self.next_round = self.next_round.min(now + time.max(ROUND_INTERVAL_MIN));
     }
 
+    /// Whether a round would find nothing to do.
+    pub(super) fn is_idle(&self) -> bool {
+        self.listed.is_empty() && self.called.is_empty() && !self.pools.is_short
+    }
+
     /// Frees the slots of calls that have lapsed, and serves all queues in turn.
     pub(super) fn round(&mut self, now: Instant) {
         self.next_round = now + ROUND_INTERVAL_MAX;

@@ -27,8 +27,11 @@ use std::{
 use ppsw_base::{Clock, MessageId, MutexExt as _, PartitionId, Reason};
 use ppsw_mail::AddrSpec;
 use ppsw_policy::destinations::DestinationLimits;
-use ppsw_spool::queue::QueuedMessage;
-use tokio::{sync::Notify, time::timeout};
+use ppsw_spool::{queue::QueuedMessage, ticks};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
 
 use super::plan::{Address, Delivery};
 use crate::{client::down::Waiter, sys::limits::FENCE_POLL};
@@ -176,8 +179,15 @@ impl DestinationQueues {
 
     /// Waits until there may be calls, which is never long, and takes them.
     pub(super) async fn calls(&self) -> Calls {
-        let pause = self.board.locked().next_round.saturating_duration_since(self.clock.instant());
-        let _ = timeout(pause, self.changed.notified()).await;
+        let pause = {
+            let board = self.board.locked();
+            let until_round = board.next_round.saturating_duration_since(self.clock.instant());
+            if board.is_idle() { ticks::pause(until_round) } else { sleep(until_round) }
+        };
+        tokio::select! {
+            () = self.changed.notified() => {}
+            () = pause => {}
+        }
         let (mut board, now) = (self.board.locked(), self.clock.instant());
         if now >= board.next_round {
             board.round(now);
@@ -188,8 +198,10 @@ impl DestinationQueues {
     fn change<T>(&self, change: impl FnOnce(&mut Board, Instant) -> T) -> T {
         let mut board = self.board.locked();
         let round = board.next_round;
+        let was_idle = board.is_idle();
         let result = change(&mut board, self.clock.instant());
-        if board.next_round < round || !board.calls.is_empty() || !board.woken.is_empty() {
+        let is_sooner = board.next_round < round || (was_idle && !board.is_idle());
+        if is_sooner || !board.calls.is_empty() || !board.woken.is_empty() {
             self.changed.notify_one();
         }
         result
