@@ -396,7 +396,7 @@ pub const APPEND_BYTES_MAX: usize = 1024 * 1024;
 pub const RPC_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// An append stream with requests in flight is given up after this long without an answer, plus the
-/// time to send the request: the peer hangs, or the connection is dead without a notice. For the same
+/// time to send what is under way: the peer hangs, or the connection is dead without a notice. For the same
 /// reason, a follower stops answering heartbeats when entries have waited this long for its disk.
 pub const APPEND_IDLE_MAX: Duration = Duration::from_secs(2);
 

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::Mutex,
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -21,6 +21,22 @@ pub(super) struct Links(Mutex<BTreeMap<NodeId, Link>>);
 struct Link {
     carried: Option<Instant>,
     round_trip: Option<Duration>,
+    /// Bytes of all groups that were sent to the peer, and are not answered yet.
+    unanswered: usize,
+}
+
+/// Bytes on their way to a peer. They count until this is dropped.
+#[derive(Debug)]
+pub(super) struct Unanswered {
+    links: Arc<Links>,
+    peer: NodeId,
+    pub(super) bytes: usize,
+}
+
+impl Drop for Unanswered {
+    fn drop(&mut self) {
+        self.links.0.locked().entry(self.peer).or_default().unanswered -= self.bytes;
+    }
 }
 
 impl Links {
@@ -49,10 +65,20 @@ impl Links {
         self.0.locked().get(&peer).and_then(|link| link.round_trip).unwrap_or_default()
     }
 
-    /// The time that TCP may need to send this many bytes to a peer, if the link loses packets.
-    pub(super) fn time_to_send(&self, peer: NodeId, bytes: usize) -> Duration {
-        let round_trips = u32::try_from(bytes / BYTES_PER_ROUND_TRIP_MIN).unwrap_or(u32::MAX);
-        self.round_trip(peer).saturating_mul(round_trips)
+    /// Notes that bytes are being sent to a peer.
+    pub(super) fn send(self: &Arc<Self>, peer: NodeId, bytes: usize) -> Unanswered {
+        self.0.locked().entry(peer).or_default().unanswered += bytes;
+        Unanswered { links: Arc::clone(self), peer, bytes }
+    }
+
+    /// The time that TCP may need for all unanswered bytes, if the link loses packets. The groups share one connection, so
+    /// a short request may have to wait for all of them.
+    pub(super) fn time_to_send(&self, peer: NodeId) -> Duration {
+        let links = self.0.locked();
+        let Some(link) = links.get(&peer) else { return Duration::ZERO };
+        let round_trips = link.unanswered / BYTES_PER_ROUND_TRIP_MIN;
+        let round_trips = u32::try_from(round_trips).unwrap_or(u32::MAX);
+        link.round_trip.unwrap_or_default().saturating_mul(round_trips)
     }
 }
 
@@ -64,9 +90,10 @@ mod tests {
 
     #[test]
     fn time_to_send_follows_the_round_trip_but_not_one_slow_answer() {
-        let links = Links::default();
+        let links = Arc::new(Links::default());
+        let sent = [4, 6].map(|round_trips| links.send(2, round_trips * BYTES_PER_ROUND_TRIP_MIN));
         let ms = Duration::from_millis;
-        let time = || links.time_to_send(2, 10 * BYTES_PER_ROUND_TRIP_MIN);
+        let time = || links.time_to_send(2);
         assert_eq!(time(), Duration::ZERO);
         links.note_round_trip(2, ms(300));
         assert_eq!(time(), ms(3_000));
@@ -74,6 +101,8 @@ mod tests {
         assert_eq!(time(), ms(10));
         links.note_round_trip(2, ms(1_900));
         assert!(time() < ms(600), "{:?}", time());
+        drop(sent);
+        assert_eq!(time(), Duration::ZERO);
     }
 
     #[test]

@@ -35,7 +35,7 @@ use super::{
     ends::LogEnds,
     heartbeats::Heartbeats,
     history,
-    links::Links,
+    links::{Links, Unanswered},
     notifications,
     peers::Peers,
     promises::{Promises, Sent},
@@ -256,6 +256,7 @@ impl Peer {
         let (ends, node) = (self.of.ends.clone(), self.node);
         let input = notifications::delayed(input, self.of.delays_notifications);
         let store = self.of.store.clone();
+        let links = Arc::clone(&self.of.links);
         let mut last_sent = None;
         let requests = stream::iter([first]).chain(input).then(move |request| {
             let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
@@ -264,12 +265,13 @@ impl Peer {
             let (limit, follower, sending) =
                 (limit.clone(), Arc::clone(&follower), sending.clone());
             let ends = ends.clone();
+            let links = Arc::clone(&links);
             async move {
                 let piece = piece(&request);
                 let bytes = piece.bytes;
                 catch_up::admit(&limit, &follower, piece).await;
                 // Fails if nobody reads the replies any longer.
-                let _ = sending.send((Sent::now(&request), bytes));
+                let _ = sending.send((Sent::now(&request), links.send(node, bytes)));
                 let mut request = append_to_wire(target, request, ends.tell(node));
                 if let Some(store) = store {
                     add_history(&store, &mut request).await;
@@ -279,7 +281,8 @@ impl Peer {
         });
         let mut client = self.client(PeerChannel::Bulk)?;
         // An open stream does not answer an entry yet, so only a failure counts here.
-        let replies = match self.in_time(limits::RPC_ANSWER_MAX, client.append(requests)).await {
+        let limit = limits::RPC_ANSWER_MAX + self.of.links.time_to_send(self.node);
+        let replies = match self.in_time(limit, client.append(requests)).await {
             Err(error) => return self.of.ended(self.node, PeerChannel::Bulk, Err(error)),
             Ok(replies) => replies,
         };
@@ -318,7 +321,7 @@ struct Exchange {
     node: NodeId,
     replies: tonic::Streaming<wire::AppendReply>,
     /// The requests that are not answered yet, with the size of their entries. The peer answers each of them, in order.
-    sent: mpsc::UnboundedReceiver<(Sent, usize)>,
+    sent: mpsc::UnboundedReceiver<(Sent, Unanswered)>,
 }
 
 impl Exchange {
@@ -334,8 +337,7 @@ impl Exchange {
         let mut waiting = std::pin::pin!(self.replies.message());
         let mut oldest = self.sent.try_recv().ok();
         let message = loop {
-            let bytes = oldest.map_or(0, |(_, bytes)| bytes);
-            let limit = limits::APPEND_IDLE_MAX + self.of.links.time_to_send(self.node, bytes);
+            let limit = limits::APPEND_IDLE_MAX + self.of.links.time_to_send(self.node);
             match timeout(limit, &mut waiting).await {
                 Ok(message) => break message,
                 // A request that was sent during this wait has not waited long enough.
@@ -349,10 +351,10 @@ impl Exchange {
             Ok(reply) => reply?,
             Err(status) => return Some(Err(refused(&status))),
         };
-        let Some((sent, bytes)) = oldest.or_else(|| self.sent.try_recv().ok()) else {
+        let Some((sent, unanswered)) = oldest.or_else(|| self.sent.try_recv().ok()) else {
             return Some(Err(nonsense()));
         };
-        self.of.links.note(self.node, bytes, || self.of.clock.instant());
+        self.of.links.note(self.node, unanswered.bytes, || self.of.clock.instant());
         self.of.note(self.node, sent, &reply);
         Some(Ok(reply))
     }
@@ -428,7 +430,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             vote: Some(vote_to_wire(&vote)),
             checkpoint: Some(checkpoint),
         };
-        let limit = limits::RPC_ANSWER_MAX + self.of.links.time_to_send(self.node, bytes);
+        let _unanswered = self.of.links.send(self.node, bytes);
+        let limit = limits::RPC_ANSWER_MAX + self.of.links.time_to_send(self.node);
         let mut client = self.client(PeerChannel::Bulk)?;
         let answer = self.in_time(limit, client.checkpoint(request)).await;
         let reply = self.of.ended(self.node, PeerChannel::Bulk, answer)?;
