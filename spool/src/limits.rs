@@ -400,7 +400,7 @@ pub const RPC_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// reason, a follower stops answering heartbeats when entries have waited this long for its disk.
 pub const APPEND_IDLE_MAX: Duration = Duration::from_secs(2);
 
-/// The longest round trip that counts as a working link. A heartbeat is then sent every 125 ms, and its
+/// The longest round trip that counts as a working link. A heartbeat is then sent every 150 ms, and its
 /// answer must arrive before the lease of 600 ms from the previous one ends.
 pub const ROUND_TRIP_MAX: Duration = Duration::from_millis(400);
 
@@ -470,7 +470,7 @@ pub const LEARNER_LAG_MAX: u64 = 2_000;
 pub const LINEAGE_TERMS_MAX: usize = 256;
 
 /// Age at which a peer's last report of its free space is no longer valid. Heartbeats are answered
-/// every 250 ms.
+/// every 300 ms.
 pub const SPACE_KNOWN_MAX: Duration = Duration::from_secs(2);
 
 /// How often damaged entries that the scrub has found are repaired, and the ends of other nodes' logs

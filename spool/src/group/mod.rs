@@ -179,7 +179,7 @@ impl Default for Timing {
     /// Measured: fails over in about 2 s, and is not disturbed by slow syncs.
     fn default() -> Self {
         Self {
-            heartbeat: Duration::from_millis(250),
+            heartbeat: Duration::from_millis(300),
             election_min: Duration::from_millis(600),
             election_max: Duration::from_millis(1000),
         }

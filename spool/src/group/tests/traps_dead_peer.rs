@@ -61,7 +61,7 @@ async fn dead_peer_is_dialled_rarely_and_does_not_slow_down_commits() {
         dialled[0],
         dialled[1]
     );
-    // One heartbeat every 250 ms, and entries at openraft's back-off. A loop without pauses would
+    // One heartbeat every 300 ms, and entries at openraft's back-off. A loop without pauses would
     // dial tens of thousands of times.
     assert!(dialled[0] < 20.0 && dialled[1] < 20.0, "{dialled:?}");
     // The goal is 0.9. It is not asserted, because the rates of a busy machine vary by a factor of
