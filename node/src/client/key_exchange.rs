@@ -3,14 +3,14 @@
 use aws_lc_rs::agreement::{self, ECDH_P521, PrivateKey, PublicKey, UnparsedPublicKey};
 use rustls::{
     Error, NamedGroup, PeerMisbehaved,
+    client::{KeyShareSelection, KeyShareSelector},
     crypto::{ActiveKeyExchange, SharedSecret, SupportedKxGroup, aws_lc_rs::kx_group},
 };
 
 /// First byte of an uncompressed point, the only form that TLS allows (RFC 8446 §4.2.8.2).
 const UNCOMPRESSED: u8 = 4;
 
-/// Returns the groups. The `ClientHello` has a key only for the first. With a post-quantum key it
-/// would fill two packets, which some firewalls drop, so a server that wants one has to ask for it.
+/// Returns the groups in the order of our preference.
 pub(super) fn groups() -> Vec<&'static dyn SupportedKxGroup> {
     vec![
         kx_group::X25519,
@@ -19,6 +19,21 @@ pub(super) fn groups() -> Vec<&'static dyn SupportedKxGroup> {
         kx_group::SECP384R1,
         &P521,
     ]
+}
+
+/// Sends a key only for the group that the server chose last time, or else for the first. With a
+/// post-quantum key, the `ClientHello` would fill two packets, which some firewalls drop.
+#[derive(Debug)]
+pub(super) struct OneKeyShare;
+
+impl KeyShareSelector for OneKeyShare {
+    fn select_key_shares(
+        &self,
+        hint: Option<usize>,
+        _: &[&'static dyn SupportedKxGroup],
+    ) -> KeyShareSelection {
+        KeyShareSelection::new().with(hint.unwrap_or(0))
+    }
 }
 
 /// The curve P-521, which rustls does not have. In TLS 1.2, a server may use a certificate only if
@@ -65,6 +80,14 @@ impl ActiveKeyExchange for Exchange {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn first_message_of_a_delivery_fits_into_one_packet() {
+        let name = "mx.example.org".try_into().unwrap();
+        let mut client = rustls::ClientConnection::new(super::super::tls::anybody(), name).unwrap();
+        let bytes = client.write_tls(&mut Vec::new()).unwrap();
+        assert!((100..600).contains(&bytes), "{bytes}");
+    }
 
     #[test]
     fn both_ends_agree_and_refuse_points_off_the_curve() {

@@ -120,12 +120,7 @@ pub(super) async fn handshake(
     };
     let is_anonymous = own.is_none();
     // Each of these configurations has its own cache, so no session is resumed under another identity.
-    let finish = |builder: Builder| {
-        Arc::new(match own {
-            Some(own) => builder.with_client_cert_resolver(own),
-            None => builder.with_no_client_auth(),
-        })
-    };
+    let finish = |builder: Builder| configuration(builder, own);
     let config = match (trust, &trial) {
         (_, Some(Ok(trial))) => finish(verified_by(Arc::clone(trial) as _)),
         (Trust::Anybody | Trust::Tested(..), _) if is_anonymous => Arc::clone(&ANYBODY),
@@ -198,7 +193,16 @@ fn roots(file: Option<&Path>) -> Result<RootCertStore, String> {
 }
 
 pub(crate) fn anybody() -> Arc<ClientConfig> {
-    Arc::new(verified_by(Arc::new(Opportunistic::default())).with_no_client_auth())
+    configuration(verified_by(Arc::new(Opportunistic::default())), None)
+}
+
+fn configuration(builder: Builder, own: Option<Arc<SingleCertAndKey>>) -> Arc<ClientConfig> {
+    let mut config = match own {
+        Some(own) => builder.with_client_cert_resolver(own),
+        None => builder.with_no_client_auth(),
+    };
+    config.kx_selector = &key_exchange::OneKeyShare;
+    Arc::new(config)
 }
 
 #[allow(clippy::expect_used, reason = "the provider of this program has both versions of TLS")]
