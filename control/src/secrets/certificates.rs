@@ -88,6 +88,9 @@ pub fn read(
     let (_, fields) = X509Certificate::from_der(own).map_err(|_| Unfit::NoCertificate)?;
     let chain: Vec<Bytes> = ders.iter().map(|der| Bytes::copy_from_slice(der)).collect();
     certified(&chain, key)?;
+    if !super::portable::is_portable(fields.public_key()) {
+        return Err(Unfit::UnsupportedKey);
+    }
     let parsed = ParsedCertificate::try_from(own).map_err(Unfit::Unusable)?;
     for name in names {
         let server = ServerName::try_from(name.as_str());

@@ -18,7 +18,10 @@ use rsa::{
     traits::PublicKeyParts as _,
 };
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject as _};
+use x509_parser::{prelude::FromDer as _, x509::SubjectPublicKeyInfo};
 use zeroize::Zeroizing;
+
+use super::portable::is_portable;
 
 pub(crate) const RSA: &str = "rsa";
 pub(crate) const ED25519: &str = "ed25519";
@@ -29,8 +32,8 @@ const RSA_SIZE: KeySize = KeySize::Rsa2048;
 /// Sizes of RSA keys that DKIM allows (RFC 8301 §3.2), but that are too short for AWS-LC.
 const SHORT_RSA_BITS: Range<u32> = 1024..2048;
 
-/// The lengths of longer keys in bytes. Nodes of version 0.4.0 and older cannot sign with others.
-const LONG_RSA_BYTES: [usize; 3] = [256, 384, 512];
+const UNUSABLE_RSA: &str = "this RSA key cannot sign: expected 1024 to 2048, 3072 or 4096 bits, \
+    and the usual exponent 65537";
 
 /// A private key that signs mail now.
 pub struct SigningKey {
@@ -147,6 +150,11 @@ fn rsa_key(key: &rsa::PrivateKey) -> Result<NewKey, String> {
     let private = key.to_pkcs8_der().map_err(|error| wrong(&error))?;
     let public = key.to_public_key().to_public_key_der().map_err(|error| wrong(&error))?;
     parse(RSA, private.as_bytes())?;
+    let (_, info) =
+        SubjectPublicKeyInfo::from_der(public.as_bytes()).map_err(|error| wrong(&error))?;
+    if !is_short(key) && !is_portable(&info) {
+        return Err(UNUSABLE_RSA.to_owned());
+    }
     Ok(NewKey {
         algorithm: RSA,
         private: private.to_bytes(),
@@ -170,21 +178,17 @@ fn parse(algorithm: &str, der: &[u8]) -> Result<PrivateKey, String> {
 }
 
 fn rsa(der: &[u8]) -> Result<PrivateKey, String> {
-    let why = match RsaKeyPair::from_pkcs8(der) {
-        Ok(key) if LONG_RSA_BYTES.contains(&key.public_modulus_len()) => {
-            return Ok(PrivateKey::Rsa(key));
-        }
-        Ok(key) => format!("it has {} bits", 8 * key.public_modulus_len()),
-        Err(error) => error.to_string(),
-    };
-    match rsa::PrivateKey::from_pkcs8_der(der) {
-        Ok(key) if SHORT_RSA_BITS.contains(&key.n().bit_width()) => {
-            Ok(PrivateKey::ShortRsa(Box::new(key)))
-        }
-        _ => Err(format!(
-            "this RSA key cannot sign ({why}): expected 1024 to 2048, 3072 or 4096 bits"
-        )),
+    if let Ok(key) = RsaKeyPair::from_pkcs8(der) {
+        return Ok(PrivateKey::Rsa(key));
     }
+    match rsa::PrivateKey::from_pkcs8_der(der) {
+        Ok(key) if is_short(&key) => Ok(PrivateKey::ShortRsa(Box::new(key))),
+        _ => Err(UNUSABLE_RSA.to_owned()),
+    }
+}
+
+fn is_short(key: &rsa::PrivateKey) -> bool {
+    SHORT_RSA_BITS.contains(&key.n().bit_width())
 }
 
 /// Keys from OpenSSL lack the public half, so it cannot be compared.

@@ -4,6 +4,7 @@
 pub mod certificates;
 pub mod dkim;
 pub mod grants;
+mod portable;
 pub(crate) mod vault;
 
 use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
