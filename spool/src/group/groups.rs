@@ -21,7 +21,7 @@ use super::{
     ends::LogEnds,
     handle::GroupDeps,
     leadership,
-    lease::Probation,
+    lease::{self, Probation},
     links::Links,
     machine::{Adapter, Raft},
     network::Factory,
@@ -157,6 +157,7 @@ impl Groups {
             catch_up: inner.catch_up.clone(),
             ends: inner.ends.clone(),
             promises: Arc::default(),
+            lease: lease::length(inner.timing),
             delays_notifications: machine.may_delay_notifications(),
         };
         let peers = factory.clone();

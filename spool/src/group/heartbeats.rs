@@ -11,18 +11,19 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use openraft::raft::{AppendError, AppendResult};
+use openraft::{
+    AnyError,
+    errors::{RPCError, Unreachable},
+    raft::{AppendError, AppendResult},
+};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep, timeout_at},
 };
 
-use super::{
-    network::{Answer, unreachable},
-    types::{LogId, TypeConfig},
-};
+use super::types::{LogId, TypeConfig};
 
-type Outcome = Answer<AppendResult<TypeConfig>>;
+type Outcome = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// The heartbeats to one follower whose outcome openraft has not been told, each with the time at
 /// which it ended. Their number is bounded, because each ends within `RPC_ANSWER_MAX`.
@@ -71,7 +72,7 @@ impl Heartbeats {
                 Ok(Ok(None))
             }
             Some(outcome) => outcome,
-            None => Err(unreachable("no answer has arrived yet".to_owned())),
+            None => Err(Unreachable::new(&AnyError::error("no answer has arrived yet")).into()),
         }
     }
 }

@@ -69,6 +69,8 @@ pub(crate) struct Factory {
     pub(super) catch_up: Arc<RateLimit>,
     pub(super) ends: Arc<LogEnds>,
     pub(super) promises: Arc<Promises>,
+    /// The length of the lease.
+    pub(super) lease: Duration,
     /// Whether commit notifications may wait for entries.
     pub(super) delays_notifications: bool,
 }
@@ -122,7 +124,7 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
     }
 }
 
-pub(super) type Answer<T> = Result<T, RPCError<TypeConfig>>;
+type Answer<T> = Result<T, RPCError<TypeConfig>>;
 
 impl Peer {
     fn client(&self, which: PeerChannel) -> Answer<RaftClient<Channel>> {
@@ -174,7 +176,13 @@ impl Peer {
         let sent = Sent::now(&rpc);
         let request = append_to_wire(self.target(), rpc, self.of.ends.tell(self.node));
         let reply = self.answer(PeerChannel::Control, client.heartbeat(request)).await?;
-        self.of.links.note_round_trip(self.node, sent.at.elapsed());
+        let took = sent.at.elapsed();
+        self.of.links.note_round_trip(self.node, took);
+        // Such answers never give a lease. If they counted, a leader that is too far away would keep
+        // its group without being able to take any mail.
+        if took >= self.of.lease {
+            return Err(unreachable(format!("node {} has answered after {took:.1?}", self.node)));
+        }
         self.of.note(self.node, sent, &reply);
         reply_from_wire(&reply)
     }
@@ -524,7 +532,7 @@ fn nonsense() -> RPCError<TypeConfig> {
     unreachable(NONSENSE.to_owned())
 }
 
-pub(super) fn unreachable(why: String) -> RPCError<TypeConfig> {
+fn unreachable(why: String) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&AnyError::error(why)))
 }
 

@@ -32,6 +32,16 @@ async fn lease_is_renewed_before_it_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn leader_that_is_too_far_away_for_a_lease_has_no_majority() {
+    let mut cluster = Cluster::of_three().await;
+    cluster.lead(1).await;
+    cluster.net.set_round_trip(Duration::from_millis(700));
+    let group = cluster.group(1);
+    until("it gives up", || !group.expects_lease() && !group.is_led()).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn transfer_reaches_its_successor() {
     let mut cluster = far_apart().await;
     let term = cluster.group(1).status().term;
