@@ -35,7 +35,8 @@ impl Context {
             if node == self.node {
                 return (node, self.probe(&request).await);
             }
-            (node, reach::probe(&self.dialer, node, request).await.unwrap_or_default())
+            let missing = || pb::ProbeReply { is_missing: true, ..pb::ProbeReply::default() };
+            (node, reach::probe(&self.dialer, node, request).await.unwrap_or_else(missing))
         });
         join_all(probes).await.into_iter().collect()
     }

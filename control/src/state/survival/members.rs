@@ -74,6 +74,8 @@ impl Members {
         let probe = member.probe.as_ref();
         if member.is_disk_low {
             defects.push("is low on disk space".to_owned());
+        } else if probe.is_some_and(|probe| probe.is_missing) {
+            defects.push("has not answered its probe in time".to_owned());
         } else if probe.is_some_and(|probe| !probe.stores) {
             defects.push("does not get entries onto its disk".to_owned());
         } else if let Some(probe) = probe.filter(|probe| !probe.behind.is_empty()) {

@@ -121,6 +121,10 @@ fn voter_that_only_answers_does_not_count() {
     assert_eq!((cut.nodes, stoppable(&cut)), (0, vec![1, 3]), "only node 2 reaches both");
     assert_eq!(cut.defects(3), ["cannot reach node 1"]);
 
+    let late = probed(|probe| *probe = pb::ProbeReply { is_missing: true, ..Default::default() });
+    assert_eq!(stoppable(&late), [3]);
+    assert_eq!(late.defects(3), ["has not answered its probe in time"]);
+
     let far = probed(|probe| {
         probe.unreached = vec![1, 2];
         probe.too_far.insert(2, 520);
