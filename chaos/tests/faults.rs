@@ -38,41 +38,41 @@ fn found(fault: &str, likely: u64) -> String {
 
 #[test]
 fn acknowledgement_before_the_commit_is_found() {
-    assert!(found("ack-before-commit", 8).contains("lost"));
+    assert!(found("ack-before-commit", 2).contains("lost"));
 }
 
 #[test]
 fn skipped_sync_is_found() {
-    found("skip-sync", 1);
+    found("skip-sync", 2);
 }
 
 #[test]
 fn majority_of_one_voter_is_found() {
-    found("one-voter-majority", 1);
+    found("one-voter-majority", 2);
 }
 
 #[test]
 fn delivery_without_the_lease_is_found() {
     // Either a final dot while another node leads, or a second one after that leader has recorded
     // the outcome.
-    let violations = found("deliver-without-lease", 10);
+    let violations = found("deliver-without-lease", 9);
     let known = ["fencing: ", "whose outcome was recorded"];
     assert!(known.iter().any(|kind| violations.contains(kind)), "{violations}");
 }
 
 #[test]
 fn dropped_outcome_is_found() {
-    assert!(found("drop-outcome", 1).contains("whose outcome was recorded"));
+    assert!(found("drop-outcome", 2).contains("whose outcome was recorded"));
 }
 
 #[test]
 fn log_trimmed_one_entry_too_far_is_found() {
-    found("truncate-early", 1);
+    found("truncate-early", 2);
 }
 
 #[test]
 fn post_that_is_lost_with_its_refused_copy_is_found() {
-    let violations = found("ignore-refusal", 1);
+    let violations = found("ignore-refusal", 3);
     // Recipients from 100 on are behind a list.
     let behind_a_list = |line: &str| {
         let item = line.split_once("lost: ")?.1.split(' ').next()?;

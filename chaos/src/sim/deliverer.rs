@@ -151,7 +151,7 @@ async fn attempt(process: &Process, partition: &Partition, message: &Arc<QueuedM
         return;
     }
     // The lease matters most when a dialogue takes longer than an election.
-    pause(if rand::rng().random_ratio(1, 50) { 200..5_000 } else { 1..30 }).await;
+    pause(if rand::rng().random_ratio(1, 10) { 200..5_000 } else { 1..30 }).await;
     // Also give up if a former leader has recorded an outcome meanwhile. In ppswd this ends the
     // transaction too, and the next attempt delivers to the remaining recipients.
     let open = |message: &QueuedMessage| {
