@@ -104,14 +104,14 @@ async fn dead_follower_pins_the_log_only_while_it_is_a_member() {
     cluster.stop_all().await;
 }
 
-/// The leader postpones the purge until its next attempt to reach the dead follower has failed.
+/// The leader postpones the purge while entries are under way to a silent follower.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_steps_down_finishes_its_postponed_purge() {
     let mut cluster = Cluster::of_three().await;
     cluster.lead(1).await;
     cluster.say(1, "one").await.unwrap();
     cluster.until_all_have("one").await;
-    cluster.stop(3).await;
+    cluster.net.cut_off(3);
     for n in 0..20 {
         cluster.say(1, &n.to_string()).await.unwrap();
     }
@@ -127,7 +127,7 @@ async fn leader_that_steps_down_finishes_its_postponed_purge() {
 
     // openraft must not miss the entries when it leads again.
     cluster.lead(1).await;
-    cluster.start(3).await;
+    cluster.net.heal();
     cluster.say(1, "last").await.unwrap();
     cluster.until_all_have("last").await;
     cluster.stop_all().await;
