@@ -394,12 +394,11 @@ pub(super) fn append_from_wire(
                 .map_err(|e| Status::failed_precondition(e.to_string()))
         })
         .collect::<Result<Vec<_>, Status>>()?;
-    let commit = request.leader_commit.as_ref().map(log_id_from_wire);
     Ok(AppendEntriesRequest {
         vote,
         prev_log_id: request.previous.as_ref().map(log_id_from_wire),
         entries,
-        leader_commit: types::safe_commit(&vote, commit),
+        leader_commit: request.leader_commit.as_ref().map(log_id_from_wire),
     })
 }
 

@@ -203,15 +203,6 @@ pub(crate) fn append_to_wire(
     }
 }
 
-/// The commit index of a request, unless it is of a later term than the request itself.
-///
-/// In ppswitch 0.4.0 and older, a replication task that stalls while its node is deposed and elected
-/// again may send its old entries with the new commit index. The follower would apply them, although
-/// they may have been replaced.
-pub(crate) fn safe_commit(vote: &Vote, commit: Option<LogId>) -> Option<LogId> {
-    commit.filter(|commit| position(commit).term <= vote.leader_id.term)
-}
-
 pub(crate) fn membership_to_wire(membership: &Membership) -> wire::Membership {
     wire::Membership {
         configurations: membership

@@ -93,11 +93,15 @@ impl Leader {
     }
 }
 
+/// Leaders of ppswitch 0.4.0 and older send such a request if a replication task stalls while its node
+/// is deposed and elected again.
 #[tokio::test(flavor = "multi_thread")]
 async fn commit_of_a_later_term_does_not_commit_the_entries_of_an_old_request() {
     let mut cluster = Cluster::new().await;
     let mut leader = Leader::of(&cluster).await;
     leader.append(1, id(0, 0), &["kept", "replaced"], id(3, 2)).await;
+    // Time enough to apply both entries, if they counted as committed.
+    tokio::time::sleep(Duration::from_millis(500)).await;
     leader.append(3, id(1, 1), &["new"], id(3, 2)).await;
     let tape = &cluster.node(2).tape;
     until("two are applied", || tape.entries().len() >= 2).await;
