@@ -150,8 +150,9 @@ async fn attempt(process: &Process, partition: &Partition, message: &Arc<QueuedM
     if lists::process(process, partition, message, &bytes).await.is_none() {
         return;
     }
-    // The lease matters most when a dialogue takes longer than an election.
-    pause(if rand::rng().random_ratio(1, 10) { 200..5_000 } else { 1..30 }).await;
+    // With faults, the lease matters most when a dialogue takes longer than an election.
+    let (one_in, slow) = if process.world.sinks_accept { (50, 200..1500) } else { (10, 200..5000) };
+    pause(if rand::rng().random_ratio(1, one_in) { slow } else { 1..30 }).await;
     // Also give up if a former leader has recorded an outcome meanwhile. In ppswd this ends the
     // transaction too, and the next attempt delivers to the remaining recipients.
     let open = |message: &QueuedMessage| {
