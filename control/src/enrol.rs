@@ -64,7 +64,7 @@ pub async fn init(
 }
 
 /// Joins a cluster: checks its CA against the token, then requests a certificate and a node number. After a failure,
-/// the next join gets the same number, as long as `data` is kept.
+/// the next join gets the same number, as long as `data` is kept. Without `peer`, it asks the node that the token names.
 ///
 /// # Errors
 /// If there is an identity already, the token is invalid or belongs to another cluster, or no node answers.
@@ -72,10 +72,15 @@ pub async fn join(
     data: &Path,
     listen: SocketAddr,
     token: &str,
-    peer: &str,
+    peer: Option<&str>,
 ) -> Result<NodeId, PlaneError> {
     refuse_member(data)?;
     let token = Token::parse(token).map_err(|error| PlaneError::Refused(error.to_string()))?;
+    let of_token = token.peer.map(|peer| peer.to_string());
+    let peer = peer.or(of_token.as_deref()).ok_or_else(|| {
+        let why = "the token contains no address; add --peer with the control address of a node";
+        PlaneError::Refused(why.to_owned())
+    })?;
     files::make_private_dir(data)?;
     let key = identity::pending_key(&data.join(PENDING_KEY))?;
     let request = EnrolRequest {
@@ -91,7 +96,7 @@ pub async fn join(
             limits::JOIN_TIMEOUT
         )))
     })?;
-    if !pki::has_fingerprint(&reply.ca, &token.fingerprint) {
+    if !token.is_of(&reply.ca) {
         return Err(PlaneError::Peer(format!(
             "{peer} answered with a CA that does not match the token"
         )));

@@ -248,6 +248,14 @@ pub fn write_secret_file(path: &Path, content: &[u8]) -> io::Result<()> {
     write(path, content, Access::Secret)
 }
 
+/// Replaces a file atomically and durably by one that everybody can read, as far as the umask allows.
+///
+/// # Errors
+/// If it cannot be written. Then the old file stays.
+pub fn write_public_file(path: &Path, content: &[u8]) -> io::Result<()> {
+    write(path, content, Access::Public)
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;

@@ -51,7 +51,7 @@ pub use context::condition::Lenders;
 pub use credential::{NewCredential, make_credential};
 pub use enrol::{init, join};
 pub use error::PlaneError;
-pub use files::write_secret_file;
+pub use files::{write_public_file, write_secret_file};
 pub use hooks::{
     Appearances, CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun,
     HealingHooks, HookError, NodeHooks, QueueHooks, Recall, SharedStateHooks, StatusHooks,

@@ -1,5 +1,7 @@
-//! Join tokens of the form `ppsw1-FINGERPRINT-SECRET`. With the fingerprint, a joining machine can check the cluster
-//! before it sends the secret. The control group stores only a hash of the secret.
+//! Join tokens of the form `ppsw1-FINGERPRINT-SECRET@ADDRESS:PORT`. With the fingerprint, a joining machine can check the
+//! cluster before it sends the secret. The control group stores only a hash of the secret.
+
+use std::net::SocketAddr;
 
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
@@ -14,6 +16,8 @@ pub struct Token {
     pub fingerprint: String,
     /// In hexadecimal.
     pub secret: String,
+    /// The control address of a node. The tokens of older versions have none.
+    pub peer: Option<SocketAddr>,
 }
 
 /// The text is not a valid token.
@@ -28,7 +32,7 @@ impl Token {
     #[must_use]
     pub fn new(fingerprint: &str) -> Self {
         let secret: [u8; SECRET_BYTES] = rand::random();
-        Self { fingerprint: fingerprint.to_owned(), secret: HEXLOWER.encode(&secret) }
+        Self { fingerprint: fingerprint.to_owned(), secret: HEXLOWER.encode(&secret), peer: None }
     }
 
     /// Parses a token. Surrounding white space is ignored.
@@ -36,7 +40,11 @@ impl Token {
     /// # Errors
     /// Which part of the text is wrong.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
-        let mut parts = text.trim().split('-');
+        let (text, peer) = match text.trim().split_once('@') {
+            Some((text, peer)) => (text, Some(parse_peer(peer)?)),
+            None => (text.trim(), None),
+        };
+        let mut parts = text.split('-');
         let (Some("ppsw1"), Some(fingerprint), Some(secret), None) =
             (parts.next(), parts.next(), parts.next(), parts.next())
         else {
@@ -49,14 +57,29 @@ impl Token {
         if secret.len() != SECRET_BYTES * 2 || !is_hex(secret) {
             return Err(TokenError("its third part is not 40 hex digits"));
         }
-        Ok(Self { fingerprint: fingerprint.to_owned(), secret: secret.to_owned() })
+        Ok(Self { fingerprint: fingerprint.to_owned(), secret: secret.to_owned(), peer })
+    }
+
+    /// Whether the token belongs to the cluster with these CA certificates (PEM).
+    #[must_use]
+    pub fn is_of(&self, ca: &str) -> bool {
+        crate::pki::has_fingerprint(ca, &self.fingerprint)
     }
 
     /// Returns the text of the token.
     #[must_use]
     pub fn to_line(&self) -> String {
-        format!("ppsw1-{}-{}", self.fingerprint, self.secret)
+        // An IPv6 address gets no brackets, because shells would expand them.
+        let peer = self.peer.map(|peer| format!("@{}:{}", peer.ip(), peer.port()));
+        format!("ppsw1-{}-{}{}", self.fingerprint, self.secret, peer.unwrap_or_default())
     }
+}
+
+fn parse_peer(text: &str) -> Result<SocketAddr, TokenError> {
+    let parts = text.rsplit_once(':');
+    let peer =
+        parts.and_then(|(ip, port)| Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?)));
+    peer.ok_or(TokenError("the part after @ is not an address with a port"))
 }
 
 /// Returns the hash that the control group stores. The secret has 160 random bits, so a fast hash is safe.
@@ -88,6 +111,15 @@ mod tests {
     }
 
     #[test]
+    fn tokens_carry_an_address_that_needs_no_quoting() {
+        for peer in ["192.0.2.1:2590", "[2001:db8::1]:2590"] {
+            let token = Token { peer: peer.parse().ok(), ..Token::new(&"0f".repeat(32)) };
+            assert!(Token::parse(&token.to_line()).unwrap() == token);
+            assert!(token.peer.is_some() && !token.to_line().contains('['));
+        }
+    }
+
+    #[test]
     fn invalid_tokens_are_refused() {
         let good = Token::new(&"0f".repeat(32)).to_line();
         for bad in [
@@ -96,6 +128,7 @@ mod tests {
             good.replace("ppsw1", "ppsw2"),
             format!("{good}-"),
             format!("{good}0"),
+            format!("{good}@192.0.2.1"),
             good.replace('-', "_"),
             good.to_uppercase(),
         ] {

@@ -9,12 +9,14 @@ use ppsw_node::{
     config::{self, NodeConfig},
     run,
     smtp::Certificates,
-    sys::{contain, files, owner::Owner},
+    sys::{contain, files, owner::for_owner},
     tools::{
         dev,
         explode::{self, EX_TEMPFAIL, Posting},
+        runner,
         salvage::{SalvageArgs, salvage},
         sendmail,
+        setup::{self, InitArgs, JoinArgs},
     },
 };
 use ppsw_policy::{Configuration, faults};
@@ -47,29 +49,14 @@ enum Command {
         die_with_parent: bool,
     },
     /// Create a new cluster with this machine as its first node.
-    Init {
-        /// Path of ppswd.toml.
-        #[arg(long, value_name = "FILE")]
-        config: PathBuf,
-        /// Directory to write the administrator's credentials to.
-        #[arg(long, value_name = "DIR", default_value = "admin")]
-        admin: PathBuf,
-        /// Directory to write read-only credentials to.
-        #[arg(long, value_name = "DIR", default_value = "viewer")]
-        viewer: PathBuf,
-    },
+    ///
+    /// Writes the settings, the credentials and a starter policy, starts the service, and creates a DKIM key. Then it prints the
+    /// command for the other machines and the DNS records. It can be repeated, and overwrites no file that you have changed.
+    Init(InitArgs),
     /// Join this machine to an existing cluster.
-    Join {
-        /// Path of ppswd.toml.
-        #[arg(long, value_name = "FILE")]
-        config: PathBuf,
-        /// Join token, from `ppswctl token create`.
-        #[arg(long)]
-        token: String,
-        /// Control address of any node in the cluster.
-        #[arg(long, value_name = "HOST:PORT")]
-        peer: String,
-    },
+    ///
+    /// Writes the settings, and starts the service. It can be repeated, and overwrites no file that you have changed.
+    Join(JoinArgs),
     /// Rejoin the cluster with a damaged or missing log: moves the log aside, and gets a new node number.
     Rejoin {
         /// Path of ppswd.toml.
@@ -113,6 +100,8 @@ enum Command {
         lifetime: Option<Duration>,
     },
     /// Report all errors in a configuration file, its policy, tables and certificates.
+    ///
+    /// If ppswd.service uses this file, also names the paths that the unit forbids, and the users that pipes may not run as.
     Check {
         /// Path of ppswd.toml.
         #[arg(long, value_name = "FILE")]
@@ -124,6 +113,15 @@ enum Command {
     Man { dir: PathBuf },
     /// Start a development cluster on loopback addresses, with a mail sink and a DNS server.
     Dev(dev::DevArgs),
+    /// Start one program for the node, outside its sandbox. Only systemd runs this.
+    ///
+    /// Standard input is a connection to ppswd-runner.socket. The program runs as the node's user, for whom the queue and the keys
+    /// are hidden, or as a user in `pipe_users`.
+    Runner {
+        /// Path of the node's ppswd.toml.
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+    },
     /// Minimal mailing list program, for a pipe transport.
     ///
     /// Resubmits the message on standard input to the list's -outgoing address. Reads the environment that the transport sets. Exit
@@ -184,33 +182,18 @@ fn main() -> ExitCode {
             run::die_with_parent(die_with_parent);
             read(&config).and_then(run::node)
         }
-        Command::Init { config, admin, viewer } => run::blocking(async {
-            let config = read(&config)?;
-            let init = ppsw_control::init(&config.data, config.control, &admin, &viewer);
-            for_owner(&config, init).await?;
-            println!(
-                "cluster created; this is node 1. Credentials: {} (administrator), {} (read-only)",
-                admin.display(),
-                viewer.display()
-            );
-            Ok(())
-        }),
-        Command::Join { config, token, peer } => run::blocking(async {
-            let config = read(&config)?;
-            let join = ppsw_control::join(&config.data, config.control, &token, &peer);
-            let node = for_owner(&config, join).await?;
-            println!("joined the cluster as node {node}");
-            Ok(())
-        }),
+        Command::Init(args) => run::blocking(setup::init(args)),
+        Command::Join(args) => run::blocking(setup::join(args)),
         Command::Rejoin { config } => run::blocking(async {
             let config = read(&config)?;
-            let node = for_owner(&config, run::rejoin(&config)).await?;
+            let node = for_owner(&config.data, run::rejoin(&config)).await?;
             println!("rejoined as node {node}; start it with `ppswd run`");
             Ok(())
         }),
         Command::Recover { config, cluster } => run::blocking(async {
             let config = read(&config)?;
-            let recovered = for_owner(&config, run::recover(&config, cluster.as_deref())).await?;
+            let recovered =
+                for_owner(&config.data, run::recover(&config, cluster.as_deref())).await?;
             print!("{}", account(&recovered));
             Ok(())
         }),
@@ -219,6 +202,7 @@ fn main() -> ExitCode {
             credentials(&config, &name, role, lifetime, &out)
         }
         Command::ExplodeList { .. } | Command::Sendmail { .. } => Ok(()),
+        Command::Runner { config } => runner::serve(&config).map_err(Into::into),
         Command::Check { config } => check(&config),
         Command::Config => config::annotated().map_err(Into::into).map(|text| {
             // Fails if standard output is closed early.
@@ -304,21 +288,6 @@ fn account(recovered: &Recovered) -> String {
     text
 }
 
-/// Runs a command that writes to the data directory, and gives the new files to the node's user.
-/// A command that fails may have written some, too.
-async fn for_owner<T>(config: &NodeConfig, command: impl Future<Output = T>) -> T {
-    let Some(owner) = Owner::of(&config.data) else { return command.await };
-    // If the command is interrupted, the directory tells the next one whose it is.
-    let prepared = owner.take(&config.data);
-    let result = command.await;
-    let taken = owner.take(&config.data);
-    if let Err(error) = prepared.and(taken) {
-        let data = config.data.display();
-        eprintln!("warning: cannot give {data} to the node's user: {error}; use `chown -R`");
-    }
-    result
-}
-
 fn read(path: &std::path::Path) -> Result<NodeConfig, run::Failure> {
     Ok(NodeConfig::read(path)?)
 }
@@ -348,7 +317,10 @@ fn check(path: &std::path::Path) -> Result<(), run::Failure> {
     }
     let certificates =
         Certificates::load(&config.certificates).inspect_err(|errors| eprintln!("{errors}")).ok();
-    for warning in run::service_warnings(&config, certificates.as_ref()) {
+    let obstacles = run::obstacles(&config, path);
+    for warning in
+        obstacles.iter().chain(&run::service_warnings(&config, path, certificates.as_ref()))
+    {
         eprintln!("warning: {warning}");
     }
     let starts = certificates.is_some();
@@ -359,7 +331,10 @@ fn check(path: &std::path::Path) -> Result<(), run::Failure> {
         return Err(format!("errors in {}", config.certificates.display()).into());
     }
     run::check_https(&config).map_err(|error| format!("{}: {error}", path.display()))?;
-    println!("{}: good", path.display());
+    match obstacles.is_empty() {
+        true => println!("{}: good", path.display()),
+        false => println!("{}: valid, but this machine is not ready for it", path.display()),
+    }
     Ok(())
 }
 

@@ -367,7 +367,12 @@ impl Admin for Service {
         let context = &self.0;
         let fingerprint = pki::fingerprint(&context.identity().ca)
             .map_err(|error| Status::internal(error.to_string()))?;
-        let token = Token::new(&fingerprint);
+        let state = context.state();
+        // During an upgrade, the joining machine may be too old to understand the address.
+        let own = state.require_level(ppsw_base::levels::TOKEN_ADDRESS_LEVEL).ok();
+        let own = own.and_then(|()| state.members.get(&context.node));
+        let peer = own.and_then(|member| member.control.parse().ok());
+        let token = Token { peer, ..Token::new(&fingerprint) };
         let hash = token::hash(&token.secret);
         let now = context.now();
         let expires_ms = now.plus(lifetime).0;

@@ -23,7 +23,10 @@ use ppsw_base::units::format_duration;
 use ppsw_policy::{Service, retry::RetryRule};
 use serde::{Deserialize, Serialize};
 
-use crate::{observe::otlp, sys::files};
+use crate::{
+    observe::otlp,
+    sys::{files, sandbox::Access},
+};
 
 pub use annotated::{annotated, page};
 pub use https::HttpsConfig;
@@ -50,7 +53,7 @@ const DRAIN_NOTICE: Duration = Duration::from_secs(3);
 const DRAIN_NOTICE_MAX: Duration = Duration::from_secs(60);
 
 /// Maximum size of `ppswd.toml`. A real one has a page or two of text.
-const NODE_CONFIG_BYTES_MAX: u64 = 256 * 1024;
+pub(crate) const NODE_CONFIG_BYTES_MAX: u64 = 256 * 1024;
 
 /// Minimum of `scrub_period`. At its rate, a scrub reads about 30 GB in an hour.
 const SCRUB_PERIOD_MIN: Duration = Duration::from_secs(3600);
@@ -124,6 +127,10 @@ pub struct NodeConfig {
     /// mail. The listener must have no `proxy_from`, and the address must not be in the table
     /// `addrparams`.
     pub local_smtp: Option<SocketAddr>,
+    /// Users that `pipe` transports may run programs as, written as in their option `user`. Only the
+    /// runner of the systemd unit uses this list, and a change needs no restart.
+    #[serde(default)]
+    pub pipe_users: Vec<String>,
     /// CA certificates (PEM) to trust for MTA-STS policies and for the mail servers that they protect.
     /// Defaults to the public web CAs.
     pub sts_ca_file: Option<PathBuf>,
@@ -297,8 +304,13 @@ impl NodeConfig {
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let bytes = files::read(path, NODE_CONFIG_BYTES_MAX)
             .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+        Self::parse(path, &bytes)
+    }
+
+    /// Parses the content that the file `path` has, or is going to have.
+    pub(crate) fn parse(path: &Path, bytes: &[u8]) -> Result<Self, ConfigError> {
         let parse = |what: String| ConfigError::Parse { path: path.to_owned(), what };
-        let text = decode(&bytes).map_err(parse)?;
+        let text = decode(bytes).map_err(parse)?;
         let mut config: Self =
             toml::from_str(&text).map_err(|error| parse(with_hint(&text, &error)))?;
         config.check().map_err(|what| ConfigError::Value { path: path.to_owned(), what })?;
@@ -330,6 +342,42 @@ impl NodeConfig {
     #[must_use]
     pub fn sources(&self) -> Sources {
         Sources(self.source.clone())
+    }
+
+    /// All addresses that the node listens on.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        let optional = [self.agent, self.acme_http, self.mta_sts_https, self.manage.address];
+        let listeners = self.open_listeners().iter().map(|listener| listener.address);
+        [self.control, self.http].into_iter().chain(optional.into_iter().flatten()).chain(listeners)
+    }
+
+    /// The files and directories that the node uses, with the names of their settings.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = (&'static str, &Path, Access)> {
+        let all = [
+            ("data", Some(&self.data), Access::Write),
+            ("log", Some(&self.log), Access::Write),
+            ("config", Some(&self.config), Access::Read),
+            ("certificates", Some(&self.certificates), Access::Read),
+            ("sts_ca_file", self.sts_ca_file.as_ref(), Access::Read),
+            ("https_ca_file", self.https_ca_file.as_ref(), Access::Read),
+            ("https_proxy_login_file", self.https_proxy_login_file.as_ref(), Access::Read),
+            ("oidc_secret_file", self.manage.oidc_secret_file.as_ref(), Access::Read),
+            ("oidc_ca_file", self.manage.oidc_ca_file.as_ref(), Access::Read),
+            ("front_key_file", self.manage.front_key_file.as_ref(), Access::Read),
+            ("auth_key_file", self.manage.auth_key_file.as_ref(), Access::Read),
+        ];
+        all.into_iter().filter_map(|(name, path, access)| Some((name, path?.as_path(), access)))
+    }
+
+    /// Checks that the runner may start a program as `user`.
+    pub(crate) fn permit_pipe_user(&self, user: &str) -> Result<(), String> {
+        if self.pipe_users.iter().any(|permitted| permitted == user) {
+            return Ok(());
+        }
+        Err(format!(
+            "programs may not run as {user:?} on {}; add that user to `pipe_users` in ppswd.toml",
+            self.name
+        ))
     }
 
     fn check(&self) -> Result<(), String> {

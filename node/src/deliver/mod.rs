@@ -58,7 +58,6 @@ pub mod tls_reports;
 pub mod traits;
 pub(crate) mod transmit;
 mod turns;
-mod user;
 mod verbs;
 mod waiting;
 mod widened;

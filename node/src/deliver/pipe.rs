@@ -23,7 +23,7 @@ use tokio::{
 use tracing::debug;
 
 use super::{
-    context::DeliveryContext,
+    context::{DeliveryContext, Programs},
     lease::Lease,
     plan::Delivery,
     program::{End, Order, Run},
@@ -91,9 +91,9 @@ async fn run(
     let programs = &context.parts.programs;
     let order = order(message, program);
     let elsewhere = program.via.as_deref().filter(|node| !context.parts.forward.is_here(node));
-    let command = match elsewhere {
+    let prepared = match elsewhere {
         Some(_) => None,
-        None => Some(programs.command(&order).map_err(PipeError::Later)?),
+        None => Some(programs.prepare(&order).await.map_err(PipeError::Later)?),
     };
     let strips = delivery.destination.strip_nul && message.envelope.nul_count > 0;
     let input = tokio::select! {
@@ -106,10 +106,10 @@ async fn run(
         input => input,
     }?;
     debug!(id = %message.id, transport = delivery.destination.transport, "starting a program");
-    match (command, elsewhere) {
-        (Some(command), _) => {
+    match (prepared, elsewhere) {
+        (Some(prepared), _) => {
             may_start(fence).await?;
-            programs.run(command, input.into(), &order).await.map_err(PipeError::Later)
+            Programs::run(prepared, input, &order).await.map_err(PipeError::Later)
         }
         (None, node) => {
             run_elsewhere(context, node.unwrap_or_default(), &order, input, fence).await

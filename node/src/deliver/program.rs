@@ -1,10 +1,10 @@
 //! Runs programs on this machine, for its own deliveries and those of other nodes.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
+    fs::File,
     io,
-    os::{fd::OwnedFd, unix::process::ExitStatusExt},
-    process::Stdio,
+    os::unix::process::ExitStatusExt,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -15,12 +15,15 @@ use ppsw_proto::control as pb;
 use tokio::{
     io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _},
     net::unix::pipe::Receiver,
-    process::{Child, Command},
     time::timeout,
 };
 
-use super::{context::Programs, user::User};
-use crate::sys::{contain::Scope, files};
+use super::context::Programs;
+use crate::sys::{
+    contain::Scope,
+    files,
+    program::{Launch, Prepared, Process, Purpose, output_pipe},
+};
 
 /// How long to wait for the output of a program that has ended: a process that it has started may
 /// keep the pipe open for ever.
@@ -103,67 +106,37 @@ impl Run {
 }
 
 impl Programs {
-    /// Builds the command, with an environment that inherits nothing from ours.
+    /// Finds out whether the program may run, and prepares its start.
     ///
     /// # Errors
     /// The change that an administrator must make.
-    pub(crate) fn command(&self, order: &Order) -> Result<Command, String> {
+    pub(crate) async fn prepare(&self, order: &Order) -> Result<Prepared, String> {
         if self.is_confined {
             return Err("a node of `ppswd dev --policy` runs no programs".to_owned());
         }
-        let user = User::of(order.user.as_deref())?;
-        let Some((name, arguments)) = order.words.split_first() else {
-            return Err("no command".to_owned());
-        };
-        let mut command = Command::new(name);
-        command
-            .args(arguments)
-            .env_clear()
-            .envs(&order.environment)
-            .env("HOST", &self.host)
-            .env("PATH", PATH)
-            .env("SHELL", "/bin/sh")
-            .env("USER", &user.name)
-            .env("LOGNAME", &user.name)
-            .env("HOME", &user.home)
-            .current_dir("/")
-            // In a group of its own, so that its children can be killed with it.
-            .process_group(0)
-            .kill_on_drop(true);
-        if let Some(smtp) = self.smtp {
-            command.env("PPSW_SMTP", smtp.to_string());
-        }
-        if let Some((uid, gid)) = user.becomes {
-            // The standard library also drops the supplementary groups.
-            command.uid(uid).gid(gid);
-        }
-        Ok(command)
+        let mut environment = BTreeMap::from_iter(order.environment.clone());
+        let of_node = [("HOST", self.host.as_str()), ("PATH", PATH), ("SHELL", "/bin/sh")];
+        environment.extend(of_node.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        environment.extend(self.smtp.map(|smtp| ("PPSW_SMTP".to_owned(), smtp.to_string())));
+        let purpose = Purpose::Pipe { user: order.user.clone() };
+        Launch { words: order.words.clone(), environment, purpose }.prepare().await
     }
 
-    /// Runs a command with this input, and waits for its end.
+    /// Runs a program with this input, and waits for its end.
     ///
     /// # Errors
     /// Why it cannot run.
-    pub(crate) async fn run(
-        &self,
-        mut command: Command,
-        input: Stdio,
-        order: &Order,
-    ) -> Result<Run, String> {
+    pub(crate) async fn run(program: Prepared, input: File, order: &Order) -> Result<Run, String> {
         let cannot = |error: io::Error| {
             let name = order.words.first().map_or("", String::as_str);
             format!("cannot run {name}: {error}")
         };
-        let (output, writer) = io::pipe().map_err(cannot)?;
+        let (output, writer) = output_pipe().map_err(cannot)?;
         let errors = writer.try_clone().map_err(cannot)?;
-        command.stdin(input).stdout(writer).stderr(errors);
         // The program can end this process too, for example by using up the memory.
         let _executing = Scope::delegate();
-        let child = command.spawn().map_err(cannot)?;
-        // This closes our copies of the pipe's write end.
-        drop(command);
-        let output = Receiver::from_owned_fd(OwnedFd::from(output)).map_err(cannot)?;
-        wait(child, output, order).await.map_err(cannot)
+        let process = program.start([input.into(), writer, errors]).await.map_err(cannot)?;
+        wait(process, output, order).await.map_err(cannot)
     }
 
     /// Runs a program for another node, after its whole input has arrived.
@@ -192,20 +165,19 @@ impl Programs {
         file.flush().await.map_err(cannot)?;
         file.rewind().await.map_err(cannot)?;
         let order = Order::from_proto(order.ok_or("no program was named")?);
-        let input = file.into_std().await.into();
-        let run = self.run(self.command(&order)?, input, &order).await?;
+        let input = file.into_std().await;
+        let run = Self::run(self.prepare(&order).await?, input, &order).await?;
         Ok(run.to_proto())
     }
 }
 
 /// Waits for the end of a program. When its time is over, kills it with all processes that it has
 /// started.
-async fn wait(mut child: Child, output: Receiver, order: &Order) -> io::Result<Run> {
-    let group = child.id().and_then(|id| i32::try_from(id).ok());
+async fn wait(mut process: Process, output: Receiver, order: &Order) -> io::Result<Run> {
     let kept: Arc<Mutex<Vec<u8>>> = Arc::default();
     let reading = read(output, Arc::clone(&kept), order.max_output);
     let mut reading = tokio::spawn(reading);
-    let end = match timeout(order.timeout, child.wait()).await {
+    let end = match timeout(order.timeout, process.wait()).await {
         Ok(status) => {
             let status = status?;
             status
@@ -213,11 +185,7 @@ async fn wait(mut child: Child, output: Receiver, order: &Order) -> io::Result<R
                 .map_or_else(|| End::Killed(status.signal().unwrap_or_default()), End::Exited)
         }
         Err(_) => {
-            if let Some(group) = group.and_then(rustix::process::Pid::from_raw) {
-                // An error means that the group has already ended.
-                let _ = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
-            }
-            child.wait().await?;
+            process.kill().await?;
             End::TimedOut
         }
     };

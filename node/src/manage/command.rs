@@ -1,11 +1,15 @@
 //! Runs a command for its output.
 
-use std::{process::Stdio, time::Duration};
+use std::{io, time::Duration};
 
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _},
-    process::Command,
     time::timeout,
+};
+
+use crate::sys::{
+    files,
+    program::{Launch, Purpose, output_pipe},
 };
 
 /// Timeout for the command.
@@ -22,29 +26,26 @@ const ERRORS_BYTES_MAX: u64 = 2_000;
 /// # Errors
 /// It did not start, or has failed.
 pub(super) async fn output(command: &[String]) -> Result<Vec<u8>, String> {
-    let (program, arguments) = command.split_first().ok_or("no command")?;
-    let mut child = Command::new(program)
-        .args(arguments)
-        .env_clear()
-        .env("PATH", "/usr/bin:/bin")
-        .env("LANG", "C.UTF-8")
-        .current_dir("/")
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .map_err(|error| format!("cannot run {program}: {error}"))?;
-    let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
+    let environment = [("PATH", "/usr/bin:/bin"), ("LANG", "C.UTF-8")];
+    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+    let launch = Launch { words: command.to_vec(), environment, purpose: Purpose::Command };
+    let program = launch.name();
+    let cannot = |error: io::Error| format!("cannot run {program}: {error}");
+    let prepared = launch.prepare().await?;
+    let nothing = files::null().map_err(cannot)?;
+    let (stdout, their_stdout) = output_pipe().map_err(cannot)?;
+    let (stderr, their_stderr) = output_pipe().map_err(cannot)?;
+    let streams = [nothing.into(), their_stdout, their_stderr];
+    let mut process = prepared.start(streams).await.map_err(cannot)?;
     let run = async {
         let printed = read(stdout, OUTPUT_BYTES_MAX);
         let errors = read(stderr, ERRORS_BYTES_MAX);
-        tokio::join!(printed, errors, child.wait())
+        tokio::join!(printed, errors, process.wait())
     };
     let ended = timeout(RUN_TIME, run).await;
     let (printed, errors, status) =
         ended.map_err(|_| format!("{program} was stopped after {} s", RUN_TIME.as_secs()))?;
-    let status = status.map_err(|error| format!("{program}: {error}"))?;
+    let status = status.map_err(cannot)?;
     if !status.success() {
         let errors = String::from_utf8_lossy(&errors);
         return Err(format!("{program} has failed ({status}):\n{}", errors.trim()));
@@ -56,9 +57,8 @@ pub(super) async fn output(command: &[String]) -> Result<Vec<u8>, String> {
 }
 
 /// Reads all, but keeps only the beginning.
-async fn read(from: Option<impl AsyncRead + Unpin>, most: u64) -> Vec<u8> {
+async fn read(mut from: impl AsyncRead + Unpin, most: u64) -> Vec<u8> {
     let mut kept = Vec::new();
-    let Some(mut from) = from else { return kept };
     // What was read until an error is enough: the exit status decides.
     let _ = (&mut from).take(most).read_to_end(&mut kept).await;
     let _ = tokio::io::copy(&mut from, &mut tokio::io::sink()).await;

@@ -1,6 +1,6 @@
 //! Chooses the policy and tables that a node runs, and warns of their problems.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::{Plane, expiry, versions::active_files};
@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use super::{
     Failure, Stop,
     live::{Listeners, Live},
+    machine,
 };
 use crate::{
     config::NodeConfig,
@@ -85,10 +86,14 @@ async fn load(config: &NodeConfig) -> Result<Arc<Configuration>, Failure> {
     })
 }
 
-/// Returns warnings about the listeners and certificates that the policy and tables need, for a node
-/// that need not run. It looks at the version that the node ran last, or else at its own directory.
+/// Returns warnings about the listeners, certificates and users that the policy needs, for the node with
+/// the settings file `path`, which need not run. It looks at the version that the node ran last, or else at its own directory.
 #[must_use]
-pub fn service_warnings(config: &NodeConfig, certificates: Option<&Certificates>) -> Vec<String> {
+pub fn service_warnings(
+    config: &NodeConfig,
+    path: &Path,
+    certificates: Option<&Certificates>,
+) -> Vec<String> {
     if config.witness {
         return config.unused_listeners().into_iter().collect();
     }
@@ -109,6 +114,7 @@ pub fn service_warnings(config: &NodeConfig, certificates: Option<&Certificates>
     if let Some(configuration) = configuration {
         let reasons = Listeners::of(config).unconfigured(&configuration).reasons;
         warnings.extend(reasons.iter().map(|why| format!("the node will not be ready: {why}")));
+        warnings.extend(machine::pipe_warnings(config, &configuration, path));
         names = configuration.submission_names();
     }
     warnings.extend(certificates.into_iter().flat_map(|all| certificate_warnings(all, &names)));

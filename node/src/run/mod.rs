@@ -19,6 +19,7 @@ mod live;
 mod load_metrics;
 mod lock;
 mod logging;
+mod machine;
 mod plane;
 mod serve;
 mod start;
@@ -26,6 +27,7 @@ mod stop;
 
 pub use configuration::service_warnings;
 pub use https::check_https;
+pub use machine::obstacles;
 pub use stop::Stop;
 
 /// With fewer file descriptors, the node cannot reach its connection limits.

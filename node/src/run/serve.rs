@@ -13,7 +13,7 @@ use super::{
     configuration::{configured, reload, warn_of_certificates},
     hooks::Hooks,
     live::Live,
-    lock,
+    lock, machine,
     plane::{come_back, start_or_rejoin},
     start::{self, Node, Running, Tasks},
 };
@@ -35,6 +35,7 @@ const CRASHES_DIR: &str = "crashes";
 /// Runs a node until it has to stop.
 pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     let _lock = lock::lock(&config.data).await.map_err(|e| Stop::of_lock(&config.data, &e))?;
+    machine::wait_for_addresses(&config).await?;
     let dialler = start::dialler(&config);
     let metrics = http::install_metrics()?;
     observe::metrics::describe();

@@ -60,6 +60,12 @@ pub enum Stop {
         /// The node's data directory.
         data: PathBuf,
     },
+    /// The data directory is read-only, which does not mean that anything in it is damaged.
+    #[error(
+        "{0}. Keep the data. Run `ppswd check --config …` as root: it says whether the systemd unit forbids this \
+         directory, and which drop-in helps. Otherwise check the mount options and the kernel log"
+    )]
+    ReadOnly(String),
 }
 
 /// `EX_DATAERR` of sysexits.h.
@@ -82,19 +88,24 @@ impl Stop {
             | Self::NotReadmitted { .. }
             | Self::OldCopy { .. }
             | Self::Copy(_) => EXIT_DAMAGED,
-            Self::Disk { .. } => EXIT_DISK,
+            Self::Disk { .. } | Self::ReadOnly(_) => EXIT_DISK,
         }
     }
 
     /// Explains why the data directory cannot be locked. That is a disk failure, unless another
-    /// process uses the directory or permissions are missing.
+    /// process uses the directory, or the node may not write to it.
     pub(super) fn of_lock(data: &Path, error: &io::Error) -> Failure {
-        use io::ErrorKind::{PermissionDenied, WouldBlock};
+        use io::ErrorKind::{NotFound, PermissionDenied, ReadOnlyFilesystem, WouldBlock};
         let what = format!("cannot lock {}: {error}", data.join("lock").display());
-        if matches!(error.kind(), WouldBlock | PermissionDenied) {
-            return what.into();
+        match error.kind() {
+            WouldBlock => what.into(),
+            PermissionDenied | NotFound => format!(
+                "{what}. Check that its disk is mounted, and run `ppswd check --config …` as root"
+            )
+            .into(),
+            ReadOnlyFilesystem => Self::ReadOnly(what).into(),
+            _ => Self::Disk { what, data: data.to_owned() }.into(),
         }
-        Self::Disk { what, data: data.to_owned() }.into()
     }
 
     /// Explains why the control plane did not start.

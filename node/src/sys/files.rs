@@ -95,6 +95,11 @@ pub fn anonymous(dir: &Path) -> io::Result<fs::File> {
     Ok(file)
 }
 
+/// Opens a file that has no content.
+pub(crate) fn null() -> io::Result<fs::File> {
+    fs::File::open("/dev/null")
+}
+
 /// Creates an empty file and the directories above it. After a power failure, it is still there.
 pub(crate) fn create_marker(path: &Path) -> io::Result<()> {
     let dir = path.parent().unwrap_or_else(|| Path::new("/"));

@@ -1,5 +1,5 @@
-//! The node's access to its machine: files, sockets, threads, the load average and systemd. Also the
-//! limits that several folders share, and the containment of panics.
+//! The node's access to its machine: files, sockets, threads, programs, the load average and systemd.
+//! Also the limits that several folders share, and the containment of panics.
 
 pub(crate) mod blocking;
 pub mod contain;
@@ -8,5 +8,7 @@ pub mod limits;
 pub mod load;
 pub mod net;
 pub mod owner;
+pub(crate) mod program;
+pub(crate) mod sandbox;
 pub mod systemd;
 pub(crate) mod tls;

@@ -60,6 +60,18 @@ fn open(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
+/// Fails if the kernel refuses `address` because no interface has it yet.
+pub(crate) fn check_available(address: SocketAddr) -> Result<(), BindError> {
+    let mut any_port = address;
+    any_port.set_port(0);
+    match UdpSocket::bind(any_port) {
+        Err(source) if source.kind() == io::ErrorKind::AddrNotAvailable => {
+            Err(BindError { address, source })
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Whether the socket has unread input. Neither waits nor consumes any.
 pub fn has_input(stream: &TcpStream) -> bool {
     let mut byte = [MaybeUninit::uninit()];

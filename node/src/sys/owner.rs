@@ -25,6 +25,21 @@ const DEPTH_MAX: usize = 16;
 const PASSWD_BYTES_MAX: u64 = 16 << 20;
 const ROOT: u32 = 0;
 
+/// Runs a command that writes to the data directory, and gives the new files to the node's user.
+/// A command that fails may have written some, too.
+pub async fn for_owner<T>(data: &Path, command: impl Future<Output = T>) -> T {
+    let Some(owner) = Owner::of(data) else { return command.await };
+    // If the command is interrupted, the directory tells the next one whose it is.
+    let prepared = owner.take(data);
+    let result = command.await;
+    let taken = owner.take(data);
+    if let Err(error) = prepared.and(taken) {
+        let data = data.display();
+        eprintln!("warning: cannot give {data} to the node's user: {error}; use `chown -R`");
+    }
+    result
+}
+
 /// The user and the group that a node runs as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Owner {

@@ -2,5 +2,7 @@
 
 pub mod dev;
 pub mod explode;
+pub mod runner;
 pub mod salvage;
 pub mod sendmail;
+pub mod setup;

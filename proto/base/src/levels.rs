@@ -2,7 +2,7 @@
 //! these are used only once every member of the cluster supports it.
 
 /// The highest level that this program supports.
-pub const FEATURE_LEVEL: u32 = 7;
+pub const FEATURE_LEVEL: u32 = 8;
 
 /// Imports of messages into partitions.
 pub const IMPORT_LEVEL: u32 = 1;
@@ -75,3 +75,6 @@ pub const REBUILD_LEVEL: u32 = 7;
 pub const REINJECTION_LEVEL: u32 = 7;
 /// DKIM keys of RSA with fewer than 2,048 bits.
 pub const SHORT_RSA_LEVEL: u32 = 7;
+
+/// Join tokens with the address of a node.
+pub const TOKEN_ADDRESS_LEVEL: u32 = 8;

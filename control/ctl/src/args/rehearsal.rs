@@ -33,6 +33,9 @@ pub(crate) struct NewPolicy {
     /// The host name that clients and MX records use, such as mx.example.edu.
     #[arg(long, value_name = "NAME", value_parser = crate::starter::dns_name)]
     pub(crate) hostname: String,
+    /// Write the example users, aliases and networks as comments, so that nobody may relay or log in.
+    #[arg(long)]
+    pub(crate) no_examples: bool,
 }
 
 /// Addresses to route, and the message they belong to.

@@ -1,13 +1,13 @@
 //! `policy new`: writes the starter policy with the names of a site.
 
-use std::{collections::BTreeMap, path::Path, process::ExitCode};
+use std::{collections::BTreeMap, process::ExitCode};
 
 use ppsw_base::units::counted;
 use ppsw_mail::{canonical, smtp::address::is_domain};
 use ppsw_policy::files::TESTS;
 use serde_json::json;
 
-use crate::{Failure, policy::write_directory};
+use crate::{Failure, args::NewPolicy, policy::write_directory};
 
 /// The names that the starter uses.
 const DOMAIN: &str = "example.edu";
@@ -34,13 +34,13 @@ const FILES: [(&str, &str); 8] = [
     (TESTS, include_str!("tests.kdl")),
 ];
 
-pub(crate) fn write(
-    dir: &Path,
-    domain: &str,
-    hostname: &str,
-    as_json: bool,
-) -> Result<ExitCode, Failure> {
-    let files = files(domain, hostname);
+/// The files whose entries are only examples.
+const EXAMPLES: [&str; 4] =
+    ["domains/example.edu/aliases", "tables/inside", "users/passwd", "users/stores"];
+
+pub(crate) fn write(options: &NewPolicy, as_json: bool) -> Result<ExitCode, Failure> {
+    let NewPolicy { dir, domain, hostname, no_examples } = options;
+    let files = files(domain, hostname, *no_examples);
     write_directory(dir, &files)?;
     if as_json {
         say!("{}", json!({ "files": Vec::from_iter(files.keys()) }));
@@ -69,7 +69,7 @@ pub(crate) fn dns_name(text: &str) -> Result<String, String> {
     Err(format!("expected a fully qualified name, such as {DOMAIN} or {HOSTNAME}"))
 }
 
-fn files(domain: &str, hostname: &str) -> BTreeMap<String, Vec<u8>> {
+fn files(domain: &str, hostname: &str, no_examples: bool) -> BTreeMap<String, Vec<u8>> {
     // The site's names may contain those of the example, so no text is replaced twice.
     let rename = |text: &str| {
         let parts = text.split(HOSTNAME).map(|part| part.replace(DOMAIN, domain));
@@ -78,7 +78,12 @@ fn files(domain: &str, hostname: &str) -> BTreeMap<String, Vec<u8>> {
     let adapt = |(path, text): (&str, &str)| {
         // The site must not claim the mail of the starter's second domain.
         let lines = text.split_inclusive('\n').filter(|line| !line.starts_with(ALIAS_DOMAIN));
-        (rename(path), lines.map(rename).collect::<String>().into_bytes())
+        let is_inactive = no_examples && EXAMPLES.contains(&path);
+        let lines = lines.map(|line| match is_inactive && !line.starts_with('#') {
+            true => format!("# {}", rename(line)),
+            false => rename(line),
+        });
+        (rename(path), lines.collect::<String>().into_bytes())
     };
     FILES.into_iter().map(adapt).collect()
 }
@@ -89,16 +94,24 @@ mod tests {
 
     #[test]
     fn no_name_of_the_example_remains() {
-        for (path, content) in files("college.test", "relay.college.test") {
+        for (path, content) in files("college.test", "relay.college.test", false) {
             let text = path + str::from_utf8(&content).unwrap();
             assert!(!text.contains(DOMAIN) && !text.contains(ALIAS_DOMAIN), "{text}");
         }
     }
 
     #[test]
+    fn without_examples_only_the_domain_is_listed() {
+        let files = files("college.test", "relay.college.test", true);
+        let tables = files.iter().filter(|(path, _)| !path.ends_with(".kdl"));
+        let lines = tables.flat_map(|(_, content)| str::from_utf8(content).unwrap().lines());
+        assert_eq!(Vec::from_iter(lines.filter(|line| !line.starts_with('#'))), ["college.test"]);
+    }
+
+    #[test]
     fn names_may_resemble_those_of_the_example() {
         for domain in [ALIAS_DOMAIN, HOSTNAME, "cs.example.edu"] {
-            let files = files(domain, "in.example.edu");
+            let files = files(domain, "in.example.edu", false);
             let text = |path: &str| str::from_utf8(&files[path]).unwrap();
             assert!(text("policy.kdl").contains(r#"personality "mx" name="in.example.edu""#));
             assert_eq!(Vec::from_iter(text("tables/domainlist").lines().skip(1)), [domain]);

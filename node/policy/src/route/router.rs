@@ -20,6 +20,16 @@ pub struct Routes<'a> {
     pub(crate) definitions: &'a Definitions,
 }
 
+impl<'a> Routes<'a> {
+    /// Returns the name and the user of each `pipe` transport that has one, with its option `via`.
+    pub fn pipe_users(self) -> impl Iterator<Item = (&'a str, &'a str, Option<&'a str>)> {
+        self.routing.transports.iter().filter_map(|transport| {
+            let command = transport.command.as_ref()?;
+            Some((transport.name.as_str(), command.user.as_deref()?, command.via.as_deref()))
+        })
+    }
+}
+
 impl Routes<'_> {
     /// Rewrites the address of a recipient before routing. `None`: it does not change.
     pub(crate) fn rewrite(&self, address: &str) -> Option<Rewriting> {

@@ -76,8 +76,9 @@ impl Site<'_> {
         self.main.text(&format!("{}_destination_recipient_limit", service.name));
         let user = attributes.iter().find_map(|word| word.strip_prefix("user=")?.split(':').next());
         let user = user.unwrap_or_default();
-        self.report
-            .need(&format!("The program {program}, and the right to run it as the user {user}."));
+        self.report.need(&format!(
+            "The program {program}, and the user {user}, who must be in `pipe_users` in ppswd.toml."
+        ));
         let options = property("command", &command)
             + &property("user", user)
             + &property("temp-errors", TEMPORARY_ERRORS);

@@ -3,6 +3,8 @@
 //! queue. Also tests the container image.
 
 mod image;
+mod machine;
+mod machines;
 mod root;
 mod unit;
 
@@ -73,7 +75,7 @@ fn package_installs_serves_and_purges_all_but_the_queue() {
     let before = root.files();
     fs::copy(&package, root.path("tmp/ppswitch.deb")).unwrap();
     let told = root.run("dpkg --install /tmp/ppswitch.deb");
-    assert!(told.contains("edit /etc/ppswd/ppswd.toml"), "{told}");
+    assert!(told.contains("ppswd init --domain"), "{told}");
     lap("installed");
     pages_render(&root);
     manual_is_complete(&root);
@@ -89,7 +91,7 @@ fn package_installs_serves_and_purges_all_but_the_queue() {
     // An upgrade does not stop the running program or change the settings.
     let settings = fs::read(root.path("etc/ppswd/ppswd.toml")).unwrap();
     let told = root.run("dpkg --install /tmp/ppswitch.deb");
-    assert!(!told.contains("edit /etc/ppswd/ppswd.toml"), "{told}");
+    assert!(!told.contains("ppswd init --domain"), "{told}");
     assert!(service.process.alive());
     assert_eq!(fs::read(root.path("etc/ppswd/ppswd.toml")).unwrap(), settings);
     service.stop(&root, &unit);
@@ -137,7 +139,7 @@ fn manual_is_complete(root: &Root) {
     }
 }
 
-/// Creates a cluster as docs/guides/install.md describes: edits the settings, and runs `ppswd init`.
+/// Creates a cluster with settings that were written by hand, which needs no systemd.
 fn make_a_cluster(root: &Root) {
     let path = root.path("etc/ppswd/ppswd.toml");
     let settings = fs::read_to_string(&path).unwrap();

@@ -1,0 +1,87 @@
+//! Compares the settings with the machine: its addresses, its users, and the node's systemd unit.
+
+use std::{os::unix::fs::MetadataExt as _, path::Path, time::Duration};
+
+use ppsw_policy::Configuration;
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    config::NodeConfig,
+    sys::{
+        net::{self, BindError},
+        program::user::User,
+        sandbox::{Access, Sandbox},
+    },
+};
+
+/// How long one start waits for the addresses. It then fails, so that somebody who has mistyped an
+/// address is told, and systemd starts the node again.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(30);
+const ADDRESS_POLL: Duration = Duration::from_millis(250);
+
+/// Waits until the machine has all addresses of the node. This comes before the node joins its
+/// groups, which a start that fails again and again would disturb.
+pub(super) async fn wait_for_addresses(config: &NodeConfig) -> Result<(), BindError> {
+    let check = || config.addresses().try_for_each(net::check_available);
+    let Err(missing) = check() else { return Ok(()) };
+    tracing::warn!(address = %missing.address.ip(), "no interface has this address; waiting for it");
+    let arrival = async {
+        while check().is_err() {
+            sleep(ADDRESS_POLL).await;
+        }
+    };
+    timeout(ADDRESS_TIMEOUT, arrival).await.or_else(|_| check())
+}
+
+/// Names what keeps the node from running under its unit, if that uses the settings file `path`.
+#[must_use]
+pub fn obstacles(config: &NodeConfig, path: &Path) -> Vec<String> {
+    let Some(unit) = Sandbox::of_node(path) else { return Vec::new() };
+    let mut warnings = unit.forbidden(config.paths());
+    let Some(user) = unit.user().and_then(|name| User::find(Some(name), 0).ok()) else {
+        return warnings;
+    };
+    for (setting, path, access) in config.paths() {
+        if access == Access::Write && !may_write(&user, path) {
+            let (name, path) = (&user.name, path.display());
+            warnings.push(format!(
+                "`{setting}` is {path}, which does not belong to the node's user; if its disk is \
+                 mounted, run `install -d -m 750 -o {name} {path}`"
+            ));
+        }
+    }
+    warnings.extend(
+        config.addresses().find_map(|it| net::check_available(it).err()).map(|it| it.to_string()),
+    );
+    warnings
+}
+
+/// Whether the user owns the directory, or the one in which it would be created. A directory that
+/// others may write to gets the benefit of the doubt.
+fn may_write(user: &User, path: &Path) -> bool {
+    let found = path.ancestors().find_map(|dir| dir.metadata().ok());
+    found.is_none_or(|found| found.uid() == user.uid || found.mode() & 0o022 != 0)
+}
+
+/// Names the `pipe` transports whose mail would wait, because their user is unknown or not permitted.
+pub(super) fn pipe_warnings(
+    config: &NodeConfig,
+    configuration: &Configuration,
+    path: &Path,
+) -> Vec<String> {
+    let unit = Sandbox::of_node(path).filter(Sandbox::has_runner);
+    let Some(own) = unit.and_then(|unit| User::find(Some(unit.user()?), 0).ok()) else {
+        return Vec::new();
+    };
+    let check = |user| match User::find(Some(user), own.uid)? {
+        found if found.uid == own.uid => Ok(()),
+        _ => config.permit_pipe_user(user),
+    };
+    let problems = configuration.routes().pipe_users().filter_map(|(transport, user, via)| {
+        let why = check(user).err()?;
+        // Only the cluster knows which node a name stands for.
+        let condition = via.map(|node| format!(" if this node is {node:?}")).unwrap_or_default();
+        Some(format!("the transport {transport:?} defers its mail{condition}: {why}"))
+    });
+    problems.collect()
+}
