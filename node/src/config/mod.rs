@@ -52,6 +52,9 @@ const DRAIN_NOTICE: Duration = Duration::from_secs(3);
 /// manager allows.
 const DRAIN_NOTICE_MAX: Duration = Duration::from_secs(60);
 
+/// Minimum of `log_max_bytes`. A lower value is probably a number without its unit.
+const LOG_BYTES_MIN: u64 = 1 << 20;
+
 /// Maximum size of `ppswd.toml`. A real one has a page or two of text.
 pub(crate) const NODE_CONFIG_BYTES_MAX: u64 = 256 * 1024;
 
@@ -82,6 +85,11 @@ pub struct NodeConfig {
     pub data: PathBuf,
     /// Directory for the mail log: `mainlog` and `events.jsonl`.
     pub log: PathBuf,
+    /// Total size of the files of the mail log, at least `1M`. The node then rotates them itself, and
+    /// deletes the oldest. A tenth is reserved for the help desk's audit trail. If not set, another program
+    /// must rotate them, as logrotate does in the Debian package.
+    #[serde(default, deserialize_with = "values::optional_bytes", skip_serializing)]
+    pub log_max_bytes: Option<u64>,
     /// Directory with the initial policy and tables: `policy.kdl`, `tables/`, `domains/`, `lists/`,
     /// `users/`. Reloaded on SIGHUP. Ignored once a version has been pushed to the cluster
     /// (`ppswctl tables push`).
@@ -405,6 +413,14 @@ impl NodeConfig {
             && !(1..=THREADS_MAX).contains(&threads)
         {
             return Err(format!("threads = {threads}: expected 1 to {}", THREADS_MAX));
+        }
+        if let Some(bytes) = self.log_max_bytes
+            && bytes < LOG_BYTES_MIN
+        {
+            return Err(format!(
+                "log_max_bytes = {bytes}: expected at least {LOG_BYTES_MIN}; write a size such as \"4G\", or remove the \
+                 setting if another program rotates the logs"
+            ));
         }
         if self.drain_notice > DRAIN_NOTICE_MAX {
             return Err(format!(

@@ -77,6 +77,16 @@ fn sizes_accept_suffixes() {
 }
 
 #[test]
+fn log_limit_is_optional_and_has_a_minimum() {
+    let with = |line: &str| toml::from_str::<NodeConfig>(&format!("{line}\n{GOOD}")).unwrap();
+    assert_eq!(with("").log_max_bytes, None);
+    assert_eq!(with("log_max_bytes = \"4G\"").log_max_bytes, Some(4 << 30));
+    with("log_max_bytes = 1048576").check().unwrap();
+    let error = with("log_max_bytes = 4096").check().unwrap_err();
+    assert!(error.contains("log_max_bytes = 4096: expected at least 1048576"), "{error}");
+}
+
+#[test]
 fn threads_are_limited() {
     let with = |line: &str| toml::from_str::<NodeConfig>(&format!("{line}\n{GOOD}")).unwrap();
     for (line, threads) in [("", None), ("threads = 1", Some(1)), ("threads = 1024", Some(1024))] {

@@ -55,7 +55,8 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     plane.spool().set_log_floor(config.log_floor);
     let configuration = configured(&config, &plane, &hooks.live).await?;
     tasks.spawn(hooks.live.clone().watch_for_open_relays(configuration.clone()));
-    let (log, log_thread) = MailLog::open(&config.log, plane.node(), Arc::new(SystemClock))?;
+    let (log, log_thread) =
+        MailLog::open(&config.log, config.log_max_bytes, plane.node(), Arc::new(SystemClock))?;
     let log = log.traced(start::telemetry(&config, &dialler, &plane, &metrics)?);
     let Running { front, deliverer, cache, rate_file } = Node {
         config: &config,

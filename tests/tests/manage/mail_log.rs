@@ -10,6 +10,8 @@ use ppsw_tests::{
 };
 use serde_json::{Value, json};
 
+use crate::user_scale::curl;
+
 const SENDER: &str = "sender@example.org";
 
 fn send(cluster: &Cluster, node: u64, recipients: &[&str]) {
@@ -45,6 +47,35 @@ fn log_tells_what_became_of_messages() {
     all_ends_are_told(&cluster);
     rotated_logs_are_searched(&cluster);
     failover_in_the_middle(&mut cluster);
+}
+
+#[test]
+#[ignore = "needs curl"]
+fn messages_are_found_in_the_files_that_a_node_has_rotated() {
+    let mut cluster = Cluster::start_with(&["--nodes", "1"]);
+    cluster.terminate(1);
+    cluster.configure(1, "log_max_bytes = 1048576");
+    cluster.restart(1);
+    cluster.wait_ready(1);
+    send(&cluster, 1, &["early@example.org"]);
+    let (conditions, states) =
+        (["--recipient", "early@example.org"], [("early@example.org", "delivered")]);
+    let early = expect(&cluster, &conditions, &states);
+
+    let many: Vec<String> = (0..40).map(|n| format!("later{n}@example.org")).collect();
+    let many: Vec<&str> = many.iter().map(String::as_str).collect();
+    let log = cluster.node_dir(1).join("log");
+    wait_for("two rotations", PATIENCE, || {
+        send(&cluster, 1, &many);
+        log.join("events.jsonl.2").exists().then_some(())
+    });
+    assert!(!fs::read_to_string(log.join("events.jsonl")).unwrap_or_default().contains("early@"));
+    assert_eq!(expect(&cluster, &conditions, &states), early);
+
+    let form = format!("user=spqr9&password={}", cluster.password("spqr9"));
+    curl(&cluster, "spqr9", "/manage/sign-in", &["-d", &form]);
+    let page = curl(&cluster, "spqr9", "/manage/helpdesk?recipient=early@example.org", &[]);
+    assert!(page.contains(SENDER), "{page}");
 }
 
 fn all_ends_are_told(cluster: &Cluster) {

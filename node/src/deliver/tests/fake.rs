@@ -214,7 +214,7 @@ impl Setting {
         let forwarded = Arc::new(Forwarded::default());
         let dir = tempfile::tempdir().unwrap();
         let time: Arc<dyn Clock> = Arc::clone(&clock) as _;
-        let (log, thread) = MailLog::open(dir.path(), 1, Arc::clone(&time)).unwrap();
+        let (log, thread) = MailLog::open(dir.path(), None, 1, Arc::clone(&time)).unwrap();
         let (sender, spans) = mpsc::channel(100);
         let (log, spans) = (log.traced(Spans::new(sender)), Mutex::new(spans));
         let active_rules: Arc<Mutex<Arc<ActiveRules>>> = Arc::default();

@@ -5,11 +5,12 @@
 //! blocks: events go through a bounded queue to one writer thread. Events that do not fit are
 //! counted, and the count is logged.
 //!
-//! It does not use the appenders of `tracing`, because they rotate files themselves and cannot
+//! It does not use the appenders of `tracing`, because they rotate files only by time and cannot
 //! write an event in two formats.
 
 mod event;
 mod line;
+mod rotation;
 mod writer;
 
 use std::{
@@ -28,6 +29,7 @@ use ppsw_spool::queue::Import;
 use tokio::sync::mpsc;
 
 use event::{Arrival, Attempt, Delivery, Event, Operator, Record, Rejection};
+use rotation::Share;
 use writer::{Entry, LogFile, Signals, Writer};
 
 pub use event::{Accounts, Client};
@@ -37,6 +39,10 @@ use crate::observe::otlp::{self, Spans};
 /// Maximum number of events that wait for the writer, because a slow disk must not stop mail. The
 /// 50,000 members of a mailing list cause as many events at once, each of half a kilobyte.
 const LOG_QUEUE_MAX: usize = 65_536;
+
+/// Further places in that queue which only the audit trail may use, so that a flood of mail cannot
+/// crowd it out.
+const LOG_QUEUE_AUDIT_RESERVE: usize = 1_024;
 
 /// Maximum number of recipients that are logged for an operator's action.
 const LOG_ADDRESSES_MAX: usize = 50;
@@ -137,16 +143,23 @@ pub struct RejectionEvent<'a> {
 }
 
 impl MailLog {
-    /// Opens or creates the files in `dir`, and starts the writer.
+    /// Opens or creates the files in `dir`, and starts the writer. With `bytes_max`, the writer rotates
+    /// the files, and keeps them within that size in total.
     ///
     /// # Errors
     /// The directory or the files cannot be created. It is not an error if the disk is full or
     /// fails.
-    pub fn open(dir: &Path, node: u64, clock: Arc<dyn Clock>) -> io::Result<(Self, LogThread)> {
+    pub fn open(
+        dir: &Path,
+        bytes_max: Option<u64>,
+        node: u64,
+        clock: Arc<dyn Clock>,
+    ) -> io::Result<(Self, LogThread)> {
         std::fs::create_dir_all(dir)?;
-        let (main, json) =
-            (LogFile::open(&dir.join("mainlog"))?, LogFile::open(&dir.join("events.jsonl"))?);
-        let (sender, events) = mpsc::channel(LOG_QUEUE_MAX);
+        let [main, json, audit] = bytes_max.map_or([None; 3], |all| Share::divide(all).map(Some));
+        let main = LogFile::open(&dir.join("mainlog"), main)?;
+        let json = LogFile::open(&dir.join("events.jsonl"), json)?;
+        let (sender, events) = mpsc::channel(LOG_QUEUE_MAX + LOG_QUEUE_AUDIT_RESERVE);
         let signals = Arc::new(Signals::default());
         let writer = Writer {
             node,
@@ -155,7 +168,7 @@ impl MailLog {
             signals: Arc::clone(&signals),
             main,
             json,
-            audit: LogFile::unopened(&dir.join("audit.jsonl")),
+            audit: LogFile::unopened(&dir.join("audit.jsonl"), audit),
             stamps: Stamps::default(),
         };
         let thread = thread::Builder::new().name("maillog".into()).spawn(move || writer.run())?;
@@ -355,8 +368,10 @@ impl MailLog {
     }
 
     fn put(&self, event: Event) {
+        let has_room = self.events.capacity() > LOG_QUEUE_AUDIT_RESERVE
+            || matches!(event, Event::Helpdesk { .. });
         let record = Record { time: self.clock.now(), event };
-        if self.events.try_send(Entry::Event(record)).is_err() {
+        if !has_room || self.events.try_send(Entry::Event(record)).is_err() {
             self.signals.lost.fetch_add(1, Ordering::Relaxed);
             counter!("ppsw_maillog_lost_total").increment(1);
         }
@@ -465,7 +480,7 @@ mod tests {
             panic!("{what}");
         };
         std::os::unix::fs::symlink("/dev/full", path("mainlog")).unwrap();
-        let (log, thread) = MailLog::open(dir.path(), 7, Arc::new(SystemClock)).unwrap();
+        let (log, thread) = MailLog::open(dir.path(), None, 7, Arc::new(SystemClock)).unwrap();
         arrival(&log, 1);
         wait("the other file", &|| lines("events.jsonl") == 1);
         std::fs::remove_file(path("mainlog")).unwrap();
@@ -481,13 +496,23 @@ mod tests {
     fn help_desk_has_a_file_of_its_own() {
         let dir = tempfile::tempdir().unwrap();
         let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
-        let (log, thread) = MailLog::open(dir.path(), 7, Arc::new(SystemClock)).unwrap();
+        let (log, thread) = MailLog::open(dir.path(), None, 7, Arc::new(SystemClock)).unwrap();
         arrival(&log, 1);
         log.help_desk("hal", "looked at the user uma");
         drop(log);
         thread.join();
         assert!(read("audit.jsonl").contains("looked at the user uma"));
         assert!(read("audit.jsonl").lines().eq(read("events.jsonl").lines().skip(1)));
+    }
+
+    #[test]
+    fn full_queue_still_takes_the_audit_trail() {
+        let (events, _unread) = mpsc::channel(LOG_QUEUE_AUDIT_RESERVE + 10);
+        let (clock, signals, spans) = (Arc::new(SystemClock), Arc::default(), Spans::default());
+        let log = MailLog { node: 7, clock, events, signals, spans };
+        (0..2_000).for_each(|counter| arrival(&log, counter));
+        log.help_desk("hal", "looked at the user uma");
+        assert_eq!(log.signals.lost.load(Ordering::Relaxed), 1_990);
     }
 
     #[test]
@@ -503,7 +528,7 @@ mod tests {
             }
             panic!("{name} has not {lines} lines: {}", read(name));
         };
-        let (log, thread) = MailLog::open(dir.path(), 7, Arc::new(SystemClock)).unwrap();
+        let (log, thread) = MailLog::open(dir.path(), None, 7, Arc::new(SystemClock)).unwrap();
         arrival(&log, 1);
         wait("events.jsonl", 1);
         std::fs::rename(dir.path().join("mainlog"), dir.path().join("mainlog.1")).unwrap();

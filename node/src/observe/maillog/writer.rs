@@ -1,6 +1,6 @@
 //! Writes the files of the mail log, `mainlog`, `events.jsonl` and `audit.jsonl`, in one thread.
 
-#![allow(clippy::disallowed_methods, reason = "the log's own files are opened here, and only here")]
+#![allow(clippy::disallowed_methods, reason = "the log's own files are opened here")]
 
 use std::{
     fs::{File, OpenOptions},
@@ -23,6 +23,7 @@ use tracing::error;
 use super::{
     event::{Event, JsonLine, Record},
     line::main_line,
+    rotation::{self, Share},
 };
 
 /// How long the writer waits for more events after the first, to write them together. Under load,
@@ -66,6 +67,9 @@ pub(super) struct Writer {
 impl Writer {
     /// Writes until it gets [`Entry::End`], or the last sender is gone.
     pub(super) fn run(mut self) {
+        [&mut self.main, &mut self.json, &mut self.audit]
+            .into_iter()
+            .for_each(LogFile::enforce_limit);
         let mut checked = self.clock.instant();
         let (mut ended, mut full) = (false, false);
         while !ended && let Some(first) = self.events.blocking_recv() {
@@ -129,6 +133,8 @@ impl Writer {
 #[derive(Debug)]
 pub(super) struct LogFile {
     path: PathBuf,
+    /// `None` if another program rotates the file.
+    share: Option<Share>,
     /// `None` if its disk failed when it was opened. The writer tries again regularly.
     open: Option<Open>,
     /// Whether the last write failed. The error is reported only once.
@@ -145,8 +151,8 @@ struct Open {
 
 impl LogFile {
     /// Returns a log file that is created only when it is needed.
-    pub(super) fn unopened(path: &Path) -> Self {
-        Self { path: path.to_owned(), open: None, failing: false, torn: false }
+    pub(super) fn unopened(path: &Path, share: Option<Share>) -> Self {
+        Self { path: path.to_owned(), share, open: None, failing: false, torn: false }
     }
 
     /// Opens or creates a log file. If its disk fails, opens it later, because mail must go on.
@@ -154,8 +160,8 @@ impl LogFile {
     /// # Errors
     /// An error that an operator has to correct, such as a missing directory or missing
     /// permissions.
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
-        let mut this = Self::unopened(path);
+    pub(super) fn open(path: &Path, share: Option<Share>) -> io::Result<Self> {
+        let mut this = Self::unopened(path, share);
         match Open::new(path) {
             Ok(open) => this.open = Some(open),
             Err(why) if is_trouble(&why) => this.complain(&why),
@@ -179,8 +185,54 @@ impl LogFile {
         }
     }
 
-    /// Appends bytes. An error must not stop mail, so it is only counted, and reported once.
-    fn append(&mut self, bytes: &[u8]) {
+    /// Applies the limit to the files that are there already.
+    fn enforce_limit(&mut self) {
+        if let Some(Err(why)) = self.share.map(|share| share.enforce(&self.path)) {
+            self.complain(&why);
+        }
+        if self.share.is_some() && self.open.is_some() {
+            self.follow();
+        }
+    }
+
+    /// Appends whole lines. An error must not stop mail, so it is only counted, and reported once.
+    fn append(&mut self, lines: &[u8]) {
+        let Some(share) = self.share else { return self.put(lines) };
+        // The lines are dropped, because the limit may be what leaves space for the queue.
+        if let Err(why) = self.append_within(share, lines) {
+            counter!("ppsw_maillog_errors_total").increment(1);
+            self.complain(&why);
+        }
+    }
+
+    fn append_within(&mut self, share: Share, mut lines: &[u8]) -> io::Result<()> {
+        while !lines.is_empty() {
+            let size = match &self.open {
+                Some(open) => open.file.metadata()?.len(),
+                None => 0,
+            };
+            let mut length = share.fitting(size + u64::from(self.torn && size > 0), lines);
+            if length > 0 {
+                if size == 0 {
+                    share.make_room(&self.path, length as u64)?;
+                }
+                self.put(&lines[..length]);
+            } else if share.fitting(0, lines) == 0 {
+                length = rotation::first_line(lines);
+                counter!("ppsw_maillog_errors_total").increment(1);
+                let why = format!("an event of {length} bytes does not fit; raise log_max_bytes");
+                self.complain(&io::Error::other(why));
+            } else {
+                rotation::rotate(&self.path)?;
+                self.open = None;
+                self.follow();
+            }
+            lines = &lines[length..];
+        }
+        Ok(())
+    }
+
+    fn put(&mut self, bytes: &[u8]) {
         if bytes.is_empty() {
             return;
         }

@@ -62,7 +62,7 @@ fn some(text: &str) -> Option<String> {
 #[tokio::test]
 async fn mail_log_can_be_searched() {
     let dir = tempfile::tempdir().unwrap();
-    let (log, thread) = MailLog::open(dir.path(), 7, Arc::new(SystemClock)).unwrap();
+    let (log, thread) = MailLog::open(dir.path(), None, 7, Arc::new(SystemClock)).unwrap();
     for counter in [1, 2] {
         log.arrival(&ArrivalEvent {
             id: id(counter),
