@@ -9,7 +9,7 @@ use ppsw_node::{
     config::{self, NodeConfig},
     run,
     smtp::Certificates,
-    sys::{contain, files, owner::for_owner},
+    sys::{contain, files, journal, owner::for_owner},
     tools::{
         dev,
         explode::{self, EX_TEMPFAIL, Posting},
@@ -218,8 +218,7 @@ fn main() -> ExitCode {
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // `eprintln` would panic if standard error is a file on a full disk.
-            let _ = writeln!(std::io::stderr(), "ppswd: {error}");
+            journal::write(journal::Priority::Error, &format!("ppswd: {error}"));
             let stop = error.downcast_ref::<run::Stop>();
             stop.map_or(ExitCode::FAILURE, |stop| ExitCode::from(stop.exit_code()))
         }

@@ -11,7 +11,7 @@ use std::{
 
 use ppsw_spool::group::is_about_a_silent_peer;
 use tracing::{
-    Event, Level, Subscriber,
+    Event, Level, Metadata, Subscriber,
     field::{Field, Visit},
 };
 use tracing_subscriber::{
@@ -20,6 +20,8 @@ use tracing_subscriber::{
     registry,
     util::SubscriberInitExt as _,
 };
+
+use crate::sys::journal::{self, Priority};
 
 /// Default of `PPSWD_LOG`.
 const LEVELS: &str = "info,openraft=warn,h2=warn,hickory_server=warn";
@@ -30,14 +32,44 @@ pub(super) fn start() {
     let repeated = Repeated::default();
     let shown = Arc::clone(&repeated.shown);
     let lines = fmt::layer()
-        // Standard error may be a file on a full disk. Lines that cannot be written are lost,
-        // without further errors.
+        // Such errors would be printed in a way that panics if standard error is a file on a full disk.
         .log_internal_errors(false)
         .with_ansi(io::stderr().is_terminal())
-        .with_writer(io::stderr);
+        .with_writer(Stderr(Priority::Info));
     // Fails if called again, as in tests. The first subscriber stays then.
     let _ = registry().with(levels).with(repeated).with(lines).try_init();
     shown.store(tracing::enabled!(target: "openraft", Level::DEBUG), Ordering::Relaxed);
+}
+
+/// Writes messages with the priority of their level. Each message arrives in one piece.
+struct Stderr(Priority);
+
+impl fmt::MakeWriter<'_> for Stderr {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        Self(self.0)
+    }
+
+    fn make_writer_for(&self, message: &Metadata<'_>) -> Self {
+        Self(match *message.level() {
+            Level::ERROR => Priority::Error,
+            Level::WARN => Priority::Warning,
+            Level::INFO => Priority::Info,
+            _ => Priority::Debug,
+        })
+    }
+}
+
+impl io::Write for Stderr {
+    fn write(&mut self, message: &[u8]) -> io::Result<usize> {
+        journal::write(self.0, &String::from_utf8_lossy(message));
+        Ok(message.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Omits openraft's warnings about each request that a silent peer does not answer, several a

@@ -4,6 +4,7 @@
 pub(crate) mod blocking;
 pub mod contain;
 pub mod files;
+pub mod journal;
 pub mod limits;
 pub mod load;
 pub mod net;

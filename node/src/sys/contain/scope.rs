@@ -16,6 +16,7 @@ use super::{
     journal::Activity,
     watchdog::{self, Thread},
 };
+use crate::sys::journal::{self, Priority};
 
 /// Source folders of the code that keeps the replicated state. After a panic there, that state
 /// cannot be trusted, whoever has called the code.
@@ -145,6 +146,8 @@ pub fn handle_panics() {
         let scope = scope.or_else(|| is_sled.then(|| Scope::of(Task::Cache)));
         let at = panic.location().filter(|at| !is_vital(at.file()));
         let Some((Scope { task, message }, at)) = scope.zip(at) else {
+            // The standard hook knows no priorities, but only it prints a backtrace.
+            journal::write(Priority::Error, &format!("ppswd exits because of a bug: {panic}"));
             print(panic);
             std::process::abort();
         };
