@@ -28,6 +28,7 @@ mod satellite;
 mod senders;
 mod sendmail;
 mod sendmail_peer;
+mod sendmail_runner;
 mod signing;
 mod submitters;
 mod trust;

@@ -67,6 +67,14 @@ pub(super) enum State {
     Held(String),
 }
 
+/// The content of a file.
+pub(super) struct Stored {
+    pub(super) message: Message,
+    pub(super) since: u64,
+    pub(super) state: State,
+    pub(super) deferred: String,
+}
+
 /// A message on disk, which this process has locked.
 #[derive(Debug)]
 pub(super) struct Kept {
@@ -97,14 +105,7 @@ impl Kept {
 
     /// Opens a message. `None`: another process is sending it, or it is gone.
     pub(super) fn open(path: &Path) -> io::Result<Option<Self>> {
-        // Any user may have put it there: do not follow a link, and do not wait for a pipe.
-        let file = File::options().read(true).custom_flags(PLAIN).open(path);
-        let mut file = match file {
-            Ok(file) if file.metadata()?.is_file() => file,
-            Ok(_) => return Ok(None),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error),
-        };
+        let Some(file) = open_plain(path)? else { return Ok(None) };
         if file.try_lock().is_err() {
             return Ok(None);
         }
@@ -114,8 +115,39 @@ impl Kept {
         if !fs::metadata(path).is_ok_and(is_same) {
             return Ok(None);
         }
+        let Stored { message, since, state, deferred } = Stored::read(&file)?;
+        Ok(Some(Self { path: path.to_owned(), message, since, state, deferred, _lock: file }))
+    }
+
+    /// Keeps the message for these recipients only, which were deferred for this reason.
+    pub(super) fn keep_for(mut self, recipients: Vec<String>, why: &str) -> io::Result<()> {
+        if recipients != self.message.recipients {
+            self.message.recipients = recipients;
+            return write(&self.path, &self.message, self.since, &self.state, why).map(drop);
+        }
+        let is_small = self.message.content.len() <= REWRITTEN_BYTES_MAX;
+        if why != self.deferred && (is_small || self.deferred.is_empty()) {
+            // If this fails, the message is still queued, and `mailq` shows the earlier reason.
+            _ = write(&self.path, &self.message, self.since, &self.state, why);
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove(self) -> io::Result<()> {
+        fs::remove_file(&self.path)
+    }
+}
+
+impl Stored {
+    /// Reads a message, even while another process is sending it. That is safe without the lock, because a
+    /// file is only ever replaced as a whole. `None`: it is gone.
+    pub(super) fn look_at(path: &Path) -> io::Result<Option<Self>> {
+        open_plain(path)?.as_ref().map(Self::read).transpose()
+    }
+
+    fn read(file: &File) -> io::Result<Self> {
         let mut text = Vec::new();
-        Read::by_ref(&mut file).take(FILE_BYTES_MAX + 1).read_to_end(&mut text)?;
+        file.take(FILE_BYTES_MAX + 1).read_to_end(&mut text)?;
         if text.len() as u64 > FILE_BYTES_MAX {
             return Err(io::Error::other("the file is too large for a message"));
         }
@@ -136,25 +168,16 @@ impl Kept {
         let notifications = Notifications { notify, ret, envelope_id };
         let message = Message { sender, recipients, notifications, content };
         let state = held.map_or(State::Waiting, State::Held);
-        Ok(Some(Self { path: path.to_owned(), message, since, state, deferred, _lock: file }))
+        Ok(Self { message, since, state, deferred })
     }
+}
 
-    /// Keeps the message for these recipients only, which were deferred for this reason.
-    pub(super) fn keep_for(mut self, recipients: Vec<String>, why: &str) -> io::Result<()> {
-        if recipients != self.message.recipients {
-            self.message.recipients = recipients;
-            return write(&self.path, &self.message, self.since, &self.state, why).map(drop);
-        }
-        let is_small = self.message.content.len() <= REWRITTEN_BYTES_MAX;
-        if why != self.deferred && (is_small || self.deferred.is_empty()) {
-            // If this fails, the message is still queued, and `mailq` shows the earlier reason.
-            _ = write(&self.path, &self.message, self.since, &self.state, why);
-        }
-        Ok(())
-    }
-
-    pub(super) fn remove(self) -> io::Result<()> {
-        fs::remove_file(&self.path)
+/// Opens a regular file. Any user may have put it there, so do not follow a link, and do not wait for a pipe.
+fn open_plain(path: &Path) -> io::Result<Option<File>> {
+    match File::options().read(true).custom_flags(PLAIN).open(path) {
+        Ok(file) => Ok(file.metadata()?.is_file().then_some(file)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
     }
 }
 
@@ -234,6 +257,11 @@ pub(super) fn prepare(dir: &Path) -> io::Result<()> {
     }
     fs::create_dir_all(dir)?;
     fs::set_permissions(dir, fs::Permissions::from_mode(0o1733))
+}
+
+/// Fails if this process cannot change the directory, as in a sandbox that mounts it read-only.
+pub(super) fn require_writable(dir: &Path) -> io::Result<()> {
+    Ok(rustix::fs::access(dir, rustix::fs::Access::WRITE_OK)?)
 }
 
 /// Becomes the queue runner. `None`: one is already running.

@@ -12,8 +12,10 @@ mod kept;
 mod options;
 mod outbox;
 mod report;
+mod runner;
 mod settings;
 mod submit;
+mod troubles;
 mod users;
 
 use std::{
@@ -28,12 +30,14 @@ use ppsw_mail::message::{date::rfc3339, listed_addresses, plain};
 use self::{
     compose::{Author, Message, header_of, named_recipients, read_message},
     dialogue::Dictated,
-    kept::{Kept, State},
+    kept::{State, Stored},
     options::{Options, Task},
     outbox::{Outbox, Remedy, Sent},
+    runner::Runner,
     settings::{Settings, this_user},
     users::Unreadable,
 };
+use crate::sys::journal::{self, Priority};
 
 /// Maximum sizes of a message and of its header. Nodes have limits of their own.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
@@ -65,16 +69,19 @@ pub fn run(name: &str, arguments: Vec<String>) -> u8 {
     match begin(name, arguments).and_then(|program| program.run()) {
         Ok(()) => EX_OK,
         Err((code, text)) => {
-            warn(&text);
+            say(Priority::Error, &text);
             code
         }
     }
 }
 
 fn warn(text: &str) {
+    say(Priority::Warning, text);
+}
+
+fn say(priority: Priority, text: &str) {
     for line in text.lines() {
-        // Fails if standard error is closed.
-        _ = writeln!(io::stderr(), "sendmail: {line}");
+        journal::write(priority, &format!("sendmail: {line}"));
     }
 }
 
@@ -103,8 +110,9 @@ impl Program {
             }
             Task::Flush(None) => Outbox::new(&self.settings).flush().map_err(unread),
             Task::Flush(Some(every)) => {
-                let named = self.options.recipients.iter().map(PathBuf::from).collect();
-                Outbox::new(&self.settings).run(every, named).map_err(unread)
+                let named: Vec<_> = self.options.recipients.iter().map(PathBuf::from).collect();
+                let runner = Runner::new(self.settings.clone(), every);
+                if named.is_empty() { runner.serve() } else { runner.finish(named) }.map_err(unread)
             }
             Task::CheckAliases => {
                 let faults = self.settings.check_aliases();
@@ -187,7 +195,11 @@ impl Program {
 
     /// Tells the caller about refusals. The program fails only if nobody gets the message, or nothing else
     /// tells of them, because a caller that sends it again would cause duplicates.
-    fn conclude(&self, message: &Message, Sent { refused, remedy }: &Sent) -> Result<(), Failure> {
+    fn conclude(
+        &self,
+        message: &Message,
+        Sent { refused, remedy, .. }: &Sent,
+    ) -> Result<(), Failure> {
         if refused.is_empty() {
             return Ok(());
         }
@@ -217,7 +229,18 @@ impl Program {
         };
         let mut text = String::new();
         for path in &all {
-            let Ok(Some(kept)) = Kept::open(path) else { continue };
+            let kept = match Stored::look_at(path) {
+                Ok(Some(kept)) => kept,
+                Ok(None) => continue,
+                Err(error) => {
+                    _ = writeln!(
+                        text,
+                        "{}",
+                        plain(&format!("{} cannot be read: {error}", path.display()))
+                    );
+                    continue;
+                }
+            };
             let Message { sender, recipients, content, .. } = &kept.message;
             let since = rfc3339(UnixMs(kept.since));
             _ = writeln!(text, "{since} {} bytes from <{}>", content.len(), plain(sender));
@@ -231,7 +254,7 @@ impl Program {
                 _ = writeln!(text, "    {}", plain(to));
             }
         }
-        if all.is_empty() {
+        if text.is_empty() {
             text.push_str("no mail waits here\n");
         }
         Ok(text)

@@ -6,12 +6,13 @@
 use std::{
     io,
     os::unix::process::CommandExt as _,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     time::Duration,
 };
 
 use ppsw_base::{Clock as _, Status, SystemClock, UnixMs};
+use ppsw_mail::message::plain;
 
 use super::{
     compose::Message,
@@ -28,11 +29,23 @@ const RETRY: Duration = Duration::from_secs(10);
 /// How long a message waits for a node.
 const LIFETIME_MS: u64 = 5 * 86_400_000;
 
-/// The result of a first attempt.
+/// The result of an attempt.
 pub(super) struct Sent {
     pub(super) refused: Vec<Refusal>,
     /// The way in which the refusals were handled.
     pub(super) remedy: Remedy,
+    /// The reason why recipients still wait, if there are any.
+    pub(super) deferred: Option<String>,
+}
+
+/// The result of a later attempt.
+pub(super) enum Retried {
+    /// The message has left the queue, or another process is sending it.
+    Done,
+    /// It has been waiting since this time, in milliseconds since 1970.
+    Deferred { since: u64, why: String },
+    /// Its file cannot be read or changed, as this text explains. It stays for the next run.
+    Failed(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,7 +86,8 @@ impl<'a> Outbox<'a> {
                     return Err(io::Error::other(why));
                 }
                 let is_told = self.bounce(message, &refused, now, Patience::Long);
-                Ok(Sent { refused, remedy: if is_told { Remedy::Bounced } else { Remedy::None } })
+                let remedy = if is_told { Remedy::Bounced } else { Remedy::None };
+                Ok(Sent { refused, remedy, deferred: None })
             }
         };
         self.retry_later();
@@ -99,8 +113,9 @@ impl<'a> Outbox<'a> {
         if remedy.is_err() {
             waiting.extend(refused.iter().map(|refusal| refusal.address.clone()));
         }
+        let deferred = (!waiting.is_empty()).then(|| why.clone());
         if waiting.is_empty() { kept.remove() } else { kept.keep_for(waiting, &why) }?;
-        Ok(Sent { refused, remedy: remedy? })
+        Ok(Sent { refused, remedy: remedy?, deferred })
     }
 
     /// Tells the sender about refusals. Returns whether a node has the bounce, or it is queued.
@@ -166,54 +181,56 @@ impl<'a> Outbox<'a> {
             Kept::create(&settings.spool, message, SystemClock.now().0, State::Waiting)?;
             held.remove()?;
         }
-        self.attempt_all(&kept::list(&settings.spool)?);
+        for path in kept::list(&settings.spool)? {
+            if let Retried::Failed(text) = self.retry(&path) {
+                super::warn(&text);
+            }
+        }
         self.retry_later();
         Ok(())
     }
 
-    /// Runs the queue at intervals. If messages are named, ends once none of this user's messages is
-    /// left.
-    pub(super) fn run(&mut self, every: Duration, mut named: Vec<PathBuf>) -> io::Result<()> {
-        let dir = &self.settings.spool;
-        if kept::list(dir).is_err() && !named.is_empty() {
-            while !named.is_empty() {
-                self.attempt_all(&named);
-                // An attempt may have queued a bounce.
-                named.append(&mut self.waiting);
-                named.sort();
-                named.dedup();
-                named.retain(|path| files::exists(path));
-                std::thread::sleep(every);
+    /// Tries a waiting message again, and logs the recipients that are refused.
+    pub(super) fn retry(&mut self, path: &Path) -> Retried {
+        let failed = |what: &str, error: io::Error, advice: &str| {
+            Retried::Failed(plain(&format!("{}: {what}: {error}; {advice}", path.display())))
+        };
+        let kept = match Kept::open(path) {
+            Ok(Some(kept)) => kept,
+            Ok(None) => return Retried::Done,
+            Err(error) => {
+                return failed(
+                    "expected a queued message, but cannot read it",
+                    error,
+                    "repair or delete the file",
+                );
             }
-            return Ok(());
+        };
+        let (since, sender) = (kept.since, kept.message.sender.clone());
+        let Sent { refused, remedy, deferred } = match self.attempt(kept, Patience::Long) {
+            Ok(sent) => sent,
+            Err(error) => {
+                let advice =
+                    "it may be sent again, so check the space and the permissions of the spool";
+                return failed("cannot record the result of an attempt", error, advice);
+            }
+        };
+        if let Some(Refusal { address, why }) = refused.first() {
+            let end = match remedy {
+                Remedy::Held(path) => format!("held in {}", path.display()),
+                _ => "returned".to_owned(),
+            };
+            let others = if refused.len() > 1 { " and others" } else { "" };
+            super::warn(&plain(&format!(
+                "a message from <{sender}> to {address}{others} is {end}: {}",
+                why.text
+            )));
         }
-        // A message that arrives while this process ends relies on it: look again without the lock.
-        while named.is_empty() || !kept::list(dir)?.is_empty() {
-            // Two processes do no harm, because each message has a lock. So nobody can keep the service
-            // from its work.
-            let service = kept::serve(dir).ok().flatten();
-            if service.is_none() && !named.is_empty() {
-                return Ok(());
-            }
-            loop {
-                self.attempt_all(&kept::list(dir)?);
-                if !named.is_empty() && kept::list(dir)?.is_empty() {
-                    break;
-                }
-                std::thread::sleep(every);
-            }
-        }
-        Ok(())
+        deferred.map_or(Retried::Done, |why| Retried::Deferred { since, why: plain(&why) })
     }
 
-    fn attempt_all(&mut self, paths: &[PathBuf]) {
-        *self = Self::new(self.settings);
-        for path in paths {
-            // A file that cannot be read or changed stays for the next run, and must not keep the others
-            // waiting.
-            if let Ok(Some(kept)) = Kept::open(path) {
-                _ = self.attempt(kept, Patience::Long);
-            }
-        }
+    /// Returns the files that this process may have left waiting.
+    pub(super) fn into_waiting(self) -> Vec<PathBuf> {
+        self.waiting
     }
 }

@@ -34,6 +34,7 @@ struct File {
     aliases: Option<PathBuf>,
 }
 
+#[derive(Clone, PartialEq, Eq)]
 pub(super) struct Settings {
     /// SMTP listeners of the nodes, the nearest first.
     pub(super) nodes: Vec<String>,
@@ -47,10 +48,14 @@ pub(super) struct Settings {
 }
 
 impl Settings {
+    pub(super) fn path() -> PathBuf {
+        std::env::var_os(CONFIG).map_or_else(|| CONFIG_FILE.into(), PathBuf::from)
+    }
+
     /// # Errors
     /// A text that names the file and its fault.
     pub(super) fn load() -> Result<Self, String> {
-        let path = std::env::var_os(CONFIG).map_or_else(|| CONFIG_FILE.into(), PathBuf::from);
+        let path = Self::path();
         let wrong = |why: String| format!("{}: {why}", path.display());
         let text = read(&path, CONFIG_BYTES_MAX).map_err(|error| wrong(error.to_string()))?;
         let file: File = toml::from_str(&text).map_err(|error| wrong(error.to_string()))?;

@@ -1,0 +1,118 @@
+//! The queue runner of the sendmail program, as a service whose output goes to the journal.
+
+use std::{
+    fs, net::TcpListener, os::unix::fs::MetadataExt as _, path::PathBuf, process::Command,
+    time::Duration,
+};
+
+use ppsw_tests::{
+    cluster::{Cluster, PATIENCE},
+    process::{Guard, program},
+    wait_for,
+};
+
+/// Nothing listens here.
+const NOWHERE: &str = "127.10.9.9:1";
+
+struct Machine {
+    dir: tempfile::TempDir,
+}
+
+impl Machine {
+    fn new(address: &str) -> Self {
+        let machine = Self { dir: tempfile::tempdir().unwrap() };
+        fs::create_dir(machine.path("spool")).unwrap();
+        machine.configure(address, "spool");
+        machine
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn configure(&self, address: &str, spool: &str) {
+        let spool = self.path(spool);
+        self.save(&format!(
+            "address = [{address:?}]\nspool = {spool:?}\ndomain = \"example.org\"\n"
+        ));
+    }
+
+    /// Replaces the settings in one step, so that the runner never sees a part of them.
+    fn save(&self, settings: &str) {
+        fs::write(self.path("new"), settings).unwrap();
+        fs::rename(self.path("new"), self.path("sendmail.toml")).unwrap();
+    }
+
+    /// Puts a message into the spool that has waited for two minutes.
+    fn queue(&self, recipient: &str) {
+        let since = jiff::Timestamp::now().as_millisecond() - 120_000;
+        let envelope = serde_json::json!({"sender": "a@example.org", "recipients": [recipient], "since": since});
+        let text = format!("{envelope}\nSubject: x\r\n\r\nx\r\n");
+        fs::write(self.path(&format!("spool/{since}-1-0.mail")), text).unwrap();
+    }
+
+    fn sendmail(&self, option: &str) -> Command {
+        let mut command = Command::new(program("ppswd"));
+        command.args(["sendmail", option]).env("PPSW_SENDMAIL", self.path("sendmail.toml"));
+        command
+    }
+
+    fn start_runner(&self) -> Guard {
+        let journal = fs::File::create(self.path("journal")).unwrap().metadata().unwrap();
+        let stream = format!("{}:{}", journal.dev(), journal.ino());
+        Guard::spawn(self.sendmail("-q1s").env("JOURNAL_STREAM", stream), &self.path("journal"))
+    }
+
+    /// Returns the number of lines in the journal that have this priority and text.
+    fn logged(&self, priority: &str, text: &str) -> usize {
+        let journal = fs::read_to_string(self.path("journal")).unwrap();
+        journal.lines().filter(|line| line.starts_with(priority) && line.contains(text)).count()
+    }
+
+    fn await_line(&self, priority: &str, text: &str) {
+        wait_for(text, PATIENCE, || (self.logged(priority, text) > 0).then_some(()));
+    }
+}
+
+#[test]
+fn runner_follows_its_settings_and_reports_lasting_failures() {
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
+    let machine = Machine::new(NOWHERE);
+    machine.queue("stranded@example.org");
+    fs::write(machine.path("spool/0-0-0.mail"), "not a message").unwrap();
+    let _runner = machine.start_runner();
+    machine.await_line("<4>", NOWHERE);
+    machine.await_line("<3>", "0-0-0.mail");
+
+    machine.save("address = [\n");
+    machine.await_line("<3>", "keeps its previous settings");
+    std::thread::sleep(Duration::from_secs(3));
+    for (priority, text) in [("<4>", NOWHERE), ("<3>", "0-0-0.mail"), ("<3>", "previous settings")]
+    {
+        assert_eq!(machine.logged(priority, text), 1, "{text}");
+    }
+    assert_eq!(machine.logged("<", ""), machine.logged("", ""), "each line has a priority");
+
+    // The message is sent although it is in the former spool.
+    fs::remove_file(machine.path("spool/0-0-0.mail")).unwrap();
+    machine.configure(&cluster.node(1).smart.to_string(), "moved");
+    let mut maildir = cluster.maildir();
+    wait_for("the message", PATIENCE, || {
+        maildir.messages().any(|m| m.recipients == ["stranded@example.org"]).then_some(())
+    });
+    machine.await_line("<6>", "no mail waits any longer");
+}
+
+#[test]
+fn mailq_lists_a_message_that_is_being_tried() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    silent.set_nonblocking(true).unwrap();
+    let machine = Machine::new(&silent.local_addr().unwrap().to_string());
+    machine.queue("tried@example.org");
+    fs::write(machine.path("spool/0-0-0.mail"), "not a message").unwrap();
+    let _runner = machine.start_runner();
+    let _attempt = wait_for("the runner's connection", PATIENCE, || silent.accept().ok());
+    let listed = String::from_utf8(machine.sendmail("-bp").output().unwrap().stdout).unwrap();
+    assert!(listed.contains("tried@example.org"), "{listed}");
+    assert!(listed.contains("0-0-0.mail cannot be read"), "{listed}");
+}
