@@ -24,6 +24,7 @@ use tokio::{
 use super::{
     Reply,
     machine::Raft,
+    stopping::Stopping,
     types::{Proposal, TypeConfig},
 };
 use crate::limits::{BATCH_BYTES_MAX, BATCH_ENTRIES_MAX, BATCH_HOLD_MAX};
@@ -47,6 +48,7 @@ pub(super) struct Batches {
 
 struct Inner {
     raft: Raft,
+    stopping: Stopping,
     /// Runs the tasks that propose batches and pass on the answers.
     runtime: Handle,
     state: Mutex<State>,
@@ -81,19 +83,22 @@ struct Waiting {
 
 impl Batches {
     /// Must be called on the group's runtime, which then also runs the batches.
-    pub(super) fn new(raft: Raft) -> Self {
+    pub(super) fn new(raft: Raft, stopping: Stopping) -> Self {
         let state = Mutex::default();
-        Self { inner: Arc::new(Inner { raft, runtime: Handle::current(), state }) }
+        Self { inner: Arc::new(Inner { raft, stopping, runtime: Handle::current(), state }) }
     }
 
     /// Proposes an entry and waits until it is applied. `max_delay`: how long it may wait for
     /// others. Dropping the future before the proposal is sent withdraws it.
     pub(super) async fn propose(&self, proposal: Proposal, max_delay: Duration) -> Answer {
         match self.enter(proposal, max_delay) {
-            Entered::Alone(proposal, hold) => self.alone(proposal, hold).await,
+            Entered::Alone(proposal, hold) => {
+                let answer = self.inner.stopping.unless(self.alone(proposal, hold)).await;
+                answer.unwrap_or_else(|| Err(stopped(&Fatal::Stopped)))
+            }
             Entered::Waits(told) => told
                 .await
-                .unwrap_or_else(|_| Err(Failed::Stopped("before it was proposed".to_owned()))),
+                .unwrap_or_else(|_| Err(Failed::Stopped("before it was answered".to_owned()))),
         }
     }
 
@@ -177,7 +182,8 @@ impl Batches {
     /// Sends a batch. The caller must not hold the lock: a runtime that has ended drops the batch
     /// at once, and dropping it takes the lock.
     fn send(&self, batch: Batch) {
-        self.inner.runtime.spawn(follow(self.inner.raft.clone(), batch));
+        let (raft, stopping) = (self.inner.raft.clone(), self.inner.stopping.clone());
+        self.inner.runtime.spawn(async move { stopping.unless(follow(raft, batch)).await });
     }
 
     /// Marks a new batch as under way. Others wait until its turn is dropped.

@@ -29,6 +29,6 @@ pub(super) async fn dispense_with(replica: Option<Group>, index: u64) -> Dispens
     }
     // openraft forgets at a restart that it wanted to purge up to its checkpoint. This fails only
     // if the replica has stopped.
-    let _ = replica.raft().trigger().purge_log(index).await;
+    let _ = replica.stopping().unless(replica.raft().trigger().purge_log(index)).await;
     Dispensable::Replaced
 }

@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc, Mutex, OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant as StdInstant},
 };
@@ -14,7 +14,7 @@ use openraft::{
     Instant, RaftMetrics,
     alias::WatchReceiverOf,
     async_runtime::watch::WatchReceiver,
-    errors::{ClientWriteError, RaftError},
+    errors::{ClientWriteError, Fatal, RaftError},
 };
 use ppsw_base::{Clock, MutexExt as _, NodeId};
 use ppsw_proto::raft::Ballot;
@@ -28,6 +28,7 @@ use super::{
     machine::{Adapter, Raft},
     network::{Factory, Peer},
     space::{self, Neighbours},
+    stopping::Stopping,
     store::Store,
     types::{Proposal, TypeConfig, position, proposal_of},
 };
@@ -61,7 +62,7 @@ struct Inner {
     /// The newest term in which this replica began to hand over. This released the followers from
     /// their promise to elect nobody else.
     handed_over: AtomicU64,
-    stopping: AtomicBool,
+    stopping: Stopping,
     /// The vote of a leader that lacks entries which this replica knows to be committed.
     diverged_from: OnceLock<Ballot>,
     /// When this replica last heard from its leader.
@@ -85,14 +86,15 @@ impl std::fmt::Debug for Group {
 
 impl Group {
     pub(super) fn new(parts: GroupDeps) -> Self {
+        let stopping = Stopping::default();
         let inner = Inner {
             metrics: parts.raft.metrics(),
             commit_time: CommitTime::new(parts.clock.instant()),
-            batches: Batches::new(parts.raft.clone()),
+            batches: Batches::new(parts.raft.clone(), stopping.clone()),
             parts,
             led_term: AtomicU64::new(0),
             handed_over: AtomicU64::new(0),
-            stopping: AtomicBool::new(false),
+            stopping,
             diverged_from: OnceLock::new(),
             heard: Mutex::default(),
             transferring: tokio::sync::Mutex::default(),
@@ -369,7 +371,8 @@ impl Group {
         let mut taken = self.inner.parts.adapter.taken();
         let work = async {
             loop {
-                let triggered = self.raft().trigger().snapshot().await;
+                let triggered = self.stopping().unless(self.raft().trigger().snapshot()).await;
+                let triggered = triggered.unwrap_or(Err(Fatal::Stopped));
                 triggered.map_err(|e| ProposeError::Stopped(e.to_string()))?;
                 // Ask again: openraft ignores a request while it has not yet noted the end of the
                 // previous checkpoint.
@@ -530,7 +533,11 @@ impl Group {
     }
 
     pub(super) fn is_stopping(&self) -> bool {
-        self.inner.stopping.load(Ordering::Acquire)
+        self.inner.stopping.has_begun()
+    }
+
+    pub(super) fn stopping(&self) -> &Stopping {
+        &self.inner.stopping
     }
 
     pub(super) fn set_watcher(&self, watcher: JoinHandle<()>) {
@@ -540,7 +547,7 @@ impl Group {
     /// Stops the replica and keeps its records. When this returns, the machine knows that it does
     /// not lead.
     pub(super) async fn stop(&self) {
-        self.inner.stopping.store(true, Ordering::Release);
+        self.inner.stopping.begin();
         self.store().sources().stop();
         // Fails if the replica has failed. Then there is nothing left to stop.
         let _ = self.raft().shutdown().await;

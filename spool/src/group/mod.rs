@@ -27,6 +27,7 @@ mod promises;
 mod repair;
 mod service;
 mod space;
+mod stopping;
 mod store;
 mod transfer;
 mod types;

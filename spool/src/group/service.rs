@@ -142,8 +142,10 @@ impl raft_server::Raft for Service {
                     }
                 })
                 .take_while(|request| futures::future::ready(request.is_some()))
-                .filter_map(futures::future::ready);
-            let mut results = Box::pin(group.raft().stream_append(Box::pin(entries)));
+                .filter_map(futures::future::ready)
+                .take_until(group.stopping().clone().begun());
+            let results = group.raft().stream_append(Box::pin(entries));
+            let mut results = Box::pin(results.take_until(group.stopping().clone().begun()));
             while let Some(result) = results.next().await {
                 let reply = match result {
                     Ok(result) => Ok(this.complete(leader, reply_to_wire(result))),
@@ -154,7 +156,9 @@ impl raft_server::Raft for Service {
                     return;
                 }
             }
-            if let Err(status) = divergence::require_agreement(&group) {
+            if group.is_stopping() {
+                let _ = replies.send(Err(stops())).await;
+            } else if let Err(status) = divergence::require_agreement(&group) {
                 let _ = replies.send(Err(status)).await;
             } else if full.load(Ordering::Relaxed) {
                 // The leader waits before it tries again.
@@ -174,7 +178,7 @@ impl raft_server::Raft for Service {
         let raft = group.raft();
         let rpc = self.admit(&group, &request).await?;
         let vote = vote_to_wire(&rpc.vote);
-        let answer = raft.append_entries(rpc).await.map_err(unavailable)?;
+        let answer = ask(&group, raft.append_entries(rpc)).await?;
         match &answer {
             Err(AppendError::HigherVote(own)) => {
                 if !self.groups.ends().is_suspect(request.ends.as_ref()) {
@@ -208,8 +212,11 @@ impl raft_server::Raft for Service {
                 "just started: a leader may still count on this replica",
             ));
         }
-        let answer = if request.pre_vote { raft.pre_vote(rpc).await } else { raft.vote(rpc).await };
-        let answer = answer.map_err(unavailable)?;
+        let answer = if request.pre_vote {
+            ask(&group, raft.pre_vote(rpc)).await?
+        } else {
+            ask(&group, raft.vote(rpc)).await?
+        };
         Ok(Response::new(wire::VoteReply {
             vote: Some(vote_to_wire(&answer.vote)),
             granted: answer.vote_granted,
@@ -227,10 +234,8 @@ impl raft_server::Raft for Service {
         let raft = group.raft();
         let from = request.from.as_ref().map(vote_from_wire).ok_or_else(incomplete)?;
         let last = request.last.as_ref().map(log_id_from_wire);
-        let answer = raft
-            .handle_transfer_leader(TransferLeaderRequest::new(from, request.to, last))
-            .await
-            .map_err(unavailable)?;
+        let rpc = TransferLeaderRequest::new(from, request.to, last);
+        let answer = ask(&group, raft.handle_transfer_leader(rpc)).await?;
         let mut reply = wire::TransferReply::default();
         match answer {
             Ok(()) => reply.set_kind(wire::transfer_reply::Kind::Accepted),
@@ -300,8 +305,8 @@ impl raft_server::Raft for Service {
         divergence::check(&group, self.groups.ends(), &history).await?;
         let (meta, snapshot) = types::checkpoint_from_wire(stored)
             .map_err(|e| Status::failed_precondition(e.to_string()))?;
-        let installed = group.raft().install_full_snapshot(vote, Snapshot { meta, snapshot }).await;
-        let vote = installed.map_err(unavailable)?.vote;
+        let installed = group.raft().install_full_snapshot(vote, Snapshot { meta, snapshot });
+        let vote = ask(&group, installed).await?.vote;
         Ok(Response::new(wire::CheckpointReply { vote: Some(vote_to_wire(&vote)) }))
     }
 
@@ -342,13 +347,24 @@ impl raft_server::Raft for Service {
     }
 }
 
+/// Passes a request on to openraft, unless the replica stops.
+async fn ask<T, E: std::fmt::Display>(
+    group: &Group,
+    call: impl Future<Output = Result<T, E>>,
+) -> Result<T, Status> {
+    group.stopping().unless(call).await.ok_or_else(stops)?.map_err(unavailable)
+}
+
+fn stops() -> Status {
+    Status::unavailable("the replica stops")
+}
+
 /// The leader that has asked a candidate to take over, if this replica still follows it.
 ///
 /// The request does not name that leader. But a successor campaigns in the term after the
 /// transfer's, and a term has only one leader.
 async fn predecessor(group: &Group, candidate: &Vote) -> Result<Option<Vote>, Status> {
-    let own = group.raft().with_raft_state(|state| *state.vote_ref()).await;
-    let own = own.map_err(unavailable)?;
+    let own = ask(group, group.raft().with_raft_state(|state| *state.vote_ref())).await?;
     let is_next_term = own.leader_id.term.checked_add(1) == Some(candidate.leader_id.term);
     Ok((own.committed && is_next_term).then_some(own))
 }

@@ -21,6 +21,7 @@ mod disk;
 mod drain;
 mod failures;
 mod fencing;
+mod journal;
 mod membership;
 mod quorum;
 mod recovery;
