@@ -74,6 +74,15 @@ pub(crate) fn describe() {
         Unit::Seconds,
         "Age of the oldest message in the queue, reported by the partition's leader."
     );
+    describe_gauge!(
+        "ppsw_leaderless_messages",
+        "Messages in this node's replica of a partition while it knows no leader that has a majority, otherwise 0."
+    );
+    describe_gauge!(
+        "ppsw_leaderless_oldest_age_seconds",
+        Unit::Seconds,
+        "Age of the oldest message that ppsw_leaderless_messages counts."
+    );
     describe_counter!(
         "ppsw_handover_attempts_in_flight_total",
         "Delivery attempts still in flight when their partition was handed over, each a possible duplicate."

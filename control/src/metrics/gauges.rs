@@ -1,6 +1,6 @@
 //! Gauges about groups: whether they have a leader, how far replicas are behind, and how old the oldest message is. Only
-//! the leader knows the last two. Other nodes report 0, so the maximum over all nodes is the value of the cluster. Also
-//! when certificates expire.
+//! the leader knows the last two. Other nodes report 0, so the maximum over all nodes is the value of the cluster. While
+//! a partition has no leader, its replicas report its queue. Also when certificates expire.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -135,15 +135,22 @@ fn tell_ages(context: &Context) {
     let now = context.now().0;
     for partition in context.spool.partitions() {
         let leads = partition.group().leads();
+        let is_leaderless = !partition.group().is_led();
         let summary = partition.summary();
         for (state, label, count) in [
             (MessageState::Queued, "queued", summary.queued),
             (MessageState::Held, "held", summary.held),
         ] {
-            let since = (leads && count > 0).then(|| oldest(&partition, state)).flatten();
-            let age = since.map_or(0, |since| now.saturating_sub(since));
+            let is_needed = (leads || is_leaderless) && count > 0;
+            let since = is_needed.then(|| oldest(&partition, state)).flatten();
+            let age = since.map_or(0, |since| now.saturating_sub(since)) as f64 / 1000.0;
             gauge!("ppsw_queue_oldest_age_seconds", "state" => label, "partition" => partition.id().to_string())
-                .set(age as f64 / 1000.0);
+                .set(if leads { age } else { 0.0 });
+            // Without these, mail would vanish from the dashboard just when it is stuck.
+            gauge!("ppsw_leaderless_messages", "state" => label, "partition" => partition.id().to_string())
+                .set(if is_leaderless { count as f64 } else { 0.0 });
+            gauge!("ppsw_leaderless_oldest_age_seconds", "state" => label, "partition" => partition.id().to_string())
+                .set(if is_leaderless { age } else { 0.0 });
         }
     }
 }
