@@ -623,12 +623,12 @@ tests:
             exp_annotations:
               summary: "a cannot connect to mail servers that other nodes reach"
               description: "`ppswctl status` has the details, and shows whether other nodes do its work."
-              runbook_url: https://ppswitch.example/docs/runbook.md#ppswnodefault
+              runbook_url: file:///usr/share/doc/ppswitch/runbook.md#ppswnodefault
           - exp_labels: { cause: disk, instance: c, severity: warning }
             exp_annotations:
               summary: "c has a disk that hangs"
               description: "`ppswctl status` has the details, and shows whether other nodes do its work."
-              runbook_url: https://ppswitch.example/docs/runbook.md#ppswnodefault
+              runbook_url: file:///usr/share/doc/ppswitch/runbook.md#ppswnodefault
   - name: "PpswStandingAside: a relapses, b stands aside once, and later c stays aside"
     interval: 1m
     input_series:

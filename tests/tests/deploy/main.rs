@@ -12,6 +12,7 @@
 
 mod anycast;
 mod balancers;
+mod dashboard;
 mod kubernetes;
 mod mailboxes;
 mod microsoft365;

@@ -18,6 +18,9 @@ use serde_json::Value;
 
 use super::{good, root, said, text};
 
+/// Where the links of the alerts expect the manual.
+const MANUAL: &str = "file:///usr/share/doc/ppswitch";
+
 /// Finds names of metrics in a text. Removes the suffixes of histogram series.
 fn metrics_in(text: &str) -> BTreeSet<String> {
     let name = Regex::new(r"\bppsw_[a-z0-9_]+").unwrap();
@@ -81,17 +84,19 @@ fn alerts() -> BTreeMap<String, String> {
     blocks.map(|block| (block.lines().next().unwrap().to_owned(), block.to_owned())).collect()
 }
 
-/// Runs each test of a file with only the alerts that it names. Otherwise, promtool would evaluate
+/// Runs each test of a file with only the recording rule and the alerts that it names. Otherwise, promtool would evaluate
 /// all alerts in every step of every test.
 fn run_rule_tests(file: &str) {
     const SEPARATOR: &str = "\n  - name: ";
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("test.yml");
     let alerts = alerts();
+    let all = text("deploy/prometheus/rules.yml");
+    let (recording, _) = all.split_once("\n      - alert: ").unwrap();
     let content = text(file);
     let (head, tests) = content.split_once(SEPARATOR).unwrap();
     for test in tests.split(SEPARATOR) {
-        let mut rules = "groups:\n  - name: named\n    rules:".to_owned();
+        let mut rules = recording.to_owned();
         for (_, block) in alerts.iter().filter(|(alert, _)| test.contains(*alert)) {
             rules += "\n      - alert: ";
             // The last alert of a group is followed by the head of the next group.
@@ -117,7 +122,7 @@ fn alerts_have_tests_and_runbook_entries() {
         runbook.lines().filter_map(|line| line.strip_prefix("### ")).collect();
     for (alert, block) in &alerts {
         assert!(entries.contains(alert.as_str()), "docs/runbook.md has no entry {alert}");
-        let link = format!("/docs/runbook.md#{}\n", alert.to_lowercase());
+        let link = format!("runbook_url: {MANUAL}/runbook.md#{}\n", alert.to_lowercase());
         assert!(block.contains(&link), "{alert} has no runbook_url with {link}");
         let entry = runbook.split(&format!("### {alert}\n")).nth(1).unwrap();
         let entry = entry.split("\n#").next().unwrap();
@@ -152,6 +157,25 @@ fn ordinary_day_fires_no_alert() {
 }
 
 #[test]
+#[ignore = "needs promtool"]
+fn alerts_do_not_depend_on_the_name_of_the_job() {
+    good("promtool", &["test", "rules", "deploy/prometheus/rules_jobs_test.yml"]);
+}
+
+/// The anchors are compared with the runbook above.
+#[test]
+fn runbook_links_lead_to_the_installed_manual_or_where_the_guide_moves_them() {
+    let installed = format!("pages/manual/**/*\", \"{}/\"", MANUAL.trim_start_matches("file:///"));
+    assert!(text("node/Cargo.toml").contains(&installed), "the package has no {installed}");
+
+    let guide = text("docs/guides/monitoring.md");
+    let script = guide.lines().find_map(|line| line.strip_prefix("sed '")?.split('\'').next());
+    let moved = good("sed", &[script.unwrap(), "deploy/prometheus/rules.yml"]);
+    let link = Regex::new(r"runbook_url: https://\S+/docs/runbook\.md#[a-z]+\n").unwrap();
+    assert_eq!(link.find_iter(&moved).count(), alerts().len());
+}
+
+#[test]
 fn rules_and_dashboard_use_documented_metrics() {
     let documented = documented();
     let known: BTreeSet<String> = documented.keys().cloned().collect();
@@ -164,9 +188,10 @@ fn rules_and_dashboard_use_documented_metrics() {
         for target in panel["targets"].as_array().into_iter().flatten() {
             let query = target["expr"].as_str().unwrap();
             let names = metrics_in(query);
-            let others = ["up{", "ALERTS{"].iter().any(|other| query.contains(other));
+            let others = ["ppsw:node_up", "ALERTS{"].iter().any(|other| query.contains(other));
             assert!(others || !names.is_empty(), "{query}");
             assert!(names.is_subset(&known), "{}: {query}", panel["title"]);
+            assert!(!query.contains("job="), "{query}");
             queries += 1;
         }
     }
