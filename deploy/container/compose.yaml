@@ -1,10 +1,10 @@
-# Three nodes, HAProxy in front and Prometheus beside them, on one machine: to look at, not for mail that matters (one machine
-# is one disk). From this directory:
+# A demonstration on one machine: three nodes with the starter policy, HAProxy, a sink for all mail, and Prometheus. Do not use
+# it for mail that matters, because all copies are on one disk. In this directory, run:
 #
-#   podman-compose up --build      (or docker compose up --build)
+#   docker compose up --build      (or podman-compose up --build)
+#   swaks --server 127.0.0.1:2525 --from you@example.net --to anna@example.edu
 #
-# Mail goes in at 127.0.0.1: port 2525 (mx), 2526 (smart), 2587 (submission). HAProxy's page is at 8404, Prometheus at 9090.
-# The policy is the Cambridge example; to see its mail arrive somewhere, push one whose routes lead to a server of yours.
+# The sink prints the message. docs/guides/containers.md#try-it-with-compose lists all ports.
 name: ppswitch
 
 x-node: &node
@@ -30,10 +30,9 @@ x-node: &node
     start_period: 30s
 
 x-environment: &environment
-  PPSW_CONFIG: /usr/share/doc/ppswitch/examples/cambridge
+  PPSW_CONFIG: /usr/share/doc/ppswitch/examples/starter
   PPSW_PROXY_FROM: 172.30.25.10/32
   PPSW_PEER: 172.30.25.11:2590
-  PPSWD_CONFIG: /var/lib/ppswd/ppswd.toml
   CREDENTIALS: /run/ppswd/admin
 
 services:
@@ -45,6 +44,22 @@ services:
     entrypoint: ["chown", "2525:2525", "/run/ppswd"]
     volumes: ["credentials:/run/ppswd"]
 
+  # Stands in for the DNS, the mail store and the Internet. It borrows the nodes' image, which has Perl.
+  sink:
+    image: ppswitch
+    entrypoint: ["perl", "/usr/local/bin/sink"]
+    restart: on-failure
+    read_only: true
+    cap_drop: [ALL]
+    security_opt: ["no-new-privileges:true"]
+    sysctls:
+      net.ipv4.ip_unprivileged_port_start: 0
+    environment:
+      SINK_ADDRESS: 172.30.25.20
+    volumes: ["./sink:/usr/local/bin/sink:ro,z"]
+    networks:
+      mail: { ipv4_address: 172.30.25.20 }
+
   ppsw-1:
     <<: *node
     environment:
@@ -52,9 +67,10 @@ services:
       PPSW_NAME: ppsw-1.example.org
       PPSW_ADDRESS: 172.30.25.11
       PPSW_FOUND: "yes"
-    volumes: ["data-1:/var/lib/ppswd", "log-1:/var/log/ppswd", "credentials:/run/ppswd"]
+    volumes: ["data-1:/var/lib/ppswd", "credentials:/run/ppswd", "./ppswd.toml:/etc/ppswd/ppswd.toml:ro,z"]
     depends_on:
       permissions: { condition: service_completed_successfully }
+      sink: { condition: service_started }
     networks:
       mail: { ipv4_address: 172.30.25.11 }
 
@@ -64,7 +80,7 @@ services:
       <<: *environment
       PPSW_NAME: ppsw-2.example.org
       PPSW_ADDRESS: 172.30.25.12
-    volumes: ["data-2:/var/lib/ppswd", "log-2:/var/log/ppswd", "credentials:/run/ppswd"]
+    volumes: ["data-2:/var/lib/ppswd", "credentials:/run/ppswd", "./ppswd.toml:/etc/ppswd/ppswd.toml:ro,z"]
     depends_on:
       ppsw-1: { condition: service_healthy }
     networks:
@@ -76,7 +92,7 @@ services:
       <<: *environment
       PPSW_NAME: ppsw-3.example.org
       PPSW_ADDRESS: 172.30.25.13
-    volumes: ["data-3:/var/lib/ppswd", "log-3:/var/log/ppswd", "credentials:/run/ppswd"]
+    volumes: ["data-3:/var/lib/ppswd", "credentials:/run/ppswd", "./ppswd.toml:/etc/ppswd/ppswd.toml:ro,z"]
     depends_on:
       ppsw-1: { condition: service_healthy }
     networks:
@@ -85,7 +101,7 @@ services:
   haproxy:
     image: docker.io/library/haproxy:2.8
     restart: on-failure
-    volumes: ["./haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"]
+    volumes: ["./haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro,z"]
     ports:
       - 127.0.0.1:2525:2525
       - 127.0.0.1:2526:2526
@@ -98,11 +114,12 @@ services:
     image: docker.io/prom/prometheus:v2.53.0
     restart: on-failure
     volumes:
-      - ./prometheus.yml:/etc/prometheus/prometheus.yml:ro
-      - ../prometheus/rules.yml:/etc/prometheus/ppswitch.yml:ro
+      - ./prometheus.yml:/etc/prometheus/prometheus.yml:ro,z
+      - ../prometheus/rules.yml:/etc/prometheus/ppswitch.yml:ro,z
       - prometheus:/prometheus
     ports: ["127.0.0.1:9090:9090"]
-    networks: [mail]
+    networks:
+      mail: { ipv4_address: 172.30.25.30 }
 
 networks:
   mail:
@@ -115,8 +132,5 @@ volumes:
   data-1: {}
   data-2: {}
   data-3: {}
-  log-1: {}
-  log-2: {}
-  log-3: {}
   credentials: {}
   prometheus: {}
