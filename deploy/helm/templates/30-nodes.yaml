@@ -1,0 +1,194 @@
+# The nodes. If all of them started with new addresses, none would find the others. So the pods use the network of their
+# machines, and their local volumes keep them there.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: ppsw
+  namespace: {{ .Release.Namespace }}
+  labels:
+    app.kubernetes.io/name: ppswitch
+{{- /* Kubernetes forbids changes to serviceName, podManagementPolicy, selector and volumeClaimTemplates, even to their labels. */}}
+spec:
+  serviceName: ppsw
+  # Before you lower this, run `ppswctl node remove` for one node after the other. Kubernetes stops all surplus pods at once.
+  replicas: {{ int .Values.replicas }}
+  # No node is ready without a majority. After a stop of all nodes, OrderedReady would wait for ever for the first one.
+  podManagementPolicy: Parallel
+  # Updates still replace one pod at a time. The next one follows when the new node has caught up and leads its partition.
+  updateStrategy:
+    type: RollingUpdate
+  minReadySeconds: 30
+  persistentVolumeClaimRetentionPolicy:
+    whenDeleted: Retain
+    whenScaled: Retain
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: ppswitch
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: ppswitch
+      annotations:
+        prometheus.io/scrape: "true"
+        prometheus.io/port: "2580"
+        prometheus.io/path: /metrics
+        # This changes with the settings, so that an update replaces the pods.
+        checksum/settings: {{ pick .Values "settings" "nodeSettings" "proxyFrom" "logMaxBytes" | toJson | sha256sum | quote }}
+    spec:
+      hostNetwork: true
+      dnsPolicy: ClusterFirstWithHostNet
+      # The nodes do not use the API of Kubernetes.
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      # This covers the drain (DRAIN_TIMEOUT), 30 s for the commands around it, and the stop after SIGTERM.
+      terminationGracePeriodSeconds: {{ add (int .Values.drainSeconds) 60 }}
+      {{- with .Values.image.pullSecrets }}
+      imagePullSecrets:
+        {{- range . }}
+        - name: {{ quote . }}
+        {{- end }}
+      {{- end }}
+      {{- with .Values.nodeSelector }}
+      nodeSelector:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with .Values.tolerations }}
+      tolerations:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+      affinity:
+        podAntiAffinity:
+          # Two pods on one machine would be two replicas on one disk.
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: ppswitch
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 2525
+        runAsGroup: 2525
+        fsGroup: 2525
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: ppswd
+          image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          envFrom:
+            - configMapRef:
+                name: ppsw
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            - name: PPSW_NAME
+              value: $(POD_NAME).{{ .Values.domain }}
+            - name: PPSW_ADDRESS
+              valueFrom:
+                fieldRef:
+                  fieldPath: status.hostIP
+            - name: PPSW_SETTINGS
+              value: /etc/ppswd/settings/$(POD_NAME).toml /etc/ppswd/settings/ppswd.toml
+            # The founder writes the first credentials here.
+            - name: PPSW_CREDENTIALS
+              value: /var/lib/ppswd/credentials
+            - name: PPSW_TOKEN_FILE
+              value: /run/ppswd/token/token
+            # Even an expired token shows that a cluster exists.
+            - name: PPSW_FOUND_UNLESS
+              value: /run/ppswd/token/token
+            # ppswd-drain reads these two. If it finds no credential, it uses the certificate of the node.
+            - name: PPSWD_CONFIG
+              value: /var/lib/ppswd/ppswd.toml
+            - name: CREDENTIALS
+              value: /run/ppswd/admin
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          ports:
+            - { name: smtp, containerPort: 3525 }
+            - { name: submission, containerPort: 3587 }
+            - { name: submissions, containerPort: 3465 }
+            - { name: control, containerPort: 2590 }
+            - { name: http, containerPort: 2580 }
+            - { name: agent, containerPort: 2570 }
+          # A node answers even without a majority, once it has read its log. A new one first waits up to 8 minutes for a token.
+          startupProbe:
+            httpGet: { path: /livez, port: http }
+            periodSeconds: 5
+            failureThreshold: 120
+          # Only a process that does not answer at all is restarted. A restart cures nothing that /readyz reports.
+          livenessProbe:
+            httpGet: { path: /livez, port: http }
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: http }
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 2
+          lifecycle:
+            preStop:
+              exec:
+                # ppswd-entry ends this drain at the next start.
+                command: [/usr/lib/ppswitch/ppswd-drain, stop]
+          resources:
+            {{- toYaml .Values.resources | nindent 12 }}
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/ppswd }
+            - { name: settings, mountPath: /etc/ppswd/settings, readOnly: true }
+            - { name: certificates, mountPath: /etc/ppswd/certs, readOnly: true }
+            - { name: token, mountPath: /run/ppswd/token, readOnly: true }
+            {{- if .Values.adminSecret }}
+            - { name: admin, mountPath: /run/ppswd/admin, readOnly: true }
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+      volumes:
+        - name: settings
+          configMap:
+            name: ppsw-settings
+        # NAME.pem and NAME.key of the personalities.
+        - name: certificates
+          secret:
+            secretName: ppsw-certificates
+            optional: true
+            defaultMode: 0440
+        - name: token
+          secret:
+            secretName: ppsw-token
+            optional: true
+            defaultMode: 0440
+        {{- with .Values.adminSecret }}
+        # Do not create this Secret. It exists only in clusters from 0.4, which need it until their upgrade is complete.
+        - name: admin
+          secret:
+            secretName: {{ . }}
+            optional: true
+            defaultMode: 0440
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+        labels:
+          app.kubernetes.io/name: ppswitch
+      spec:
+        accessModes: [ReadWriteOnce]
+        # Use local volumes. Every `250` would wait for a network disk, and the pod could move to another address.
+        storageClassName: {{ quote .Values.storage.className }}
+        resources:
+          requests:
+            storage: {{ .Values.storage.size }}

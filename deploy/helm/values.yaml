@@ -1,0 +1,64 @@
+# The values of the chart, with their defaults. The guide is docs/guides/containers.md.
+
+image:
+  # There is no public image. Build one, and push it to your registry.
+  repository: ppswitch
+  # Defaults to the version of the chart.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets with the login at the registry.
+  pullSecrets: []
+
+# Number of nodes. Each needs a machine and a volume of its own. Run `ppswctl node remove` before you lower this.
+replicas: 3
+
+# The nodes are called ppsw-0.DOMAIN, ppsw-1.DOMAIN and so on, in SMTP greetings and logs.
+domain: mail.example.org
+
+# Whether ppsw-0 founds a new cluster if its volume is empty and there is no Secret ppsw-token. Turn this off after the first start.
+found: true
+
+# Networks of the load balancers, which connect to ports 3525, 3587 and 3465 of the machines and send a PROXY header.
+proxyFrom: [192.0.2.101/32, 192.0.2.102/32]
+
+# The text of ppswd.toml for all nodes. It may use ${PPSW_NAME} and ${PPSW_ADDRESS}.
+settings: ""
+
+# Settings of single pods, which take precedence. For example: {ppsw-0: 'site = "north"'}
+nodeSettings: {}
+
+# The volume of each node, for its queue and its logs. Kubernetes does not allow changes to these two after the installation.
+storage:
+  className: local
+  size: 50Gi
+
+# Limit for the logs of each node, as in ppswd.toml. The oldest are deleted first. 0 turns rotation off.
+logMaxBytes: 10G
+
+# Time that a stopping node has to hand over its work.
+drainSeconds: 120
+
+# A Secret with an operator's credential, for drains. Only an upgrade from the manifests of 0.4 needs it.
+adminSecret: ""
+
+# There is no limit for the processor, because a throttled node misses elections.
+resources:
+  requests:
+    cpu: "1"
+    memory: 1Gi
+  limits:
+    memory: 4Gi
+
+nodeSelector: {}
+tolerations: []
+
+# Further variables and volumes, such as a Secret for `oidc_secret_file`, in the syntax of Kubernetes.
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# The DNS domain of the Kubernetes cluster.
+clusterDomain: cluster.local
+
+# Whether to include the namespace. This is for `helm template`, because `helm install` needs the namespace beforehand.
+includeNamespace: false
