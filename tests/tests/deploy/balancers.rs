@@ -40,6 +40,7 @@ fn configuration_files_are_valid() {
         "deploy/anycast/ppsw-anycast",
         "deploy/systemd/ppswd-drain",
         "deploy/container/ppswd-entry",
+        "deploy/container/ppswd-settings",
         "deploy/debian/postinst",
         "deploy/debian/prerm",
         "deploy/debian/postrm",

@@ -12,6 +12,7 @@
 
 mod anycast;
 mod balancers;
+mod container_settings;
 mod dashboard;
 mod kubernetes;
 mod mailboxes;
@@ -52,4 +53,11 @@ fn good(program: &str, arguments: &[&str]) -> String {
     let output = run(program, arguments);
     assert!(output.status.success(), "{program} {arguments:?}: {}", said(&output));
     said(&output)
+}
+
+/// Parses all documents in YAML files.
+fn yaml(files: &[&str]) -> Vec<serde_json::Value> {
+    let parse = "import json, sys, yaml\n\
+                 print(json.dumps([o for f in sys.argv[1:] for o in yaml.safe_load_all(open(f))]))";
+    serde_json::from_str(&good("/usr/bin/python3", &[&["-c", parse], files].concat())).unwrap()
 }

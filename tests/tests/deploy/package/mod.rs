@@ -2,6 +2,9 @@
 //! runs as the unit describes and delivers a message, the man pages render, and a purge keeps the
 //! queue. Also tests the container image.
 
+mod buildah;
+mod compose;
+mod engine;
 mod image;
 mod machine;
 mod machines;

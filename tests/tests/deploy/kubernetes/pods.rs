@@ -2,7 +2,9 @@
 //! together, and how a lost pod is replaced.
 
 use std::{
+    fs::Permissions,
     net::Ipv4Addr,
+    os::unix::fs::PermissionsExt,
     path::PathBuf,
     process::{Command, Output},
     time::Duration,
@@ -10,14 +12,14 @@ use std::{
 
 use ppsw_tests::{
     cluster::{PATIENCE, http_get, http_status},
-    process::{Guard, program, signal},
+    process::{GroupGuard, program, signal},
     wait_for,
 };
 use rustix::process::Signal;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use tempfile::TempDir;
 
-use super::{good, root, said, service::with_programs, text};
+use crate::{root, said, service::with_programs, text, yaml};
 
 /// A pod that must not become ready is observed for this long.
 const UNREADY_FOR: Duration = Duration::from_secs(8);
@@ -27,22 +29,34 @@ struct Kubernetes {
     objects: Vec<Value>,
     /// The volumes of the pods, and `secrets`, which all pods share.
     dir: TempDir,
-    pods: Vec<Option<Guard>>,
+    /// As in a container, background processes end with the node.
+    pods: Vec<Option<GroupGuard>>,
 }
 
 impl Kubernetes {
     fn new() -> Self {
-        let parse = "import json, sys, yaml\n\
-                     print(json.dumps([o for f in sys.argv[1:] for o in yaml.safe_load_all(open(f))]))";
-        let files = ["deploy/kubernetes/20-settings.yaml", "deploy/kubernetes/30-nodes.yaml"];
-        let objects = good("/usr/bin/python3", &["-c", parse, files[0], files[1]]);
+        let objects =
+            yaml(&["deploy/kubernetes/20-settings.yaml", "deploy/kubernetes/30-nodes.yaml"]);
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(dir.path().join("secrets/token")).unwrap();
-        Self { objects: serde_json::from_str(&objects).unwrap(), dir, pods: Vec::new() }
+        Self { objects, dir, pods: Vec::new() }
     }
 
     fn object(&self, kind: &str) -> &Value {
         self.objects.iter().find(|object| object["kind"] == kind).unwrap()
+    }
+
+    fn config_map(&self, name: &str) -> &Map<String, Value> {
+        let is_it = |o: &&Value| o["kind"] == "ConfigMap" && o["metadata"]["name"] == name;
+        self.objects.iter().find(is_it).unwrap()["data"].as_object().unwrap()
+    }
+
+    /// Returns the definition of the volume that is mounted at a path.
+    fn mounted(&self, path: &str) -> Option<&Value> {
+        let mounts = self.container()["volumeMounts"].as_array().unwrap();
+        let mount = mounts.iter().find(|mount| mount["mountPath"] == path)?;
+        let volumes = self.spec()["template"]["spec"]["volumes"].as_array().unwrap();
+        volumes.iter().find(|volume| volume["name"] == mount["name"])
     }
 
     fn spec(&self) -> &Value {
@@ -71,23 +85,28 @@ impl Kubernetes {
         let peer = (0..self.pods.len()).find(|pod| self.is_ready(*pod)).unwrap_or(0);
         let secrets = self.dir.path().join("secrets").display().to_string();
         let volume = self.volume(pod).display().to_string();
+        let admin = "/run/ppswd/admin";
         text.replace("$(POD_NAME)", &format!("ppsw-{pod}"))
+            .replace(admin, if self.mounted(admin).is_some() { admin } else { "/nonexistent" })
             .replace("ppsw.mail.svc.cluster.local", &self.address(peer).to_string())
-            .replace("/usr/lib/ppswitch", &root().join("deploy/systemd").display().to_string())
+            .replace("/usr/lib/ppswitch", &self.scripts(pod).display().to_string())
             .replace("/run/ppswd", &secrets)
             .replace("/var/lib/ppswd", &volume)
-            .replace("/var/log/ppswd", &format!("{volume}/log"))
+            .replace("/var/log/ppswd", "/nonexistent")
             .replace("/etc/ppswd", &format!("{volume}/etc"))
+    }
+
+    fn scripts(&self, pod: usize) -> PathBuf {
+        self.dir.path().join(format!("ppsw-{pod}-scripts"))
     }
 
     /// Prepares a script of the image with the environment of a pod.
     fn command(&self, pod: usize, script: &str) -> Command {
-        let name = script.rsplit('/').next().unwrap();
-        let copy = self.dir.path().join(format!("ppsw-{pod}-{name}"));
-        std::fs::write(&copy, self.here(pod, &text(script))).unwrap();
         let mut command = Command::new("sh");
-        with_programs(command.arg(copy));
-        for (name, value) in self.object("ConfigMap")["data"].as_object().unwrap() {
+        with_programs(command.arg(self.scripts(pod).join(script)));
+        // A pod cannot write to `/tmp`.
+        command.env("TMPDIR", "/nonexistent");
+        for (name, value) in self.config_map("ppsw") {
             command.env(name, self.here(pod, value.as_str().unwrap()));
         }
         for variable in self.container()["env"].as_array().unwrap() {
@@ -102,14 +121,30 @@ impl Kubernetes {
         command
     }
 
-    fn start(&mut self, pod: usize) {
-        let config = self.volume(pod).join("etc/config");
-        for dir in [&config, &self.volume(pod).join("etc/certs"), &self.volume(pod).join("log")] {
+    /// Creates the files that a pod gets from its image and from its ConfigMap.
+    fn prepare(&self, pod: usize) {
+        let etc = self.volume(pod).join("etc");
+        for dir in [etc.join("config"), etc.join("certs"), etc.join("settings"), self.scripts(pod)]
+        {
             std::fs::create_dir_all(dir).unwrap();
         }
-        std::fs::copy(root().join("deploy/debian/policy.kdl"), config.join("policy.kdl")).unwrap();
-        let mut command = self.command(pod, "deploy/container/ppswd-entry");
-        let process = Guard::spawn(&mut command, &self.dir.path().join(format!("ppsw-{pod}.log")));
+        std::fs::write(etc.join("config/policy.kdl"), text("deploy/debian/policy.kdl")).unwrap();
+        for script in ["container/ppswd-entry", "container/ppswd-settings", "systemd/ppswd-drain"] {
+            let copy = self.scripts(pod).join(script.rsplit('/').next().unwrap());
+            std::fs::write(&copy, self.here(pod, &text(&format!("deploy/{script}")))).unwrap();
+            std::fs::set_permissions(copy, Permissions::from_mode(0o755)).unwrap();
+        }
+        let settings = &self.mounted("/etc/ppswd/settings").unwrap()["configMap"]["name"];
+        for (name, text) in self.config_map(settings.as_str().unwrap()) {
+            std::fs::write(etc.join("settings").join(name), text.as_str().unwrap()).unwrap();
+        }
+    }
+
+    fn start(&mut self, pod: usize) {
+        self.prepare(pod);
+        let mut command = self.command(pod, "ppswd-entry");
+        let process =
+            GroupGuard::spawn(&mut command, &self.dir.path().join(format!("ppsw-{pod}.log")));
         self.pods.resize_with(self.pods.len().max(pod + 1), || None);
         self.pods[pod] = Some(process);
     }
@@ -133,7 +168,7 @@ impl Kubernetes {
         let hook = &self.container()["lifecycle"]["preStop"]["exec"]["command"];
         assert_eq!(hook, &serde_json::json!(["/usr/lib/ppswitch/ppswd-drain", "stop"]));
         let hooks: Vec<_> = (0..self.pods.len())
-            .map(|pod| self.command(pod, "deploy/systemd/ppswd-drain").arg("stop").spawn().unwrap())
+            .map(|pod| self.command(pod, "ppswd-drain").arg("stop").spawn().unwrap())
             .collect();
         for mut hook in hooks {
             // Only one node can be drained. The other hooks are refused.
@@ -142,9 +177,12 @@ impl Kubernetes {
         for process in self.pods.iter().flatten() {
             signal(process.pid(), Signal::TERM);
         }
-        for pod in &mut self.pods {
-            pod.take().unwrap().stop();
-        }
+        (0..self.pods.len()).for_each(|pod| self.until_ended(pod));
+    }
+
+    fn until_ended(&mut self, pod: usize) {
+        let mut process = self.pods[pod].take().unwrap();
+        wait_for("a pod to end", PATIENCE, || (!process.alive()).then_some(()));
     }
 
     fn probe(&self, pod: usize, name: &str) -> Option<u16> {
@@ -163,11 +201,11 @@ impl Kubernetes {
 
     /// Runs `ppswctl` with the administrator's credentials against the node in a pod.
     fn run_ctl(&self, pod: usize, arguments: &[&str]) -> Output {
-        let secret = self.dir.path().join("secrets/admin");
+        let kept = self.dir.path().join("admin");
         let founded = self.volume(0).join("credentials/admin");
         Command::new(program("ppswctl"))
             .args(["--json", "--address", &format!("{}:2590", self.address(pod)), "--credentials"])
-            .arg(if secret.exists() { secret } else { founded })
+            .arg(if kept.exists() { kept } else { founded })
             .args(arguments)
             .output()
             .unwrap()
@@ -189,10 +227,21 @@ impl Kubernetes {
     }
 }
 
+impl Drop for Kubernetes {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            (0..self.pods.len()).for_each(|pod| println!("--- ppsw-{pod}\n{}", self.log(pod)));
+        }
+    }
+}
+
 #[test]
 #[ignore = "needs python3-yaml"]
 fn pods_form_a_cluster_and_recover_from_a_full_stop() {
     let mut kubernetes = Kubernetes::new();
+    let settings = kubernetes.objects.iter_mut().find(|o| o["metadata"]["name"] == "ppsw-settings");
+    settings.unwrap()["data"] =
+        serde_json::json!({"ppswd.toml": "threads = 2", "ppsw-1.toml": "threads = 3"});
     // Start all pods at once. One creates the cluster, the others wait for a token.
     kubernetes.reconcile();
     wait_for("the first node to lack only a policy", PATIENCE, || {
@@ -204,11 +253,16 @@ fn pods_form_a_cluster_and_recover_from_a_full_stop() {
             kubernetes.log(pod).contains("waits for a token").then_some(())
         });
     }
+    for (pod, line) in [(0, "threads = 2\n"), (1, "threads = 3\n")] {
+        let settings = std::fs::read_to_string(kubernetes.volume(pod).join("ppswd.toml")).unwrap();
+        assert!(settings.contains(line), "{settings}");
+    }
     let token = kubernetes.ctl(0, &["token", "create"])["token"].as_str().unwrap().to_owned();
-    // Create the secrets as the comment in the file describes.
+    // As the guide says, the operator takes the credentials away, and the pods get only a token.
     let secrets = kubernetes.dir.path().join("secrets");
     let founded = kubernetes.volume(0).join("credentials");
-    std::fs::rename(founded.join("admin"), secrets.join("admin")).unwrap();
+    let admin = kubernetes.dir.path().join("admin");
+    std::fs::rename(founded.join("admin"), &admin).unwrap();
     std::fs::remove_dir_all(founded).unwrap();
     std::fs::write(secrets.join("token/token"), token).unwrap();
     let up = |ids: &[u64]| ids.iter().map(|id| (*id, "up".to_owned())).collect::<Vec<_>>();
@@ -236,6 +290,25 @@ fn pods_form_a_cluster_and_recover_from_a_full_stop() {
     (0..3).for_each(|pod| kubernetes.until_ready(pod));
     // This includes the node that was drained by the stop.
     wait_for("all to be up", PATIENCE, || (kubernetes.states(0) == up(&[1, 2, 3])).then_some(()));
+    for path in ["mail-log/mainlog", "tmp"] {
+        assert!(kubernetes.volume(0).join(path).exists(), "{path}");
+    }
+
+    // A pod of release 0.4 drains with the Secret `ppsw-admin`. Its successor must end that drain.
+    std::os::unix::fs::symlink(&admin, secrets.join("admin")).unwrap();
+    wait_for("the last start to end", PATIENCE, || {
+        (!kubernetes.volume(2).join("drained-by-stop").exists()).then_some(())
+    });
+    wait_for("a drain", PATIENCE, || {
+        let mut hook = kubernetes.command(2, "ppswd-drain");
+        hook.arg("stop").env("CREDENTIALS", &admin).status().unwrap().success().then_some(())
+    });
+    signal(kubernetes.pods[2].as_ref().unwrap().pid(), Signal::TERM);
+    kubernetes.until_ended(2);
+    kubernetes.reconcile();
+    kubernetes.until_ready(2);
+    wait_for("all to be up", PATIENCE, || (kubernetes.states(0) == up(&[1, 2, 3])).then_some(()));
+    std::fs::remove_file(secrets.join("admin")).unwrap();
 
     // The first pod loses its volume, and `PPSW_FOUND` is still set. It must join the existing
     // cluster.

@@ -1,0 +1,104 @@
+//! Tests how `deploy/container/ppswd-settings` combines mounted files and variables.
+
+use std::{fs, process::Command};
+
+use toml::{Table, toml};
+
+use super::{root, said, text};
+
+const NODE: &str = "PPSW_NAME=ppsw-1.example.org PPSW_ADDRESS=192.0.2.1";
+
+/// Runs the script with the contents of files and with variables. An error is its message.
+fn settings(files: &[&str], variables: &str) -> Result<Table, String> {
+    let dir = tempfile::tempdir().unwrap();
+    let mut paths = dir.path().join("absent.toml").display().to_string();
+    for (index, content) in files.iter().enumerate() {
+        let path = dir.path().join(format!("{index}.toml"));
+        fs::write(&path, content).unwrap();
+        paths = format!("{paths} {}", path.display());
+    }
+    let mut script = Command::new(root().join("deploy/container/ppswd-settings"));
+    script.envs(variables.split(' ').filter_map(|variable| variable.split_once('=')));
+    let output = script.env("PPSW_SETTINGS", paths).output().unwrap();
+    if !output.status.success() {
+        return Err(said(&output));
+    }
+    Ok(String::from_utf8(output.stdout).unwrap().parse().unwrap())
+}
+
+#[test]
+fn variables_alone_describe_a_node() {
+    let variables = format!("{NODE} PPSW_CONFIG=/policy PPSW_PROXY_FROM=192.0.2.101/32");
+    let expected = toml! {
+        name = "ppsw-1.example.org"
+        data = "/var/lib/ppswd"
+        log = "/var/lib/ppswd/mail-log"
+        log_max_bytes = "4G"
+        config = "/policy"
+        certificates = "/etc/ppswd/certs"
+        control = "192.0.2.1:2590"
+        http = "192.0.2.1:2580"
+        agent = "192.0.2.1:2570"
+        listener = [
+            { service = "smtp", address = "192.0.2.1:3525", proxy_from = ["192.0.2.101/32"] },
+            { service = "submission", address = "192.0.2.1:3587", proxy_from = ["192.0.2.101/32"] },
+            { service = "submissions", address = "192.0.2.1:3465", proxy_from = ["192.0.2.101/32"] },
+        ]
+    };
+    assert_eq!(settings(&[], &variables).unwrap(), expected);
+    let unlimited = settings(&[], &format!("{NODE} PPSW_LOG_MAX_BYTES=0")).unwrap();
+    assert!(!unlimited.contains_key("log_max_bytes") && !unlimited.contains_key("listener"));
+}
+
+#[test]
+fn ipv6_addresses_have_brackets_only_before_a_port() {
+    for address in ["2001:db8::1", "[2001:db8::1]"] {
+        let file = "[[source]]\naddress = \"${PPSW_ADDRESS}\"";
+        let found = settings(&[file], &format!("PPSW_NAME=a PPSW_ADDRESS={address}")).unwrap();
+        assert_eq!(found["control"].as_str(), Some("[2001:db8::1]:2590"));
+        assert_eq!(found["source"][0]["address"].as_str(), Some("2001:db8::1"));
+    }
+}
+
+#[test]
+fn complete_file_needs_no_variables() {
+    let file = text("deploy/debian/ppswd.toml");
+    let mut found = settings(&[&file], "").unwrap();
+    found.remove("log_max_bytes");
+    let mut expected: Table = file.parse().unwrap();
+    expected.remove("log_max_bytes");
+    assert_eq!(found, expected);
+}
+
+#[test]
+fn first_file_with_a_setting_decides_it() {
+    let own = "dns = [\n  '192.0.2.53:53',\n]\n  \"name\"='own'\n[[listener]]\nservice = 'smtp'";
+    let shared = "# ${PPSW_UNSET}\ndns = [\n  '192.0.2.54:53',\n]\nsite = '${PPSW_SITE}'\n\
+                  [[listener]]\nservice = 'submission'\n\
+                  [[table_source]]\ncommand = ['''\n# ${HOME}\n[listener]\n''']\n";
+    let variables = format!("{NODE} PPSW_SITE=north PPSW_PROXY_FROM=192.0.2.101/32");
+    let found = settings(&[own, shared], &variables).unwrap();
+    let expected = toml! {
+        name = "own"
+        site = "north"
+        dns = ["192.0.2.53:53"]
+        control = "192.0.2.1:2590"
+        listener = [{ service = "smtp" }]
+        table_source = [{ command = ["# ${HOME}\n[listener]\n"] }]
+    };
+    for (name, value) in &expected {
+        assert_eq!(&found[name], value, "{name}");
+    }
+}
+
+#[test]
+fn missing_and_wrong_variables_are_named() {
+    for (file, variables, reason) in [
+        ("", "PPSW_NAME=a", "PPSW_ADDRESS is not set"),
+        ("site = '${PPSW_SITE}'", NODE, "PPSW_SITE is not set"),
+        ("", "PPSW_LOG_MAX_BYTES=1GB", "PPSW_LOG_MAX_BYTES must be a size"),
+    ] {
+        let error = settings(&[file], variables).unwrap_err();
+        assert!(error.contains(reason), "{error}");
+    }
+}
