@@ -76,9 +76,13 @@ impl Prometheus {
         assert!(found.is_some(), "{what}: {query} gives {last:?}");
     }
 
-    fn await_panel(&self, title: &str, is_right: impl Fn(&[f64]) -> bool) {
+    fn query_of(&self, title: &str) -> &str {
         let panel = self.panels.iter().find(|panel| panel["title"] == title).expect(title);
-        Self::await_values(title, panel["targets"][0]["expr"].as_str().unwrap(), is_right);
+        panel["targets"][0]["expr"].as_str().unwrap()
+    }
+
+    fn await_panel(&self, title: &str, is_right: impl Fn(&[f64]) -> bool) {
+        Self::await_values(title, self.query_of(title), is_right);
     }
 
     fn await_figures(&self, figures: &[(&str, f64)]) {
@@ -137,12 +141,12 @@ fn dashboard_and_alerts_are_right_while_nodes_are_down() {
     Prometheus::await_alerts("PpswNodeDown", 1);
     Prometheus::await_alerts("PpswMajorityLost", 0);
 
-    // The oldest message is in the partition of node 1, of which node 2 has only a replica.
-    let oldest =
-        Prometheus::ask(r#"max(ppsw_queue_oldest_age_seconds{partition="1"})"#).unwrap()[0];
     cluster.kill(1);
     prometheus.await_figures(&figures(1.0, 0.0, 4.0));
-    prometheus.await_panel("Oldest mail", |age| matches!(age, [age] if *age > oldest));
+    // The oldest message is in the partition of node 1, of which node 2 has only a replica.
+    let older =
+        format!("{} > max(ppsw_queue_oldest_age_seconds)", prometheus.query_of("Oldest mail"));
+    Prometheus::await_values("the oldest mail", &older, |age| age.len() == 1);
     Prometheus::await_alerts("PpswNodeDown", 2);
     Prometheus::await_alerts("PpswMajorityLost", 1);
 
