@@ -1,4 +1,4 @@
-//! Join tokens of the form `ppsw1-FINGERPRINT-SECRET@ADDRESS:PORT`. With the fingerprint, a joining machine can check the
+//! Join tokens of the form `ppsw1-FINGERPRINT-SECRET-ADDRESS:PORT`. With the fingerprint, a joining machine can check the
 //! cluster before it sends the secret. The control group stores only a hash of the secret.
 
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ pub struct Token {
 /// The text is not a valid token.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "expected a token of the form ppsw1-<64 hex digits>-<40 hex digits> as `ppswctl token create` prints it: {0}"
+    "expected a token of the form ppsw1-<64 hex digits>-<40 hex digits>[-ADDRESS:PORT] as `ppswctl token create` prints it: {0}"
 )]
 pub struct TokenError(&'static str);
 
@@ -40,16 +40,13 @@ impl Token {
     /// # Errors
     /// Which part of the text is wrong.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
-        let (text, peer) = match text.trim().split_once('@') {
-            Some((text, peer)) => (text, Some(parse_peer(peer)?)),
-            None => (text.trim(), None),
-        };
-        let mut parts = text.split('-');
-        let (Some("ppsw1"), Some(fingerprint), Some(secret), None) =
-            (parts.next(), parts.next(), parts.next(), parts.next())
+        let mut parts = text.trim().splitn(4, '-');
+        let (Some("ppsw1"), Some(fingerprint), Some(secret)) =
+            (parts.next(), parts.next(), parts.next())
         else {
             return Err(TokenError("it does not have three parts"));
         };
+        let peer = parts.next().map(parse_peer).transpose()?;
         let is_hex = |part: &str| part.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
         if fingerprint.len() != 64 || !is_hex(fingerprint) {
             return Err(TokenError("its second part is not 64 hex digits"));
@@ -70,7 +67,7 @@ impl Token {
     #[must_use]
     pub fn to_line(&self) -> String {
         // An IPv6 address gets no brackets, because shells would expand them.
-        let peer = self.peer.map(|peer| format!("@{}:{}", peer.ip(), peer.port()));
+        let peer = self.peer.map(|peer| format!("-{}:{}", peer.ip(), peer.port()));
         format!("ppsw1-{}-{}{}", self.fingerprint, self.secret, peer.unwrap_or_default())
     }
 }
@@ -79,7 +76,7 @@ fn parse_peer(text: &str) -> Result<SocketAddr, TokenError> {
     let parts = text.rsplit_once(':');
     let peer =
         parts.and_then(|(ip, port)| Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?)));
-    peer.ok_or(TokenError("the part after @ is not an address with a port"))
+    peer.ok_or(TokenError("its fourth part is not an address with a port"))
 }
 
 /// Returns the hash that the control group stores. The secret has 160 random bits, so a fast hash is safe.
@@ -128,7 +125,7 @@ mod tests {
             good.replace("ppsw1", "ppsw2"),
             format!("{good}-"),
             format!("{good}0"),
-            format!("{good}@192.0.2.1"),
+            format!("{good}-192.0.2.1"),
             good.replace('-', "_"),
             good.to_uppercase(),
         ] {

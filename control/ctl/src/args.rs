@@ -32,7 +32,7 @@ pub(crate) use log::LogFilter;
 pub(crate) use postfix::ImportCommand;
 pub(crate) use queue::{Filter, QueueCommand, Selection};
 pub(crate) use rehearsal::{
-    NewPolicy, PolicyCommand, PolicyTest, Replay, Route, Session, SoftBounce, Unpushed,
+    PolicyCommand, PolicyTest, Replay, Route, Session, SoftBounce, Unpushed,
 };
 
 /// Heading of the options that every command has.

@@ -218,7 +218,13 @@ fn write_note(text: fmt::Arguments<'_>) {
 async fn run(args: Args) -> Result<ExitCode, Failure> {
     if let Command::Policy { command } = &args.command {
         return match command {
-            PolicyCommand::New(options) => starter::write(options, args.json),
+            PolicyCommand::New(options) => starter::write(
+                &options.dir,
+                &options.domain,
+                &options.hostname,
+                options.no_examples,
+                args.json,
+            ),
             PolicyCommand::Check { dir } => Ok(policy::check(dir, args.json).await),
             PolicyCommand::Test(options) => offline::test(options, args.json).await,
             PolicyCommand::Replay(options) => replay::replay(options, args.json).await,

@@ -29,6 +29,7 @@ acme_http = "192.0.2.1:80"
 mta_sts_https = "192.0.2.1:443"
 dns = ["192.0.2.53:53"]
 local_smtp = "127.0.0.1:25"
+pipe_users = ["sympa"]
 sts_ca_file = "/etc/ppswd/sts-ca.pem"
 acme_dns_command = ["/usr/local/sbin/acme-dns"]
 https_proxy = "http://proxy.example.org:3128"

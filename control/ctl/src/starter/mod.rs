@@ -1,13 +1,13 @@
 //! `policy new`: writes the starter policy with the names of a site.
 
-use std::{collections::BTreeMap, process::ExitCode};
+use std::{collections::BTreeMap, path::Path, process::ExitCode};
 
 use ppsw_base::units::counted;
 use ppsw_mail::{canonical, smtp::address::is_domain};
 use ppsw_policy::files::TESTS;
 use serde_json::json;
 
-use crate::{Failure, args::NewPolicy, policy::write_directory};
+use crate::{Failure, policy::write_directory};
 
 /// The names that the starter uses.
 const DOMAIN: &str = "example.edu";
@@ -38,9 +38,14 @@ const FILES: [(&str, &str); 8] = [
 const EXAMPLES: [&str; 4] =
     ["domains/example.edu/aliases", "tables/inside", "users/passwd", "users/stores"];
 
-pub(crate) fn write(options: &NewPolicy, as_json: bool) -> Result<ExitCode, Failure> {
-    let NewPolicy { dir, domain, hostname, no_examples } = options;
-    let files = files(domain, hostname, *no_examples);
+pub(crate) fn write(
+    dir: &Path,
+    domain: &str,
+    hostname: &str,
+    no_examples: bool,
+    as_json: bool,
+) -> Result<ExitCode, Failure> {
+    let files = files(domain, hostname, no_examples);
     write_directory(dir, &files)?;
     if as_json {
         say!("{}", json!({ "files": Vec::from_iter(files.keys()) }));

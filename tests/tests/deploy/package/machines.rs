@@ -66,7 +66,7 @@ fn install(machines: &[Machine; 3], package: &Path) {
     second.run(join);
 
     // A token of ppswctl works too. With two addresses, a script has to choose one.
-    let token = first.until("ppswctl token create | grep @");
+    let token = first.until("ppswctl token create | grep :2590");
     let join = recipe("install", "ppswd join --token").replace("TOKEN", token.trim());
     third.run("ip address add 10.1.1.3/8 dev host0");
     third.refuse(&join, "--address");
@@ -163,7 +163,7 @@ fn pipes_run_as_permitted_users(machines: &[Machine; 3]) {
     add_to_policy(first, &recipe("programs", "routers {"), "tickets.example.edu");
     assert!(first.run(CHECK).contains("add that user to `pipe_users`"));
     first.run(&swaks(first, "help@tickets.example.edu", "ticket"));
-    first.until("ppswctl queue list | grep 'may not run as'");
+    first.until("ppswctl --json queue summary | grep 'may not run as'");
     for machine in machines {
         set(machine, recipe("programs", "pipe_users").trim());
     }
@@ -226,7 +226,7 @@ transports {
     add_to_policy(first, blocks, "spy.example.edu slow.example.edu");
     first.run(&swaks(first, "a@spy.example.edu,a@slow.example.edu", "spy"));
     assert_eq!(first.until("grep . /var/spool/spy/pipe"), "ppswd no,no,no,no,no,no\n");
-    first.until("ppswctl --json queue list | grep 'slow transport timed out'");
+    first.until("ppswctl --json queue summary | grep 'slow transport timed out'");
     first.until("! grep -sx sleep /proc/*/comm");
     first.run("ppswctl queue drop --all --reason test --yes");
 
