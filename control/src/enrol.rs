@@ -88,11 +88,12 @@ pub async fn join(
         csr: pki::request(&key)?,
         control: listen.to_string(),
     };
-    let tries = enrol_until_answered(peer, &token.fingerprint, &request);
+    let mut reason = "it has not replied".to_owned();
+    let tries = enrol_until_answered(peer, &token.fingerprint, &request, &mut reason);
     let reply = timeout(limits::JOIN_TIMEOUT, tries).await.unwrap_or_else(|_| {
         Err(PlaneError::Peer(format!(
-            "{peer} has not let this machine join within {:?}: is the cluster without a majority? \
-             Check `ppswctl status`, then run join again",
+            "{peer} has not let this machine join within {:?}: {reason}. Check that address and the firewall, and that \
+             `ppswctl status` shows a majority. Then run join again",
             limits::JOIN_TIMEOUT
         )))
     })?;
@@ -131,15 +132,20 @@ fn refuse_member(data: &Path) -> Result<(), PlaneError> {
     Ok(())
 }
 
+/// Keeps the `reason` of the last failure.
 async fn enrol_until_answered(
     peer: &str,
     fingerprint: &str,
     request: &EnrolRequest,
+    reason: &mut String,
 ) -> Result<EnrolReply, PlaneError> {
     loop {
         match enrol(peer, fingerprint, request).await {
             Err(status) if status.code() == Code::Unavailable => {
-                tracing::info!(peer, reason = status.message(), "join: trying again");
+                if reason != status.message() {
+                    status.message().clone_into(reason);
+                    tracing::info!(peer, reason, "join: trying again");
+                }
                 sleep(RETRY).await;
             }
             Err(status) => return Err(PlaneError::Refused(status.message().to_owned())),

@@ -23,6 +23,7 @@ use rustix::{
         UnshareFlags, set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
     },
 };
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
     config::NodeConfig,
@@ -94,10 +95,13 @@ async fn run(
         hand_over(&streams, node, &account.user)?;
         assume(&account)?;
         let user = matches!(launch.purpose, Purpose::Pipe { .. }).then_some(&account.user);
+        let mut terminate = signal(SignalKind::terminate())?;
         let mut process = launch.command(user).start(streams).await?;
         tokio::select! {
             status = process.wait() => status.map(Some),
             () = connection.closed() => process.kill().await.map(Some),
+            // The node could not learn the result, and would run the program a second time.
+            _ = terminate.recv() => process.kill().await.map(Some),
         }
     };
     attend.await.map_err(|error: io::Error| error.to_string())

@@ -119,7 +119,7 @@ fn rotated(log: &Path) -> io::Result<Vec<Rotated>> {
         let bytes = entry.metadata().ok().filter(fs::Metadata::is_file)?.len();
         (digits.len() <= NUMBER_DIGITS_MAX).then_some(Rotated { number, extension, bytes })
     };
-    let entries = fs::read_dir(log.parent().unwrap_or(Path::new(".")))?;
+    let entries = fs::read_dir(log.parent().unwrap_or_else(|| Path::new(".")))?;
     let mut files: Vec<Rotated> = entries.flatten().filter_map(parse).collect();
     files.sort();
     Ok(files)

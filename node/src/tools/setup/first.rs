@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use ppsw_control::token::Token;
+use ppsw_control::{token::Token, versions::active_files};
 use ppsw_mail::canonical;
 use ppsw_policy::Configuration;
 use serde_json::Value;
@@ -34,7 +34,7 @@ pub(super) async fn set_up(
     hostname: &str,
     args: &MachineArgs,
 ) -> Result<(), Failure> {
-    let settings = Settings::plan(args)?;
+    let settings = Settings::plan(args, None)?;
     let config = &settings.config;
     let is_member = settings.identity()?.is_some();
     check_credentials(is_member)?;
@@ -50,6 +50,9 @@ pub(super) async fn set_up(
     }
     write_ctl_settings(config)?;
     start_service()?;
+    if is_member {
+        check_active_policy(config, &domain, hostname)?;
+    }
     patiently(|| activate_policy(config)).await?;
     patiently(|| create_key(config, &domain)).await?;
     let mut token = Token::parse(&ctl(config, &["token", "create"])?)?;
@@ -61,7 +64,7 @@ pub(super) async fn set_up(
          2. Edit these files in {POLICY}. Until then, nobody may relay or log in, and every recipient is unknown.\n\n\
          \x20  tables/inside: the networks that may relay without a password\n\
          \x20  users/stores, users/passwd: your users, their mail stores and their passwords\n\
-         \x20  domains/{domain}/aliases: postmaster and other aliases\n\n\
+         \x20  domains/{domain}/aliases: postmaster, which is required, and other aliases\n\n\
          ppswctl policy test {POLICY} && ppswctl policy push {POLICY} --reason \"our users\"\n\n\
          3. Publish these DNS records. Once the other machines have joined, `ppswctl dns records {domain}` includes them.\n",
         token.to_line(),
@@ -82,7 +85,8 @@ fn check_credentials(is_member: bool) -> Result<(), String> {
     if is_member && !has_admin && !files::exists(&unfinished(ADMIN)) {
         return Err(format!(
             "this machine is already a node, and has no credential in {ADMIN}. `init` creates a new \
-             cluster: use ppswctl to manage the existing one"
+             cluster. To go on with the existing one, run `systemctl enable --now ppswd`; `ppswd credentials` \
+             creates a credential. To start over, and lose its queue, stop ppswd and empty its data directory"
         ));
     }
     match [ADMIN, VIEWER].into_iter().find(|path| files::exists(Path::new(path))) {
@@ -104,23 +108,48 @@ fn write_policy(domain: &str, hostname: &str) -> Result<String, Failure> {
         // The directory is going to have password hashes.
         DirBuilder::new().mode(0o700).create(&new)?;
         let names = [format!("--domain={domain}"), format!("--hostname={hostname}")];
-        output(ppswctl().args(["policy", "new", "--no-examples"]).args(names).arg(&new))?;
+        if let Err(why) =
+            output(ppswctl().args(["policy", "new", "--no-examples"]).args(names).arg(&new))
+        {
+            files::remove_dir(&new)?;
+            return Err(why.into());
+        }
         fs::rename(new, POLICY)?;
         say(&format!("Wrote the starter policy to {POLICY}."));
     }
     let policy = Configuration::load(Path::new(POLICY))
         .map_err(|_| format!("{POLICY} has errors, which `ppswctl policy check {POLICY}` shows"))?;
-    let found = &policy.options().qualify_domain;
-    let names = policy.submission_names();
-    if *found != canonical(domain) || !names.contains(&*canonical(hostname)) {
-        return Err(format!(
-            "{POLICY} is a policy for {found} and {}, and is not overwritten. Use those names, or \
-             move the directory away to get a new one",
-            Vec::from_iter(names).join(", ")
+    check_names(&policy, domain, hostname).map_err(|names| {
+        format!(
+            "{POLICY} is a policy for {names}, and is not overwritten. Use those names, or move the \
+             directory away to get a new one"
         )
-        .into());
+    })?;
+    Ok(policy.options().qualify_domain.clone())
+}
+
+/// The DNS records come from the active policy, and must be those for the names that were given.
+fn check_active_policy(config: &NodeConfig, domain: &str, hostname: &str) -> Result<(), Failure> {
+    let active =
+        active_files(&config.data)?.and_then(|files| Configuration::from_files(&files).ok());
+    let Some(Err(names)) = active.map(|policy| check_names(&policy, domain, hostname)) else {
+        return Ok(());
+    };
+    Err(format!(
+        "the cluster runs a policy for {names}. To replace it, run `ppswctl policy push {POLICY} \
+         --reason TEXT`, and repeat this command. `ppswctl dkim remove` deletes the key of a mistyped domain"
+    )
+    .into())
+}
+
+/// Fails with the names that the policy has instead.
+fn check_names(policy: &Configuration, domain: &str, hostname: &str) -> Result<(), String> {
+    let found = &policy.options().qualify_domain;
+    let hosts = policy.submission_names();
+    if *found == canonical(domain) && hosts.contains(&*canonical(hostname)) {
+        return Ok(());
     }
-    Ok(found.clone())
+    Err(format!("{found} and {}", Vec::from_iter(hosts).join(", ")))
 }
 
 async fn found(config: &NodeConfig) -> Result<(), Failure> {

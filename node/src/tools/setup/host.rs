@@ -28,12 +28,13 @@ pub(super) fn is_qualified(name: &str) -> bool {
     name.contains('.') && !PLACEHOLDERS.iter().any(|suffix| name.ends_with(suffix))
 }
 
-pub(super) fn address() -> Result<IpAddr, Failure> {
+/// `peer` is a node that has to reach this one.
+pub(super) fn address(peer: Option<IpAddr>) -> Result<IpAddr, Failure> {
     let interfaces = if_addrs::get_if_addrs()?;
-    let found = candidates(interfaces.iter().map(if_addrs::Interface::ip).collect());
+    let found = candidates(interfaces.iter().map(if_addrs::Interface::ip).collect(), peer);
     match found[..] {
         [] => {
-            Err("this machine has no address besides its loopback; set up its network first".into())
+            Err("this machine has no address that other nodes could reach; set up its network, or use --address".into())
         }
         [only] => Ok(only),
         _ => {
@@ -46,14 +47,16 @@ pub(super) fn address() -> Result<IpAddr, Failure> {
     }
 }
 
-/// Returns the addresses that other machines can reach. Many senders have only IPv4, so that comes first.
-fn candidates(mut all: Vec<IpAddr>) -> Vec<IpAddr> {
+/// Returns the addresses that other machines can reach. The family of the peer comes first, or else
+/// IPv4, because many senders have only that.
+fn candidates(mut all: Vec<IpAddr>, peer: Option<IpAddr>) -> Vec<IpAddr> {
     all.retain(|address| match address {
         IpAddr::V4(address) => !address.is_loopback() && !address.is_link_local(),
         IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
     });
-    if all.iter().any(IpAddr::is_ipv4) {
-        all.retain(IpAddr::is_ipv4);
+    let wants_ipv4 = peer.is_none_or(|peer| peer.is_ipv4());
+    if peer.is_some() || all.iter().any(IpAddr::is_ipv4) {
+        all.retain(|address| address.is_ipv4() == wants_ipv4);
     }
     all.sort();
     all.dedup();
@@ -82,12 +85,14 @@ mod tests {
     #[test]
     fn only_reachable_addresses_are_candidates() {
         let of = |all: &str| {
-            let found = candidates(all.split(' ').map(|it| it.parse().unwrap()).collect());
+            let found = candidates(all.split(' ').map(|it| it.parse().unwrap()).collect(), None);
             Vec::from_iter(found.iter().map(IpAddr::to_string)).join(" ")
         };
         assert_eq!(of("127.0.0.1 ::1 fe80::1 169.254.0.7 2001:db8::1 192.0.2.1"), "192.0.2.1");
         assert_eq!(of("127.0.0.1 fe80::1 2001:db8::1"), "2001:db8::1");
         assert_eq!(of("192.0.2.1 10.0.0.1"), "10.0.0.1 192.0.2.1");
+        let [four, six] = ["192.0.2.1", "2001:db8::1"].map(|it| it.parse().unwrap());
+        assert_eq!(candidates(vec![four, six], "2001:db8::4".parse().ok()), [six]);
     }
 
     #[test]

@@ -124,7 +124,8 @@ pub async fn join(args: JoinArgs) -> Result<(), Failure> {
     }
     let token = Token::parse(&args.token)?;
     check_machine()?;
-    let settings = Settings::plan(&args.machine)?;
+    let peer = args.peer.as_ref().map_or(token.peer, |peer| peer.parse().ok());
+    let settings = Settings::plan(&args.machine, peer.map(|peer| peer.ip()))?;
     match settings.identity()? {
         None => enrol(&settings.config).await?,
         Some(identity) => check_cluster(&identity, &token, &settings.config.data)?,
@@ -171,12 +172,16 @@ fn check_machine() -> Result<(), Failure> {
 }
 
 fn start_service() -> Result<(), Failure> {
+    let is_running = output(Command::new("systemctl").args(["is-active", UNIT])).is_ok();
     output(Command::new("systemctl").args(["enable", "--now", UNIT])).map_err(|error| {
         format!(
             "{error}\n`journalctl -u ppswd` has the reason. Correct that, and repeat this command"
         )
     })?;
-    say(&format!("Started {UNIT}, which also starts at boot."));
+    say(&match is_running {
+        true => format!("{UNIT} is already running. If you have changed its settings, restart it."),
+        false => format!("Started {UNIT}, which also starts at boot."),
+    });
     Ok(())
 }
 

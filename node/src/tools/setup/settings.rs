@@ -7,6 +7,7 @@ use std::{
 };
 
 use ppsw_control::identity::{self, Identity};
+use ppsw_mail::canonical;
 
 use super::{MachineArgs, host, say};
 use crate::{
@@ -30,7 +31,7 @@ pub(super) struct Settings {
 impl Settings {
     /// Decides on the settings, and checks that the node can run with them. Writes nothing, so that a
     /// command that has failed can be repeated with other flags.
-    pub(super) fn plan(args: &MachineArgs) -> Result<Self, Failure> {
+    pub(super) fn plan(args: &MachineArgs, peer: Option<IpAddr>) -> Result<Self, Failure> {
         let path = Path::new(PATH);
         let settings = match files::read(path, NODE_CONFIG_BYTES_MAX) {
             Ok(found) if found != config::annotated()?.as_bytes() => {
@@ -43,7 +44,7 @@ impl Settings {
                 return Err(format!("cannot read {PATH}: {error}").into());
             }
             _ => {
-                let text = compose(args)?;
+                let text = compose(args, peer)?;
                 Self { config: NodeConfig::parse(path, text.as_bytes())?, new: Some(text) }
             }
         };
@@ -92,7 +93,7 @@ fn check_flags(args: &MachineArgs, config: &NodeConfig) -> Result<(), String> {
     let MachineArgs { name, address, public_address, data, site } = args;
     let has_public = |wanted| config.sources().0.iter().any(|it| it.public_address == Some(wanted));
     let differences = [
-        ("--name", name.as_ref().is_some_and(|it| it.trim_end_matches('.') != config.name)),
+        ("--name", name.as_ref().is_some_and(|it| canonical(it) != canonical(&config.name))),
         ("--address", address.is_some_and(|it| it != config.control.ip())),
         ("--public-address", public_address.is_some_and(|it| !has_public(it))),
         ("--data", data.as_ref().is_some_and(|it| *it != config.data)),
@@ -106,12 +107,12 @@ fn check_flags(args: &MachineArgs, config: &NodeConfig) -> Result<(), String> {
     }
 }
 
-fn compose(args: &MachineArgs) -> Result<String, Failure> {
+fn compose(args: &MachineArgs, peer: Option<IpAddr>) -> Result<String, Failure> {
     let name = args.name.clone().map_or_else(host::name, Ok)?;
     if !host::is_qualified(&name) {
         return Err(format!("--name: expected a name with its domain, found {name:?}").into());
     }
-    let address = args.address.map_or_else(host::address, Ok)?;
+    let address = args.address.map_or_else(|| host::address(peer), Ok)?;
     if address.is_unspecified() {
         return Err(
             format!("--address: expected one address of this machine, found {address}").into()
@@ -124,7 +125,7 @@ fn compose(args: &MachineArgs) -> Result<String, Failure> {
     if has_web_server {
         say("Port 80 is in use, so certificates need the challenge dns-01 or another ACME client.");
     }
-    Ok(text(args, name.trim_end_matches('.'), address, data, has_web_server))
+    Ok(text(args, &canonical(&name), address, data, has_web_server))
 }
 
 fn text(

@@ -77,11 +77,14 @@ fn install(machines: &[Machine; 3], package: &Path) {
     first.run(&format!(
         "echo '# mine' >> {SETTINGS}; echo {OUTSIDE} >> /etc/ppswd/policy/tables/inside"
     ));
-    let state = "find /etc/ppswd .config -type f -exec sha256sum {} +; ppswctl dkim list; ppswctl tables versions";
+    let state = "find /etc/ppswd .config -type f -exec sha256sum {} + | sort; ppswctl dkim list; ppswctl tables versions";
     let before = first.run(state);
     first.run(&init);
     first.refuse(&format!("{init} --name other.example.edu"), "not overwritten");
     first.refuse(&init.replace("domain example", "domain other"), "not overwritten");
+    first.run("mv /etc/ppswd/policy /root/policy");
+    first.refuse(&init.replace("domain example", "domain other"), "the cluster runs a policy for");
+    first.run("rm -r /etc/ppswd/policy; mv /root/policy /etc/ppswd");
     assert_eq!(first.run(state), before);
     assert!(second.run(&join).contains("already joined as node 2"));
     second.refuse(&init, "already a node");
@@ -302,10 +305,10 @@ fn remove(machines: &[Machine; 3]) {
     assert_eq!(second.run("find /etc/systemd /run/ppswd-runner -mindepth 1 -path '*ppsw*'"), "");
 
     // A node that is merely stopped hands its work over, and reports no error.
-    first.run("journalctl --lines 0 --cursor-file cursor; apt remove -y ppswitch");
-    assert_eq!(
-        first.run("journalctl --quiet --cursor-file cursor --unit ppswd --priority err"),
-        ""
-    );
+    let invocation = first.run("systemctl show --value --property InvocationID ppswd");
+    first.run("apt remove -y ppswitch; journalctl --sync");
+    let journal = format!("journalctl --quiet _SYSTEMD_INVOCATION_ID={}", invocation.trim());
+    assert!(first.run(&journal).contains("safe to stop"), "{}", first.run(&journal));
+    assert_eq!(first.run(&format!("{journal} --priority err")), "");
     first.run("! systemctl is-active ppswd ppswd-runner.socket");
 }
