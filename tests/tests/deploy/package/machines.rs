@@ -299,16 +299,19 @@ fn upgrade(machines: &[Machine; 3], network: &Network) {
 
 fn remove(machines: &[Machine; 3]) {
     let [first, second, _] = machines;
+    // The removal of the package drains the node, and a clean stop reports no error.
+    let invocation = second.run("systemctl show --value --property InvocationID ppswd");
+    second.run("apt remove -y ppswitch; journalctl --sync");
+    let journal = format!("journalctl --quiet _SYSTEMD_INVOCATION_ID={}", invocation.trim());
+    assert!(second.run(&journal).contains("safe to stop"), "{}", second.run(&journal));
+    assert_eq!(second.run(&format!("{journal} --priority err")), "");
+    second.run("! systemctl is-active ppswd ppswd-runner.socket");
+
+    // A node that has left the cluster needs a person, so it is not started again.
+    second.run("apt install -y ./ppswitch_*.deb; systemctl start ppswd");
+    wait_until_up(first);
     first.run("ppswctl node remove 2 --reason test");
     second.until("systemctl is-failed ppswd");
     second.run("apt purge -y ppswitch; test -d /var/lib/ppswd/log");
     assert_eq!(second.run("find /etc/systemd /run/ppswd-runner -mindepth 1 -path '*ppsw*'"), "");
-
-    // A node that is merely stopped hands its work over, and reports no error.
-    let invocation = first.run("systemctl show --value --property InvocationID ppswd");
-    first.run("apt remove -y ppswitch; journalctl --sync");
-    let journal = format!("journalctl --quiet _SYSTEMD_INVOCATION_ID={}", invocation.trim());
-    assert!(first.run(&journal).contains("safe to stop"), "{}", first.run(&journal));
-    assert_eq!(first.run(&format!("{journal} --priority err")), "");
-    first.run("! systemctl is-active ppswd ppswd-runner.socket");
 }
