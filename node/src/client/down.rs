@@ -35,7 +35,7 @@ const HOST_DOWN_FORGOTTEN: Duration = Duration::from_secs(2 * 86_400);
 const PROBES_MAX: usize = 200;
 
 /// A queued message.
-pub(crate) type Waiter = (PartitionId, MessageId);
+pub(crate) type MessageKey = (PartitionId, MessageId);
 
 /// How a host was reached, so that a probe can do the same.
 #[derive(Clone, Debug)]
@@ -52,7 +52,7 @@ pub(crate) struct DownHosts {
     clock: Arc<dyn Clock>,
     hosts: Mutex<HashMap<SocketAddr, Down>>,
     /// The mail of hosts that are back.
-    returned: Mutex<Vec<Waiter>>,
+    returned: Mutex<Vec<MessageKey>>,
 }
 
 #[derive(Debug)]
@@ -69,7 +69,7 @@ struct Down {
     /// Unknown after a restart.
     way: Option<Way>,
     is_probed: bool,
-    waiting: BTreeSet<Waiter>,
+    waiting: BTreeSet<MessageKey>,
 }
 
 impl Down {
@@ -178,20 +178,20 @@ impl DownHosts {
     }
 
     /// Notes that a deferred message should follow when this host is back, if it is down.
-    pub(crate) fn wait_for(&self, address: SocketAddr, message: Waiter) {
+    pub(crate) fn wait_for(&self, address: SocketAddr, message: MessageKey) {
         if let Some(down) = self.hosts.locked().get_mut(&address).filter(|down| !down.is_back) {
             down.waiting.insert(message);
         }
     }
 
     /// Takes the mail of the hosts that are back.
-    pub(crate) fn returned(&self) -> Vec<Waiter> {
+    pub(crate) fn returned(&self) -> Vec<MessageKey> {
         std::mem::take(&mut *self.returned.locked())
     }
 
     /// Returns the hosts that must be probed now, because mail still waits for them. The caller ends each probe with
     /// [`Self::probed`].
-    pub(crate) fn begin_probes(&self, is_queued: impl Fn(Waiter) -> bool) -> Vec<Way> {
+    pub(crate) fn begin_probes(&self, is_queued: impl Fn(MessageKey) -> bool) -> Vec<Way> {
         let now = self.clock.instant();
         let mut hosts = self.hosts.locked();
         let mut running = [0; 2];

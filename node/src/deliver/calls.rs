@@ -11,10 +11,10 @@ use tokio::{sync::mpsc, task::JoinSet, time::sleep};
 
 use super::{
     destinations::Calls,
-    schedule::{Shared, Token},
+    dispatch::Dispatcher,
     standing::{RESUMED_AT_ONCE, make_due},
 };
-use crate::{client::down::Waiter, sys::limits::FENCE_POLL};
+use crate::{client::down::MessageKey, sys::limits::FENCE_POLL};
 
 /// How often the hosts that are down are searched for probes that are due.
 const PROBE_POLL: Duration = Duration::from_millis(500);
@@ -23,24 +23,25 @@ const PROBE_POLL: Duration = Duration::from_millis(500);
 const WAKE_POLLS: u32 = 25;
 
 /// Never returns.
-pub(super) async fn follow(shared: &Arc<Shared>) {
+pub(super) async fn follow(dispatcher: &Arc<Dispatcher>) {
     let (woken, to_wake) = mpsc::unbounded_channel();
-    tokio::join!(follow_calls(shared, woken), wake_all(shared, to_wake), probe(shared));
+    tokio::join!(follow_calls(dispatcher, woken), wake_all(dispatcher, to_wake), probe(dispatcher));
 }
 
-async fn wake_all(shared: &Arc<Shared>, mut to_wake: mpsc::UnboundedReceiver<Waiter>) {
+async fn wake_all(dispatcher: &Arc<Dispatcher>, mut to_wake: mpsc::UnboundedReceiver<MessageKey>) {
     let mut waking = JoinSet::new();
     while let Some(message) = to_wake.recv().await {
         if waking.len() >= RESUMED_AT_ONCE {
             waking.join_next().await;
         }
-        let shared = Arc::clone(shared);
-        waking.spawn(async move { wake(&shared, message).await });
+        let dispatcher = Arc::clone(dispatcher);
+        waking.spawn(async move { wake(&dispatcher, message).await });
     }
 }
 
-async fn follow_calls(shared: &Arc<Shared>, to_wake: mpsc::UnboundedSender<Waiter>) {
-    let (context, mut known) = (shared.context(), None);
+async fn follow_calls(dispatcher: &Arc<Dispatcher>, to_wake: mpsc::UnboundedSender<MessageKey>) {
+    let context = &dispatcher.context;
+    let mut known = None;
     let parts = &context.parts;
     loop {
         let Calls { called, woken } = context.destinations.calls().await;
@@ -51,52 +52,52 @@ async fn follow_calls(shared: &Arc<Shared>, to_wake: mpsc::UnboundedSender<Waite
         let current = (partitions, parts.router.version(), suspending);
         if known.as_ref() != Some(&current) {
             context.destinations.keep_partitions(&current.0);
-            shared.review_waiting();
+            dispatcher.claims.review_all();
             known = Some(current);
         }
         for message in woken.into_iter().chain(context.transmitter.down_hosts().returned()) {
             // The receiver lives as long as this loop.
             let _ = to_wake.send(message);
         }
-        shared.start_called(&led, called).await;
+        dispatcher.start_with_slots(&led, called).await;
     }
 }
 
-fn leader_of(shared: &Shared, (partition, _): Waiter) -> Option<Arc<Replica>> {
-    let mut replicas = shared.context().parts.queues.partitions().into_iter();
+fn leader_of(dispatcher: &Dispatcher, (partition, _): MessageKey) -> Option<Arc<Replica>> {
+    let mut replicas = dispatcher.context.parts.queues.partitions().into_iter();
     replicas.find(|replica| replica.id() == partition && replica.may_deliver())
 }
 
-/// Makes a deferred message due. The token keeps an operator from holding it meanwhile, which this would undo.
-async fn wake(shared: &Arc<Shared>, message @ (partition, id): Waiter) {
-    let Some(replica) = leader_of(shared, message) else { return };
+/// Makes a deferred message due. The claim keeps an operator from holding it meanwhile, which this would undo.
+async fn wake(dispatcher: &Arc<Dispatcher>, message @ (_, id): MessageKey) {
+    let Some(replica) = leader_of(dispatcher, message) else { return };
     for _ in 0..WAKE_POLLS {
-        if let Some(_token) = Token::take_unless_operated(shared, partition, Turn::First, id) {
-            return make_due(&replica, id, shared.context().parts.clock.now()).await;
+        if let Some(_claim) = dispatcher.claims.claim_for_delivery(&replica, id, Turn::First) {
+            return make_due(&replica, id, dispatcher.context.parts.clock.now()).await;
         }
         sleep(FENCE_POLL).await;
     }
-    shared.context().destinations.wake(vec![message]);
+    dispatcher.context.destinations.wake(vec![message]);
 }
 
-async fn probe(shared: &Arc<Shared>) {
+async fn probe(dispatcher: &Arc<Dispatcher>) {
     let mut probes = JoinSet::new();
     loop {
         ticks::pause(PROBE_POLL).await;
         while probes.try_join_next().is_some() {}
-        let hosts = shared.context().transmitter.down_hosts();
-        for way in hosts.begin_probes(|message| is_queued(shared, message)) {
-            let shared = Arc::clone(shared);
-            probes.spawn(async move { shared.context().transmitter.probe(way).await });
+        let hosts = dispatcher.context.transmitter.down_hosts();
+        for way in hosts.begin_probes(|message| is_queued(dispatcher, message)) {
+            let dispatcher = Arc::clone(dispatcher);
+            probes.spawn(async move { dispatcher.context.transmitter.probe(way).await });
         }
-        for check in shared.context().transmitter.begin_checks() {
-            let shared = Arc::clone(shared);
-            probes.spawn(async move { shared.context().transmitter.check(check).await });
+        for check in dispatcher.context.transmitter.begin_checks() {
+            let dispatcher = Arc::clone(dispatcher);
+            probes.spawn(async move { dispatcher.context.transmitter.check(check).await });
         }
     }
 }
 
-fn is_queued(shared: &Shared, message: Waiter) -> bool {
-    let found = leader_of(shared, message).and_then(|replica| replica.get(message.1));
+fn is_queued(dispatcher: &Dispatcher, message: MessageKey) -> bool {
+    let found = leader_of(dispatcher, message).and_then(|replica| replica.get(message.1));
     found.is_some_and(|message| message.state == MessageState::Queued)
 }

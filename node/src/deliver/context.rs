@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeSet, HashSet},
     sync::{
         Arc, Mutex, MutexGuard,
-        atomic::{AtomicBool, AtomicU64},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -116,10 +116,18 @@ pub(super) struct DeliveryContext {
     pub(super) logged: LoggedDeliveries,
     pub(super) outages: Outages,
     /// Counts the changes of routes and suspensions, after which waiting mail is routed again.
-    pub(super) generation: AtomicU64,
+    pub(super) route_generation: AtomicU64,
 }
 
 impl DeliveryContext {
+    pub(super) fn route_generation(&self) -> u64 {
+        self.route_generation.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn advance_route_generation(&self) {
+        self.route_generation.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Whether attempts may begin in a partition. With a wrong clock, they would plan their successors for the wrong time.
     pub(super) fn may_deliver(&self, replica: &Replica) -> bool {
         replica.may_deliver() && (self.parts.may_use_clock)()

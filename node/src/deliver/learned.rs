@@ -11,10 +11,10 @@ impl Persistent for Deliverer {
     }
 
     fn dump(&self, _: &dyn Clock) -> Vec<Record> {
-        self.shared.context().transmitter.down_hosts().dump()
+        self.dispatcher.context.transmitter.down_hosts().dump()
     }
 
     fn load(&self, records: Vec<Record>, _: &dyn Clock) {
-        self.shared.context().transmitter.down_hosts().load(&records);
+        self.dispatcher.context.transmitter.down_hosts().load(&records);
     }
 }

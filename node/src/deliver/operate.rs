@@ -9,12 +9,13 @@ use std::{sync::Arc, time::Duration};
 use ppsw_base::{MessageId, UnixMs};
 use ppsw_control::{Recall, Verb, Wanted};
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{MessageState, QueuedMessage, Replica, Turn};
+use ppsw_spool::queue::{MessageState, QueuedMessage, Replica};
 use tokio::time::{sleep, timeout};
 
 use super::{
+    claim::Claim,
+    deliverer::Deliverer,
     release::release_copy,
-    schedule::{Deliverer, Token},
     verbs::{done, give_up, log_operator, redirect},
 };
 use crate::sys::limits::OPERATE_TIMEOUT;
@@ -39,15 +40,15 @@ impl Deliverer {
     ) -> Result<(), String> {
         // No attempt begins meanwhile, so the mail log names the operator before it shows an attempt.
         let stops = wanted.verb == Verb::Hold || wanted.verb.is_about_recipients();
-        let _operated = self.shared.operate_on(replica.id(), id, stops);
-        let _alone = match wanted.verb {
+        let _lock = self.dispatcher.claims.lock_for_operator((replica.id(), id), stops);
+        let _claim = match wanted.verb {
             _ if wanted.verb.is_about_recipients() => self.alone(replica, id, &wanted.verb).await?,
             Verb::Hold => self.soon_alone(replica, id).await,
             // Verbs that only change a date do not wait for an attempt that is running.
-            _ => Token::take(&self.shared, replica.id(), Turn::First, id),
+            _ => self.dispatcher.claims.claim(replica, id),
         };
         let message = replica.get(id).ok_or("it is no longer in the queue")?;
-        let context = self.shared.context();
+        let context = &self.dispatcher.context;
         let now = context.parts.clock.now();
         let held = message.state == MessageState::Held;
         let lock = context.lock_of(&message.envelope.origin.authenticated).filter(|_| !held);
@@ -78,7 +79,7 @@ impl Deliverer {
             }
             Verb::Release | Verb::ReleaseQuarantined => {
                 done(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?;
-                self.shared.containment().forgive(id);
+                self.dispatcher.containment.forgive(id);
             }
             Verb::ReleaseCopy | Verb::ReleaseCopyTo { .. } => {
                 return release_copy(context, replica, &message, recipients, wanted).await;
@@ -93,7 +94,7 @@ impl Deliverer {
             | Verb::ExpireSilently => {
                 give_up(context, replica, &message, recipients, wanted).await?;
                 if replica.get(id).is_none() {
-                    self.shared.containment().forgive(id);
+                    self.dispatcher.containment.forgive(id);
                 }
                 return Ok(());
             }
@@ -104,25 +105,25 @@ impl Deliverer {
 
     /// Returns when the message will be given up, if that is known.
     pub fn expiry(&self, message: &QueuedMessage) -> Option<UnixMs> {
-        let context = self.shared.context();
+        let context = &self.dispatcher.context;
         let routing = context.parts.router.current();
         context.attempted(message, &*routing).expiry()
     }
 
     /// Returns the hosts that are down and the slowdowns that concern a name, or all if it is empty.
     pub(crate) fn recall(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
-        let mut found = self.shared.context().transmitter.down_hosts().recall(name, recall);
-        found.extend(self.shared.context().transmitter.recall_detours(name, recall));
+        let mut found = self.dispatcher.context.transmitter.down_hosts().recall(name, recall);
+        found.extend(self.dispatcher.context.transmitter.recall_detours(name, recall));
         found.extend(self.destinations().recall(name, recall));
         found
     }
 
     /// Gives an attempt that has sent its final dot a moment to end, so that delivered mail is not reported as held.
-    async fn soon_alone(&self, replica: &Replica, id: MessageId) -> Option<Token> {
+    async fn soon_alone(&self, replica: &Arc<Replica>, id: MessageId) -> Option<Claim> {
         let take = async {
             loop {
-                match Token::take(&self.shared, replica.id(), Turn::First, id) {
-                    Some(token) => return token,
+                match self.dispatcher.claims.claim(replica, id) {
+                    Some(claim) => return claim,
                     None => sleep(ALONE_POLL).await,
                 }
             }
@@ -130,25 +131,25 @@ impl Deliverer {
         timeout(HANG, take).await.ok()
     }
 
-    /// Waits until no attempt for the message runs, and prevents new ones while the token is held.
-    /// There is no token if the verb goes ahead beside an attempt.
+    /// Waits until no attempt for the message runs, and prevents new ones while the claim is held.
+    /// There is no claim if the verb goes ahead beside an attempt.
     async fn alone(
         &self,
         replica: &Arc<Replica>,
         id: MessageId,
         verb: &Verb,
-    ) -> Result<Option<Token>, String> {
+    ) -> Result<Option<Claim>, String> {
         let (clock, suspects) =
-            (&self.shared.context().parts.clock, &self.shared.containment().suspects);
+            (&self.dispatcher.context.parts.clock, &self.dispatcher.containment.suspects);
         let begun = clock.instant();
         let drops = *verb == Verb::Drop;
         let mut hangs = true;
         loop {
-            if let Some(token) = Token::take(&self.shared, replica.id(), Turn::First, id) {
+            if let Some(claim) = self.dispatcher.claims.claim(replica, id) {
                 if !drops {
                     may_be_elsewhere(self, replica, id)?;
                 }
-                return Ok(Some(token));
+                return Ok(Some(claim));
             }
             let waited = clock.instant().saturating_duration_since(begun);
             hangs &= suspects.is_executing(id);
@@ -170,7 +171,7 @@ fn may_be_elsewhere(
     replica: &Arc<Replica>,
     id: MessageId,
 ) -> Result<(), String> {
-    let now = deliverer.shared.context().parts.clock.now();
+    let now = deliverer.dispatcher.context.parts.clock.now();
     match replica.get(id) {
         Some(message) if message.not_before > now => Err(format!(
             "the previous leader may still be delivering it; try again in {} s",

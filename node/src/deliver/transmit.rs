@@ -33,7 +33,7 @@ use crate::{
         connect::{Connector, Exit, is_shared},
         connections::Connections,
         diagnostic::Diagnostic,
-        down::{DownHosts, Waiter, Way},
+        down::{DownHosts, MessageKey, Way},
         envelope::{Mail, Rcpt, RecipientResult, Sent},
         hosts::{Candidate, HostPermits, Tries},
         open::open,
@@ -123,7 +123,7 @@ pub(crate) struct Transmission<'a> {
     /// The mail is for our own domains.
     pub(crate) is_own: bool,
     /// The message, which follows when a host that is down returns.
-    pub(crate) message: Option<Waiter>,
+    pub(crate) message: Option<MessageKey>,
     /// Returns what counts a new connection against the limit of its destination.
     pub(crate) connections: &'a (dyn Fn() -> Option<Connections> + Send + Sync),
     /// Personality through which the message arrived.

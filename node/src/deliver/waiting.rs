@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashSet,
-    sync::{Mutex, atomic::Ordering},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
@@ -32,7 +32,7 @@ const REVIEW: Duration = Duration::from_secs(10 * 60);
 /// Decides how long the transactions of an attempt wait for their turns before the attempt ends without them.
 pub(super) struct Patience<'a> {
     context: &'a DeliveryContext,
-    /// See [`DeliveryContext::generation`].
+    /// See [`DeliveryContext::route_generation`].
     generation: u64,
     begun: Instant,
     /// The transactions that run, and until when the attempt stays if there are none.
@@ -47,13 +47,13 @@ impl<'a> Patience<'a> {
         let begun = context.parts.clock.instant();
         // The other transactions may be about to start.
         let until = if transactions > 1 { begun + FENCE_POLL } else { begun };
-        let generation = context.generation.load(Ordering::Relaxed);
+        let generation = context.route_generation();
         Self { context, generation, begun, state: Mutex::new((0, until)) }
     }
 
     pub(super) fn lasts(&self, is_short: bool) -> bool {
         let (now, (running, until)) = (self.context.parts.clock.instant(), *self.state.locked());
-        self.generation == self.context.generation.load(Ordering::Relaxed)
+        self.generation == self.context.route_generation()
             && (running > 0 || now < until || is_short && now < self.begun + SHORT_WAIT)
     }
 

@@ -1,12 +1,13 @@
 //! The queue index: the deterministic state of a partition, and the effect of each entry on it.
 //!
-//! It does not depend on the time or on who leads. The only exceptions are the takeover grace and
-//! the backlog, which matter only on the leader.
+//! It does not depend on the time or on who leads. The only exceptions are the takeover grace, the
+//! loans and the backlog, which matter only on the leader.
 
 mod apply;
 mod backlog;
 mod holds;
 mod key;
+mod loans;
 mod needed;
 mod pins;
 mod slot;
@@ -25,6 +26,7 @@ use self::{
     backlog::Backlog,
     holds::Holds,
     key::Due,
+    loans::Loans,
     pins::Pins,
     slot::{Head, Slot},
     written::Changed,
@@ -53,13 +55,12 @@ pub(super) struct Index {
     messages: BTreeMap<Key, Slot>,
     /// Uploads: chunks without an `Accept`.
     partials: BTreeMap<MessageId, Partial>,
-    /// Queued messages by turn and due time, except those in `grace`.
+    /// Queued messages by turn and due time, except those in `grace` and `loans`.
     due: BTreeSet<Due>,
     /// Messages that have an attempt without an outcome; the same as the flags in their slots.
     begun: BTreeSet<Key>,
     grace: Grace,
-    /// For each turn, the due time before which scans have passed all messages. Not replicated.
-    scanned: [UnixMs; 2],
+    loans: Loans,
     backlog: Backlog,
     /// Index of the oldest record of every message and upload.
     pins: Pins,
@@ -283,20 +284,18 @@ impl Index {
     }
 
     /// Returns up to `limit` messages of a turn that are due at `now`, earliest first. Begins
-    /// after `after`, or else at the due time `since`.
+    /// after `after`.
     pub(super) fn due(
         &mut self,
         now: UnixMs,
         turn: Turn,
         limit: usize,
-        since: UnixMs,
         after: Option<(UnixMs, MessageId)>,
     ) -> Vec<(UnixMs, MessageId)> {
         if self.grace.until <= now {
             self.end_grace();
         }
         let after = after.and_then(|(due, id)| Some(Due::new(turn, due, Key::of(id)?)));
-        let after = after.or_else(|| Some(Due::last_at(turn, UnixMs(since.0.checked_sub(1)?))));
         let from = after.map_or_else(|| Bound::Included(Due::first_of(turn)), Bound::Excluded);
         let last = Due::last_at(turn, now);
         if after.is_some_and(|after| after >= last) {
@@ -307,17 +306,6 @@ impl Index {
             .take(limit)
             .map(|due| (due.due(), due.key().id()))
             .collect()
-    }
-
-    /// Notes a scan up to `now`. Returns the due time that earlier scans have reached.
-    pub(super) fn begin_scan(&mut self, turn: Turn, now: UnixMs) -> UnixMs {
-        std::mem::replace(&mut self.scanned[turn as usize], now)
-    }
-
-    /// Lets the next scan begin no later than at `due`.
-    pub(super) fn rewind_scan(&mut self, turn: Turn, due: UnixMs) {
-        let scanned = &mut self.scanned[turn as usize];
-        *scanned = due.min(*scanned);
     }
 
     pub(super) fn next_due(&self) -> Option<UnixMs> {
@@ -374,6 +362,11 @@ impl Index {
         self.messages.get(&Key::of(id)?)?.head()
     }
 
+    /// Returns where a message belongs among the due times, unless it is held.
+    fn due_entry(&self, id: MessageId) -> Option<Due> {
+        self.head(id)?.due_entry(Key::of(id)?)
+    }
+
     fn open(&self, id: MessageId) -> Option<(Head, QueuedMessage)> {
         self.messages.get(&Key::of(id)?)?.open(id)
     }
@@ -408,6 +401,7 @@ impl Index {
         self.live -= slot.weight(&head);
         self.leave(key, &head);
         self.holds.leave(key, &head, &slot);
+        self.loans.note_removal(key);
         self.begun.remove(&key);
         self.pins.remove(head.pin);
     }
@@ -436,9 +430,12 @@ impl Index {
     fn enter(&mut self, key: Key, head: &Head) {
         self.held.extend(head.held.then_some(key));
         if let Some(due) = head.due_entry(key) {
-            self.due.insert(due);
             self.backlog.enter(due);
-            self.rewind_scan(head.turn(), due.due());
+            if self.loans.has(key) {
+                self.backlog.note_tried(due);
+            } else {
+                self.due.insert(due);
+            }
         }
     }
 
@@ -460,8 +457,7 @@ impl Index {
 
     /// Adds a message to those that may be in flight and have to wait.
     fn wait(&mut self, id: MessageId) {
-        let due = self.head(id).zip(Key::of(id)).and_then(|(head, key)| head.due_entry(key));
-        if let Some(due) = due.filter(|due| self.due.remove(due)) {
+        if let Some(due) = self.due_entry(id).filter(|due| self.due.remove(due)) {
             self.grace.waiting.insert(due);
             self.backlog.note_tried(due);
         }
@@ -479,6 +475,9 @@ impl Index {
         self.leave(key, old);
         let head = Head::new(&message, old.pin, old.record, tried);
         self.enter(key, &head);
+        if head.due_entry(key) != old.due_entry(key) {
+            self.loans.note_change(key);
+        }
         if let Some(due) = head.due_entry(key).filter(|_| was_tried) {
             self.backlog.note_tried(due);
         }
@@ -505,7 +504,7 @@ impl Index {
 
     /// Due entry of a message that waits for the end of the grace.
     fn waits(&self, id: MessageId) -> Option<Due> {
-        let due = self.head(id)?.due_entry(Key::of(id)?)?;
+        let due = self.due_entry(id)?;
         self.grace.waiting.contains(&due).then_some(due)
     }
 

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use metrics::{Gauge, counter, gauge};
-use ppsw_base::{Clock, MessageId, MutexExt as _, NodeId, PartitionId, UnixMs};
+use ppsw_base::{Clock, MessageId, MutexExt as _, NodeId, PartitionId};
 use tokio::sync::{Notify, watch};
 use tracing::{debug, info, warn};
 
@@ -215,6 +215,7 @@ impl QueueMachine {
     }
 
     fn begin_leading(&self, state: &mut State, term: u64) {
+        state.index.end_loans();
         let planned = state
             .index
             .handover()
@@ -225,7 +226,7 @@ impl QueueMachine {
         } else {
             let now = self.clock.now();
             let due = [Turn::First, Turn::Again]
-                .map(|turn| state.index.due(now, turn, INHERITED_MAX, UnixMs(0), None));
+                .map(|turn| state.index.due(now, turn, INHERITED_MAX, None));
             state.inherited = due.into_iter().flatten().map(|(_, id)| id).collect();
             let waiting = state.index.begin_grace(now.plus(self.takeover_grace));
             counter!("ppsw_possible_duplicates_total").increment(waiting as u64);
@@ -357,6 +358,7 @@ impl Machine for QueueMachine {
                 if state.leading.take().is_some() {
                     info!(partition = self.partition, ?leader, "following");
                 }
+                state.index.end_loans();
                 state.index.end_grace();
                 state.inherited = Vec::new();
             }

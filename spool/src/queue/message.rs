@@ -113,15 +113,6 @@ pub enum Turn {
     Again,
 }
 
-/// The part of the due messages that a scan looks at.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scan {
-    Full,
-    /// May leave out unchanged messages that an earlier scan has passed, and those whose takeover
-    /// grace has ended.
-    Recent,
-}
-
 /// A message in the queue. Immutable: each change creates a new one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueuedMessage {

@@ -45,7 +45,7 @@ pub use index::{Summary, quarantine_key};
 pub use machine::accepted_total;
 pub use message::{
     Attempt, Body, Created, Delivered, Expand, Former, MessageState, Outcome, QueuedMessage,
-    RecipientState, Scan, Turn, Verdict,
+    RecipientState, Turn, Verdict,
 };
 pub use observer::{MessageChange, Observer};
 pub use outcomes::RecordError;

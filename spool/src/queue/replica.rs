@@ -15,7 +15,7 @@ use super::{
     EntryVersion, QueueChange, Summary, entry, index,
     machine::QueueMachine,
     marks::Marks,
-    message::{Expand, QueuedMessage, Scan, Turn},
+    message::{Expand, QueuedMessage, Turn},
     permits::ChunkPermits,
     proposals::Proposals,
     unconfirmed::LastCopy,
@@ -166,44 +166,47 @@ impl Replica {
         limit: usize,
         skip: &dyn Fn(MessageId) -> bool,
     ) -> Vec<Arc<QueuedMessage>> {
-        let ids = self.due_ids(now, turn, Scan::Full, limit, skip);
-        ids.into_iter().filter_map(|id| self.get(id)).collect()
-    }
-
-    /// Like [`Self::due`], without decoding the messages.
-    pub fn due_ids(
-        &self,
-        now: UnixMs,
-        turn: Turn,
-        scan: Scan,
-        limit: usize,
-        skip: &dyn Fn(MessageId) -> bool,
-    ) -> Vec<MessageId> {
-        let mut state = self.machine.lock();
-        let reached = state.index.begin_scan(turn, now);
-        let since = if scan == Scan::Recent { reached } else { UnixMs(0) };
         let mut found = Vec::new();
         let mut after = None;
         loop {
-            let batch = state.index.due(now, turn, limit.saturating_add(1), since, after);
-            // Call `skip` without the lock, because it is the caller's code.
-            drop(state);
-            for &(due, id) in &batch {
+            let batch = self.machine.lock().index.due(now, turn, limit.saturating_add(1), after);
+            for &(_, id) in &batch {
                 if found.len() == limit {
-                    self.machine.lock().index.rewind_scan(turn, due);
                     return found;
                 }
-                // The client got `451`. Deliver the message only if the abort is refused.
                 if !self.has_pending_abort(id) && !skip(id) {
-                    found.push(id);
+                    found.extend(self.get(id));
                 }
             }
             if batch.len() <= limit {
                 return found;
             }
             after = batch.last().copied();
-            state = self.machine.lock();
         }
+    }
+
+    /// Lends up to `limit` messages of a turn that are due at `now`, earliest first. A message is not lent
+    /// again, and is not [due](Self::due), until it is given back or the leader changes.
+    pub fn lend(&self, now: UnixMs, turn: Turn, limit: usize) -> Vec<MessageId> {
+        // Their clients got `451`, so they are delivered only if the abort is refused.
+        let aborting = self.sessions().pending_aborts.clone();
+        self.machine.lock().index.lend(now, turn, limit, &aborting)
+    }
+
+    /// Ends the loan of a message, if there is one.
+    pub fn give_back(&self, id: MessageId) {
+        self.machine.lock().index.give_back(id);
+    }
+
+    /// Notes that the borrower keeps a message, and knows all its changes so far. Returns its turn, if it
+    /// is still in the queue.
+    pub fn renew_loan(&self, id: MessageId) -> Option<Turn> {
+        self.machine.lock().index.renew_loan(id)
+    }
+
+    /// Returns the lent messages that have got another due time, or have left the queue, since the last call.
+    pub fn take_changed_loans(&self) -> Vec<MessageId> {
+        self.machine.lock().index.take_changed_loans()
     }
 
     /// Number of messages that are due, and that nobody has tried yet.

@@ -20,7 +20,7 @@ use super::{
     pools::{Class, Pools, Slot},
     queue::Queue,
 };
-use crate::client::down::Waiter;
+use crate::client::down::MessageKey;
 
 /// Destinations with a queue. Beyond this number, those without a transaction are forgotten, and
 /// those with limits last.
@@ -96,9 +96,9 @@ pub(super) struct Board {
     /// No other node has to agree before this one connects.
     pub(super) is_alone: bool,
     /// Messages that must be attempted now.
-    pub(super) calls: Vec<Waiter>,
+    pub(super) calls: Vec<MessageKey>,
     /// Deferred messages that deserve an attempt before their time.
-    pub(super) woken: Vec<Waiter>,
+    pub(super) woken: Vec<MessageKey>,
     /// When [`Self::round`] is due.
     pub(super) next_round: Instant,
     tickets: BTreeMap<Key, Ticket>,

@@ -15,7 +15,7 @@ use ppsw_mail::{
 };
 
 use super::pattern::{DOMAIN, HOST, Mask, PARTS, Pattern, RECIPIENT, SENDER, bit};
-use crate::client::down::Waiter;
+use crate::client::down::MessageKey;
 
 /// A trouble stops being about one sender, recipient, domain or host when this many have had it.
 const UNRELATED_MIN: usize = 3;
@@ -60,7 +60,7 @@ impl Signature {
 pub(super) struct Witness {
     /// The parts of the mail that the server had seen.
     pub(super) mail: Pattern,
-    pub(super) message: Waiter,
+    pub(super) message: MessageKey,
     pub(super) signature: Signature,
     /// The parts beyond which the trouble cannot extend.
     fixed: Mask,
@@ -81,7 +81,7 @@ impl Witness {
     /// Returns `None` if the reply is known to say nothing about other mail.
     pub(super) fn new(
         mail: &Pattern<&str>,
-        message: Waiter,
+        message: MessageKey,
         reply: &ServerReply,
         at: Instant,
     ) -> Option<Self> {

@@ -34,7 +34,7 @@ use tokio::{
 };
 
 use super::plan::{Address, Delivery};
-use crate::{client::down::Waiter, sys::limits::FENCE_POLL};
+use crate::{client::down::MessageKey, sys::limits::FENCE_POLL};
 use board::{Answer, Board, Wish};
 use pace::Limits;
 use pattern::Pattern;
@@ -79,9 +79,9 @@ pub(super) struct Position {
 #[derive(Debug)]
 pub(super) struct Calls {
     /// Their turn has come.
-    pub(super) called: Vec<Waiter>,
+    pub(super) called: Vec<MessageKey>,
     /// They were deferred, but their destination takes mail again.
-    pub(super) woken: Vec<Waiter>,
+    pub(super) woken: Vec<MessageKey>,
 }
 
 impl<'a> Request<'a> {
@@ -173,7 +173,7 @@ impl DestinationQueues {
     }
 
     /// Has deferred messages tried again now.
-    pub(super) fn wake(&self, messages: Vec<Waiter>) {
+    pub(super) fn wake(&self, messages: Vec<MessageKey>) {
         self.change(|board, _| board.woken.extend(messages));
     }
 

@@ -13,7 +13,7 @@ use super::{
     pattern::{Pattern, RECIPIENT, bit},
     slowdown::Origin,
 };
-use crate::client::down::Waiter;
+use crate::client::down::MessageKey;
 
 /// Slowdowns of one destination. Those for a single recipient can take half of them.
 const TROUBLES_MAX: usize = 200;
@@ -49,7 +49,7 @@ pub(super) struct Trouble {
 
 #[derive(Clone, Copy, Debug)]
 struct Refused {
-    message: Waiter,
+    message: MessageKey,
     signature: Signature,
     at: Instant,
     sleeps: bool,
@@ -105,7 +105,7 @@ impl Trouble {
 
     /// Returns the refused messages that wait for their retry schedule. While the slowdown is tentative, each gets only one
     /// early attempt.
-    pub(super) fn wake(&mut self, now: Instant) -> impl Iterator<Item = Waiter> + use<'_> {
+    pub(super) fn wake(&mut self, now: Instant) -> impl Iterator<Item = MessageKey> + use<'_> {
         let is_tentative = self.is_tentative(now);
         let refused = self.refused.iter_mut().filter(move |it| !(is_tentative && it.is_bystander));
         refused.filter_map(|it| std::mem::take(&mut it.sleeps).then_some(it.message))
@@ -183,9 +183,9 @@ impl Troubles {
     /// that deserve another attempt to `woken`.
     pub(super) fn success(
         &mut self,
-        (mail, message): (&Pattern<&str>, Waiter),
+        (mail, message): (&Pattern<&str>, MessageKey),
         (begun, now): (Instant, Instant),
-        woken: &mut Vec<Waiter>,
+        woken: &mut Vec<MessageKey>,
     ) {
         self.evidence.success(mail, now);
         for trouble in self.list.iter_mut().filter(|it| it.pattern.matches(mail)) {

@@ -65,8 +65,7 @@ impl Index {
 
     /// Takes a message out of the backlog, because an attempt has begun.
     pub(in crate::queue) fn note_tried(&mut self, id: MessageId) {
-        let due = self.head(id).zip(Key::of(id)).and_then(|(head, key)| head.due_entry(key));
-        if let Some(due) = due {
+        if let Some(due) = self.due_entry(id) {
             self.backlog.note_tried(due);
         }
     }

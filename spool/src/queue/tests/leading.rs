@@ -250,19 +250,34 @@ async fn due_leaves_out_skipped_messages() {
 }
 
 #[tokio::test]
-async fn recent_scan_returns_what_earlier_scans_have_not_reached() {
-    use crate::queue::Scan::{Full, Recent};
+async fn message_is_lent_once_until_it_is_given_back() {
     let world = world();
     world.fake.elect();
-    let scan =
-        |scan, now, limit| world.replica.due_ids(UnixMs(now), Turn::First, scan, limit, &|_| false);
+    let lend = |now, limit| world.replica.lend(UnixMs(now), Turn::First, limit);
     let old: Vec<_> = (0..5).map(|n| accept(&world, n, 1_000 + n)).collect();
     let future = accept(&world, 5, 3_000);
-    assert_eq!(scan(Full, 2_000, 3), old[..3]);
-    assert_eq!(scan(Recent, 2_000, 10), old[3..], "it goes on where the limit was reached");
-    assert_eq!(scan(Recent, 2_000, 10), []);
-    let slow_upload = accept(&world, 6, 1_500);
-    assert_eq!(scan(Recent, 2_000, 10), [slow_upload]);
-    assert_eq!(scan(Recent, 4_000, 10), [future]);
-    assert_eq!(scan(Full, 4_000, 10).len(), 7);
+    assert_eq!(lend(2_000, 3), old[..3]);
+    assert_eq!(lend(2_000, 10), old[3..]);
+    assert_eq!(lend(2_000, 10), []);
+    let slow_upload = accept(&world, 6, 1_000);
+    assert_eq!(lend(2_000, 10), [slow_upload]);
+    assert_eq!(lend(4_000, 10), [future]);
+    assert_eq!(world.replica.backlog(), 0);
+
+    // A change is reported, but does not end the loan.
+    world.fake.append(entry::hold(old[0]));
+    world.fake.append(entry::release(old[0], Some(UnixMs(1_500))));
+    world.fake.append(entry::hold(old[1]));
+    world.fake.append(entry::abort(old[2], false));
+    assert_eq!(world.replica.take_changed_loans(), old[..3]);
+    assert_eq!(world.replica.take_changed_loans(), []);
+    assert_eq!(lend(4_000, 10), []);
+    for id in &old[..3] {
+        world.replica.give_back(*id);
+    }
+    assert_eq!(lend(4_000, 10), [old[0]]);
+
+    // The next term begins without loans.
+    world.fake.elect();
+    assert_eq!(lend(4_000, 10).len(), 5);
 }

@@ -1,0 +1,183 @@
+//! Starts and stops delivery, and answers the rest of the node.
+
+use std::{
+    pin::Pin,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
+use ppsw_base::{MessageId, PartitionId};
+use ppsw_spool::queue::Replica;
+use tokio::sync::watch;
+
+use super::{
+    calls,
+    context::{DeliveryContext, DeliveryDeps, LoggedDeliveries},
+    destinations::DestinationQueues,
+    dispatch::Dispatcher,
+    grace::Outages,
+    standing,
+    transmit::Transmitter,
+};
+use crate::sys::contain::Suspects;
+
+/// Delivers the messages of the partitions that this node leads. Clones share it.
+#[derive(Clone)]
+pub struct Deliverer {
+    pub(super) dispatcher: Arc<Dispatcher>,
+    /// True when nothing runs any more.
+    has_ended: watch::Sender<bool>,
+}
+
+impl Deliverer {
+    /// Starts to deliver; [`Self::finish`] ends it.
+    #[must_use]
+    pub fn start(parts: DeliveryDeps, suspects: Suspects) -> Self {
+        let deliverer = Self::new(parts, suspects);
+        let running = deliverer.clone();
+        tokio::spawn(async move { running.run_all().await });
+        deliverer
+    }
+
+    /// Does all work of the deliverer until [`Self::stop`]. Call it once.
+    pub(super) async fn run_all(&self) {
+        tokio::select! {
+            () = self.dispatcher.run() => {}
+            () = calls::follow(&self.dispatcher) => {}
+            () = standing::follow_suspensions(&self.dispatcher.context) => {}
+        }
+        self.has_ended.send_replace(true);
+    }
+
+    /// Creates a deliverer that does nothing until it runs.
+    #[must_use]
+    pub fn new(parts: DeliveryDeps, suspects: Suspects) -> Self {
+        let transmitter = Transmitter::new(
+            Arc::clone(&parts.connector),
+            Arc::clone(&parts.clock),
+            parts.name.clone(),
+            parts.sources.clone(),
+        )
+        .counted(parts.tls_sessions.clone())
+        .with_tokens(parts.tokens.clone())
+        .avoiding(parts.loops.greeting_tag())
+        .watched(parts.tracer.clone());
+        describe_metrics();
+        let context = DeliveryContext {
+            outages: Outages::new(parts.clock.now()),
+            destinations: Arc::new(DestinationQueues::new(Arc::clone(&parts.clock))),
+            parts,
+            transmitter,
+            suspended_by: Mutex::default(),
+            locked: Mutex::default(),
+            stopped: AtomicBool::new(false),
+            logged: LoggedDeliveries::default(),
+            route_generation: AtomicU64::new(0),
+        };
+        Self {
+            dispatcher: Dispatcher::new(context, suspects),
+            has_ended: watch::Sender::new(false),
+        }
+    }
+
+    /// Takes no more messages, and gives up transactions that have not reached their final dot.
+    pub fn stop(&self) {
+        self.dispatcher.context.stopped.store(true, Ordering::Release);
+        self.dispatcher.claims.wakeup.notify_one();
+    }
+
+    /// Stops, and waits up to `max_wait` until everything that was sent is recorded. Returns false
+    /// if something is left.
+    pub async fn finish(&self, max_wait: Duration) -> bool {
+        self.stop();
+        let mut ended = self.has_ended.subscribe();
+        // The sender lives in `self`, so the wait ends by the value alone.
+        tokio::time::timeout(max_wait, ended.wait_for(|ended| *ended)).await.is_ok()
+    }
+
+    /// Checks a held message, contained like an attempt. Returns `None` if the check has panicked,
+    /// or the message is a suspect whose turn has not come.
+    pub(crate) async fn contain<F: Future>(
+        &self,
+        replica: &Arc<Replica>,
+        id: MessageId,
+        check: Pin<&mut F>,
+    ) -> Option<F::Output> {
+        self.dispatcher.containment.recheck(&self.dispatcher.context, replica, id, check).await
+    }
+
+    /// Describes the hosts that this node reaches only through others.
+    pub(crate) fn faults(&self) -> Vec<ppsw_proto::control::NodeFault> {
+        self.dispatcher.context.transmitter.faults()
+    }
+
+    pub(crate) fn detours(&self) -> Vec<ppsw_proto::control::Detour> {
+        self.dispatcher.context.transmitter.detours()
+    }
+
+    pub(crate) fn destinations(&self) -> &Arc<DestinationQueues> {
+        &self.dispatcher.context.destinations
+    }
+
+    /// Number of a partition's attempts that have begun and are not recorded yet. A drain waits
+    /// until there are none.
+    #[must_use]
+    pub fn attempts_in_flight(&self, partition: PartitionId) -> usize {
+        self.dispatcher.claims.scheduler().running_in(partition)
+    }
+}
+
+impl std::fmt::Debug for Deliverer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Deliverer").finish_non_exhaustive()
+    }
+}
+
+fn describe_metrics() {
+    describe_counter!(
+        "ppsw_delivery_attempts_total",
+        "Delivery attempts, counted for each address."
+    );
+    describe_histogram!(
+        "ppsw_delivery_seconds",
+        Unit::Seconds,
+        "Time from the first connection for an address to its final answer."
+    );
+    describe_counter!(
+        "ppsw_delivery_throttled_total",
+        "Transactions that a destination refused with a request to slow down."
+    );
+    describe_gauge!("ppsw_deliveries_in_flight", "Delivery transactions in progress.");
+    describe_counter!(
+        "ppsw_delivery_connections_total",
+        "Connections opened to other mail servers, for deliveries and callouts."
+    );
+    describe_counter!(
+        "ppsw_owner_changed_deferrals_total",
+        "Deferrals of mail whose address has passed to another person since it was accepted."
+    );
+    describe_counter!(
+        "ppsw_bounces_total",
+        "Bounces, delay warnings and success reports that this node generated."
+    );
+    describe_counter!(
+        "ppsw_outcomes_forwarded_total",
+        "Delivery results that another node recorded because it had become the leader of the partition."
+    );
+    describe_counter!(
+        "ppsw_operated_messages_total",
+        "Queued messages that an operator or a standing rule changed."
+    );
+    describe_counter!(
+        "ppsw_crash_holds_total",
+        "Messages that this node held because the work on them crashed again and again."
+    );
+    describe_counter!(
+        "ppsw_outcomes_lost_total",
+        "Delivery results that no node could record, so that the message may be delivered twice."
+    );
+}

@@ -1,0 +1,88 @@
+//! Lends due messages to the deliverer. A lent message leaves the due times until it is given back, so
+//! the deliverer gets it only once, however long it keeps it waiting.
+
+use std::collections::BTreeSet;
+
+use ppsw_base::{MessageId, UnixMs};
+
+use super::{Index, key::Key};
+use crate::queue::message::Turn;
+
+/// The messages that the deliverer has. Not replicated: a new leader has lent nothing.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Loans {
+    lent: BTreeSet<Key>,
+    /// Messages that have got another due time, or have left the queue, while they were lent.
+    changed: BTreeSet<Key>,
+}
+
+impl Loans {
+    pub(super) fn has(&self, key: Key) -> bool {
+        self.lent.contains(&key)
+    }
+
+    pub(super) fn note_change(&mut self, key: Key) {
+        if self.has(key) {
+            self.changed.insert(key);
+        }
+    }
+
+    pub(super) fn note_removal(&mut self, key: Key) {
+        if self.lent.remove(&key) {
+            self.changed.insert(key);
+        }
+    }
+}
+
+impl Index {
+    /// Lends up to `limit` messages of a turn that are due at `now`, earliest first.
+    pub(in crate::queue) fn lend(
+        &mut self,
+        now: UnixMs,
+        turn: Turn,
+        limit: usize,
+        except: &BTreeSet<MessageId>,
+    ) -> Vec<MessageId> {
+        let mut lent = Vec::new();
+        for (_, id) in self.due(now, turn, limit.saturating_add(except.len()), None) {
+            if lent.len() == limit {
+                break;
+            }
+            if except.contains(&id) {
+                continue;
+            }
+            let Some(due) = self.due_entry(id) else { continue };
+            self.due.remove(&due);
+            self.backlog.note_tried(due);
+            self.loans.lent.insert(due.key());
+            lent.push(id);
+        }
+        lent
+    }
+
+    /// Ends a loan, if there is one. The message is lent again when it is due.
+    pub(in crate::queue) fn give_back(&mut self, id: MessageId) {
+        let Some(key) = Key::of(id) else { return };
+        self.loans.changed.remove(&key);
+        if self.loans.lent.remove(&key) {
+            self.due.extend(self.due_entry(id));
+        }
+    }
+
+    /// Forgets the changes of a message so far, and returns its turn if it is still in the queue.
+    pub(in crate::queue) fn renew_loan(&mut self, id: MessageId) -> Option<Turn> {
+        self.loans.changed.remove(&Key::of(id)?);
+        self.head(id).map(|head| head.turn())
+    }
+
+    pub(in crate::queue) fn take_changed_loans(&mut self) -> Vec<MessageId> {
+        std::mem::take(&mut self.loans.changed).into_iter().map(Key::id).collect()
+    }
+
+    /// Ends all loans, because the leader has changed.
+    pub(in crate::queue) fn end_loans(&mut self) {
+        for key in std::mem::take(&mut self.loans).lent {
+            self.due.extend(self.due_entry(key.id()));
+        }
+    }
+}
