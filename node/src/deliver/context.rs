@@ -20,20 +20,24 @@ use ppsw_spool::queue::{BodyReader, Created, Outcome, QueuedMessage, Replica, Ve
 use tracing::warn;
 
 use super::{
-    destinations::DestinationQueues,
-    grace::Outages,
-    loops::LoopGuard,
-    plan::Address,
-    reports::{NoId, Original, return_limit},
-    result::{Attempted, Result},
+    attempt::{
+        grace::Outages,
+        loops::LoopGuard,
+        plan::Address,
+        result::{Attempted, Result},
+    },
+    reports::{
+        dsn::{NoId, Original, return_limit},
+        tls::TlsSessions,
+    },
+    scheduling::destinations::DestinationQueues,
     traits::{self, Routing},
-    transmit::Transmitter,
+    transports::smtp::Transmitter,
 };
 use crate::{
     auth::sign::Keys,
     client::{connect::Connector, tokens::Tokens},
     config::Sources,
-    deliver::tls_reports::TlsSessions,
     observe::{
         maillog::{AddressEvent, ArrivalEvent, MailLog, OperatorEvent},
         otlp,
@@ -103,37 +107,37 @@ pub struct Programs {
 }
 
 /// State that all attempts of a node share.
-pub(super) struct DeliveryContext {
-    pub(super) parts: DeliveryDeps,
-    pub(super) transmitter: Transmitter,
-    pub(super) destinations: Arc<DestinationQueues>,
+pub(crate) struct DeliveryContext {
+    pub(crate) parts: DeliveryDeps,
+    pub(crate) transmitter: Transmitter,
+    pub(crate) destinations: Arc<DestinationQueues>,
     /// Numbers of the standing rules that keep mail waiting here.
-    pub(super) suspended_by: Mutex<BTreeSet<u64>>,
+    pub(crate) suspended_by: Mutex<BTreeSet<u64>>,
     /// Locked users, as the password table has them.
-    pub(super) locked: Mutex<BTreeSet<String>>,
+    pub(crate) locked: Mutex<BTreeSet<String>>,
     /// This node is stopping: it sends no final dot any more.
-    pub(super) stopped: AtomicBool,
-    pub(super) logged: LoggedDeliveries,
-    pub(super) outages: Outages,
+    pub(crate) stopped: AtomicBool,
+    pub(crate) logged: LoggedDeliveries,
+    pub(crate) outages: Outages,
     /// Counts the changes of routes and suspensions, after which waiting mail is routed again.
-    pub(super) route_generation: AtomicU64,
+    pub(crate) route_generation: AtomicU64,
 }
 
 impl DeliveryContext {
-    pub(super) fn route_generation(&self) -> u64 {
+    pub(crate) fn route_generation(&self) -> u64 {
         self.route_generation.load(Ordering::Relaxed)
     }
 
-    pub(super) fn advance_route_generation(&self) {
+    pub(crate) fn advance_route_generation(&self) {
         self.route_generation.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Whether attempts may begin in a partition. With a wrong clock, they would plan their successors for the wrong time.
-    pub(super) fn may_deliver(&self, replica: &Replica) -> bool {
+    pub(crate) fn may_deliver(&self, replica: &Replica) -> bool {
         replica.may_deliver() && (self.parts.may_use_clock)()
     }
 
-    pub(super) fn attempted<'a>(
+    pub(crate) fn attempted<'a>(
         &'a self,
         message: &'a QueuedMessage,
         routing: &'a dyn Routing,
@@ -154,7 +158,7 @@ impl DeliveryContext {
     }
 
     /// Logs one line for each address.
-    pub(super) fn log(&self, attempted: &Attempted<'_>, results: &[Result]) {
+    pub(crate) fn log(&self, attempted: &Attempted<'_>, results: &[Result]) {
         let message = attempted.message;
         let log = &self.parts.log;
         let mut logged = HashSet::new();
@@ -209,7 +213,7 @@ impl DeliveryContext {
     }
 
     /// Gives a delivery to the collector of traces.
-    pub(super) fn trace(&self, message: &QueuedMessage, results: &[Result]) {
+    pub(crate) fn trace(&self, message: &QueuedMessage, results: &[Result]) {
         // A fenced delivery has no results.
         let Some(first) = results.first() else { return };
         let failed = results.iter().find(|result| result.verdict != Verdict::Delivered);
@@ -229,7 +233,7 @@ impl DeliveryContext {
     }
 
     /// Adds the reports that the results require to their outcome.
-    pub(super) async fn add_reports(
+    pub(crate) async fn add_reports(
         &self,
         replica: &Arc<Replica>,
         attempted: &Attempted<'_>,
@@ -245,7 +249,7 @@ impl DeliveryContext {
     }
 
     /// Logs the arrival of each message that was made from another one.
-    pub(super) fn log_created(&self, about: MessageId, created: &[Created]) {
+    pub(crate) fn log_created(&self, about: MessageId, created: &[Created]) {
         for created in created {
             let id = created.id;
             let envelope = &created.envelope;
@@ -314,7 +318,7 @@ impl DeliveryContext {
     }
 
     /// Returns why mail of this user waits, and until when, if the user is locked.
-    pub(super) fn lock_of(&self, user: &str) -> Option<(String, Option<UnixMs>)> {
+    pub(crate) fn lock_of(&self, user: &str) -> Option<(String, Option<UnixMs>)> {
         let active_rules = (self.parts.active_rules)();
         let synonyms = || {
             let configuration = self.parts.router.current().configuration();
@@ -325,19 +329,19 @@ impl DeliveryContext {
     }
 
     /// Locks the numbers of the standing rules that keep mail waiting here.
-    pub(super) fn suspended_by(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+    pub(crate) fn suspended_by(&self) -> MutexGuard<'_, BTreeSet<u64>> {
         self.suspended_by.locked()
     }
 
     /// Locks the names of the users whose locks keep mail waiting here.
-    pub(super) fn locked(&self) -> MutexGuard<'_, BTreeSet<String>> {
+    pub(crate) fn locked(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.locked.locked()
     }
 }
 
 /// How an attempt ended, as far as the scheduler must know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ended {
+pub(crate) enum Ended {
     /// Recorded, or nothing to record.
     Done,
     /// Something went wrong that an immediate repetition would not cure.
@@ -349,21 +353,21 @@ pub(super) enum Ended {
 
 /// Addresses (by message and key) whose delivery was logged before their attempt ended.
 #[derive(Default)]
-pub(super) struct LoggedDeliveries(Mutex<HashSet<(MessageId, String)>>);
+pub(crate) struct LoggedDeliveries(Mutex<HashSet<(MessageId, String)>>);
 
 impl LoggedDeliveries {
-    pub(super) fn lock(&self) -> MutexGuard<'_, HashSet<(MessageId, String)>> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, HashSet<(MessageId, String)>> {
         self.0.locked()
     }
 
     /// Removes an address, and returns whether its delivery was already logged.
-    pub(super) fn take(&self, message: MessageId, address: &Address) -> bool {
+    pub(crate) fn take(&self, message: MessageId, address: &Address) -> bool {
         let mut logged = self.lock();
         !logged.is_empty() && logged.remove(&(message, address.key.clone()))
     }
 
     /// Removes all addresses of a message, because its attempt has ended.
-    pub(super) fn forget(&self, message: MessageId) {
+    pub(crate) fn forget(&self, message: MessageId) {
         self.lock().retain(|(id, _)| *id != message);
     }
 }

@@ -15,20 +15,18 @@ use ppsw_spool::queue::Replica;
 use tokio::sync::watch;
 
 use super::{
-    calls,
+    attempt::grace::Outages,
     context::{DeliveryContext, DeliveryDeps, LoggedDeliveries},
-    destinations::DestinationQueues,
-    dispatch::Dispatcher,
-    grace::Outages,
-    standing,
-    transmit::Transmitter,
+    operations::standing_rules,
+    scheduling::{destinations::DestinationQueues, dispatch::Dispatcher, wakeups},
+    transports::smtp::Transmitter,
 };
 use crate::sys::contain::Suspects;
 
 /// Delivers the messages of the partitions that this node leads. Clones share it.
 #[derive(Clone)]
 pub struct Deliverer {
-    pub(super) dispatcher: Arc<Dispatcher>,
+    pub(crate) dispatcher: Arc<Dispatcher>,
     /// True when nothing runs any more.
     has_ended: watch::Sender<bool>,
 }
@@ -44,11 +42,11 @@ impl Deliverer {
     }
 
     /// Does all work of the deliverer until [`Self::stop`]. Call it once.
-    pub(super) async fn run_all(&self) {
+    pub(crate) async fn run_all(&self) {
         tokio::select! {
             () = self.dispatcher.run() => {}
-            () = calls::follow(&self.dispatcher) => {}
-            () = standing::follow_suspensions(&self.dispatcher.context) => {}
+            () = wakeups::follow(&self.dispatcher) => {}
+            () = standing_rules::follow_suspensions(&self.dispatcher.context) => {}
         }
         self.has_ended.send_replace(true);
     }

@@ -34,12 +34,12 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::{attempt::grace::Spared, reports::tls::TlsSessions};
 use crate::{
     auth::provenance,
     client::{
         envelope::RecipientResult, secured::Publications, sts::StsPolicies, traits::BodySource,
     },
-    deliver::{grace::Spared, tls_reports::TlsSessions},
     shared::{
         batv::BatvSenders,
         grace::{CurrentGrace, Grace},

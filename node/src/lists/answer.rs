@@ -10,7 +10,7 @@ use ppsw_spool::queue::BodyReader;
 use super::{Job, discarded, done};
 use crate::{
     client::{diagnostic::Diagnostic, envelope::RecipientResult},
-    deliver::derived::derive,
+    deliver::content::derived::derive,
 };
 
 pub(super) const AUTOMATIC: &str = "it is automatic mail";

@@ -46,8 +46,8 @@ use crate::{
     },
     client::{diagnostic::Diagnostic, envelope::RecipientResult, traits::Whole},
     deliver::{
-        derived::derive,
-        own_mail::OwnMail,
+        content::derived::derive,
+        reports::own_mail::OwnMail,
         traits::{ListProgram, Processed},
     },
 };

@@ -18,7 +18,7 @@ use crate::{
         sign::{Form, SharedHash, Signer, sign},
     },
     client::{diagnostic::Diagnostic, envelope::RecipientResult},
-    deliver::derived::derive,
+    deliver::content::derived::derive,
 };
 
 /// Returns the answer for a post that reaches neither members nor moderators.

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     client::{callout::Caller, sts::StsPolicies},
-    deliver::{Deliverer, Programs, tls_reports::TlsSessions},
+    deliver::{Deliverer, Programs, reports::tls::TlsSessions},
     lists::Lists,
     manage::{dns::DnsChecker, domains::Domains},
     observe::{history::HistoryWriter, maillog::MailLog, search::Searcher, trace::Tracer},

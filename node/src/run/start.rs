@@ -31,8 +31,11 @@ use crate::{
     },
     config::NodeConfig,
     deliver::{
-        Deliverer, DeliveryDeps, Programs, loops::LoopGuard, own_mail::OwnMail, recheck::Rechecker,
-        tls_reports::Reporter, traits::ConfiguredRouter,
+        Deliverer, DeliveryDeps, Programs,
+        attempt::loops::LoopGuard,
+        operations::recheck::Rechecker,
+        reports::{own_mail::OwnMail, tls::Reporter},
+        traits::ConfiguredRouter,
     },
     dns::Resolver,
     lists::{self, expiry::Expiry},
@@ -547,7 +550,7 @@ impl Node<'_> {
             clock: Arc::new(SystemClock),
         };
         tasks.spawn(async move { reporter.run().await });
-        let reporter = crate::deliver::dmarc_reports::DmarcReporter {
+        let reporter = crate::deliver::reports::dmarc::DmarcReporter {
             results: front.dmarc_results.clone(),
             plane: self.plane.clone(),
             configuration: self.configuration.clone(),

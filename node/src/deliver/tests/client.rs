@@ -20,7 +20,7 @@ use crate::{
         envelope::{Mail, RecipientResult},
         transaction::CONTENT_HELD_BYTES,
     },
-    deliver::plan::plan,
+    deliver::attempt::plan::plan,
 };
 
 pub(super) const EHLO: &str =

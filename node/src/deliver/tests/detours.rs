@@ -25,7 +25,7 @@ use crate::{
         connect::{Connector, Dialler, Exit, Stream, TcpConnector},
         envelope::{Mail, RecipientResult, Sent},
     },
-    deliver::transmit::Transmitter,
+    deliver::transports::smtp::Transmitter,
 };
 
 const ACCEPTS: Option<&str> = Some("250 ok");

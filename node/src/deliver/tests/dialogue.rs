@@ -32,7 +32,7 @@ use crate::{
         envelope::{Mail, Rcpt, RecipientResult, Sent},
         traits::{BodySource, Fence},
     },
-    deliver::transmit::{Transmission, Transmitter},
+    deliver::transports::smtp::{Transmission, Transmitter},
 };
 
 pub(super) const BODY: &[u8] = b"Subject: x\r\n\r\n.dot\r\n..\r\n";

@@ -35,7 +35,7 @@ use crate::{
     config::Sources,
     deliver::{
         Deliverer, DeliveryDeps, Programs,
-        loops::LoopGuard,
+        attempt::loops::LoopGuard,
         traits::{Forward, Queues, Router, Routing},
     },
     observe::{
@@ -253,7 +253,7 @@ impl Setting {
                 is_confined: false,
             },
             received_reports: Default::default(),
-            tls_sessions: crate::deliver::tls_reports::TlsSessions::default(),
+            tls_sessions: crate::deliver::reports::tls::TlsSessions::default(),
             tokens: Tokens::new(
                 Arc::new(Web),
                 Arc::new(Memory::default()),

@@ -20,7 +20,7 @@ use crate::{
         connect::{Connector, Dialler, Stream, TcpConnector},
         envelope::{Mail, RecipientResult},
     },
-    deliver::transmit::Transmitter,
+    deliver::transports::smtp::Transmitter,
 };
 
 /// A machine on which connections to IPv6 addresses fail with this error.

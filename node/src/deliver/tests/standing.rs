@@ -14,7 +14,7 @@ use super::{
     fake::{Setting, Table, deliver_to},
     server::{Script, Server},
 };
-use crate::deliver::result::SUSPENDED_RETRY;
+use crate::deliver::attempt::result::SUSPENDED_RETRY;
 
 /// Creates a deliverer that routes four addresses to one server.
 fn setting(server: &Server) -> Setting {

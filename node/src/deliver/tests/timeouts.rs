@@ -28,7 +28,7 @@ use crate::{
         envelope::{Mail, Rcpt, RecipientResult},
         traits::{BodySource, NoFence},
     },
-    deliver::transmit::{Transmission, Transmitter},
+    deliver::transports::smtp::{Transmission, Transmitter},
 };
 
 /// A server that sends this many replies, and then no more.

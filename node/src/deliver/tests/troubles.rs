@@ -11,7 +11,9 @@ use super::{
     fake::{Table, deliver_to, id},
     world::{CLOSED, SILENT, Seen, Site, ip, pass, routes, via},
 };
-use crate::deliver::{Pacing, destinations::pools::UNPROVEN_MAX, loops::LoopGuard};
+use crate::deliver::{
+    Pacing, attempt::loops::LoopGuard, scheduling::destinations::pools::UNPROVEN_MAX,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 

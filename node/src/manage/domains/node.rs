@@ -28,7 +28,7 @@ use super::{
 use crate::{
     client::https::{FetchLimits, HttpsFetcher},
     config::HttpsConfig,
-    deliver::own_mail::OwnMail,
+    deliver::reports::own_mail::OwnMail,
     observe::maillog::MailLog,
     sys::blocking,
 };

@@ -26,7 +26,7 @@ use tokio::{
 use self::skipped::Skipped;
 use crate::{
     config::TableSourceConfig,
-    deliver::own_mail::OwnMail,
+    deliver::reports::own_mail::OwnMail,
     manage::domains::{Notification, Writer},
     shared::leader::OnLeader,
     sys::blocking,

@@ -24,7 +24,7 @@ use tokio::{
 use zeroize::Zeroizing;
 
 use crate::{
-    deliver::own_mail::OwnMail,
+    deliver::reports::own_mail::OwnMail,
     lists::{Asked, Lists, held_recipients, holder_in},
     smtp::{FrontEnd, Login, check_password},
 };

@@ -22,7 +22,7 @@ use zeroize::Zeroizing;
 use crate::{
     client::https::HttpsFetcher,
     config::{ManageConfig, NodeConfig},
-    deliver::own_mail::OwnMail,
+    deliver::reports::own_mail::OwnMail,
     lists::Lists,
     shared::leader::OnLeader,
     smtp::{FrontEnd, Login},

@@ -1,0 +1,185 @@
+//! Ends mail loops: through aliases, and to this cluster under another name.
+//!
+//! A redirected message leaves with a mark for each redirection. If it returns and would be redirected in the same way
+//! again, it is in a loop. This is the method of `Delivered-To` (RFC 9228), but that field would show blind copies to the
+//! other recipients of a transaction, and anybody could forge it. So a mark is a keyed hash.
+//!
+//! A mark proves no loop if the copy also went to other recipients, who may forward it to the alias, or if somebody has
+//! resent the message. It then takes two marks.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use aws_lc_rs::hmac;
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use bytes::Bytes;
+use ppsw_base::SenderKind;
+use ppsw_mail::message::{Status, field_texts};
+use ppsw_policy::route::Protocol;
+use ppsw_spool::queue::{BodyReader, QueuedMessage, Replica};
+
+use super::plan::{Address, Decided, Decision, Delivery, Plan};
+use crate::auth::{provenance::kind_of, sign::read_header};
+
+const FIELD: &str = "Ppswitch-Passed";
+
+/// The newest fields that are compared.
+const FIELDS_MAX: usize = 20;
+
+/// The weight of marks that proves a loop.
+const PROOF: u32 = 2;
+
+const MARK_BYTES: usize = 6;
+
+/// The marks of a message with several recipients are padded to a multiple of this, so that nobody can count them.
+const MARKS_STEP: usize = 8;
+
+#[derive(Clone)]
+pub(crate) struct LoopGuard {
+    key: hmac::Key,
+}
+
+impl LoopGuard {
+    /// The id of the cluster is random, and appears in no mail.
+    pub(crate) fn new(cluster: &str) -> Self {
+        Self { key: hmac::Key::new(hmac::HMAC_SHA256, cluster.as_bytes()) }
+    }
+
+    /// Returns the word in the greeting by which the nodes of this cluster recognise each other.
+    pub(crate) fn greeting_tag(&self) -> String {
+        format!("({})", self.mark(["greeting", "", ""]))
+    }
+
+    fn mark(&self, parts: [&str; 3]) -> String {
+        let mut text = parts.join("\0");
+        text.make_ascii_lowercase();
+        URL_SAFE_NO_PAD.encode(&hmac::sign(&self.key, text.as_bytes()).as_ref()[..MARK_BYTES])
+    }
+
+    /// Puts the marks of a delivery before its other added fields.
+    pub(crate) fn marked(
+        &self,
+        message: &QueuedMessage,
+        delivery: &Delivery,
+        fields: Bytes,
+    ) -> Bytes {
+        let is_marked = matches!(delivery.destination.protocol, Protocol::Smtp | Protocol::Lmtp);
+        let mut steps =
+            delivery.addresses.iter().flat_map(|it| redirections(message, it)).peekable();
+        if !is_marked || steps.peek().is_none() {
+            return fields;
+        }
+        let (salt, mut seen) = (message.id.to_string(), BTreeSet::new());
+        let numbers = delivery.addresses.iter().flat_map(|address| &address.recipients);
+        let mut originals = numbers.map(|number| original(message, *number));
+        let first = originals.next();
+        let is_shared = originals.any(|other| Some(other) != first);
+        let seed = if is_shared { &of_shared_copy(&salt) } else { &salt };
+        // One step of each recipient is enough to recognise it.
+        let steps = steps.filter(|(recipient, _)| seen.insert(*recipient));
+        let mut marks: BTreeSet<String> =
+            steps.map(|(recipient, to)| self.mark([seed, recipient, to])).collect();
+        while message.envelope.recipients.len() > 1 && !marks.len().is_multiple_of(MARKS_STEP) {
+            marks.insert(URL_SAFE_NO_PAD.encode(rand::random::<[u8; MARK_BYTES]>()));
+        }
+        let mut field = format!("{FIELD}: {salt}");
+        for (number, mark) in marks.iter().enumerate() {
+            field.push_str(if number % MARKS_STEP == 1 { "\r\n " } else { " " });
+            field.push_str(mark);
+        }
+        [field.as_bytes(), b"\r\n", &fields].concat().into()
+    }
+
+    /// Fails the addresses of a plan to which a recipient has already sent this message.
+    pub(crate) async fn end(
+        &self,
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+        plan: &mut Plan,
+    ) {
+        let addresses = || plan.deliveries.iter().flat_map(|delivery| &delivery.addresses);
+        let steps = || addresses().flat_map(|address| redirections(message, address));
+        if message.envelope.received_count == 0 || steps().next().is_none() {
+            return;
+        }
+        // If the message cannot be read, its delivery is deferred for that reason.
+        let Ok(header) =
+            Box::pin(read_header(&mut BodyReader::new(Arc::clone(replica), message))).await
+        else {
+            return;
+        };
+        let is_resent = !field_texts(&header, "Resent-From").is_empty();
+        let mut evidence: BTreeMap<&str, u32> = BTreeMap::new();
+        for field in field_texts(&header, FIELD).iter().take(FIELDS_MAX) {
+            let Some((salt, marks)) = field.trim_start().split_once(char::is_whitespace) else {
+                continue;
+            };
+            let marks: BTreeSet<&str> = marks.split_whitespace().collect();
+            let own_weight = if is_resent { 1 } else { PROOF };
+            for (seed, weight) in [(salt, own_weight), (&of_shared_copy(salt), 1)] {
+                let repeated = steps()
+                    .filter(|(recipient, to)| marks.contains(&*self.mark([seed, recipient, to])));
+                let repeated: BTreeSet<&str> = repeated.map(|(recipient, _)| recipient).collect();
+                repeated.into_iter().for_each(|it| *evidence.entry(it).or_default() += weight);
+            }
+        }
+        evidence.retain(|_, weight| *weight >= PROOF);
+        let looping: BTreeSet<&str> = evidence.into_keys().collect();
+        // A recipient who keeps a copy gets this one too, so there is no failure to report.
+        let kept = addresses().map(|address| address.rcpt.address.to_ascii_lowercase());
+        let mut reported: BTreeSet<String> = kept.take_while(|_| !looping.is_empty()).collect();
+        let Plan { deliveries, decided, .. } = plan;
+        deliveries.retain_mut(|delivery| {
+            let is_looping = |address: &mut Address| {
+                let steps = redirections(message, address)
+                    .filter(|(recipient, _)| looping.contains(recipient));
+                steps.count() == address.recipients.len()
+            };
+            for mut address in delivery.addresses.extract_if(.., is_looping) {
+                let recipient =
+                    address.recipients.first().map_or("", |number| original(message, *number));
+                address.is_blind = !reported.insert(recipient.to_ascii_lowercase());
+                let text =
+                    format!("mail forwarding loop: the message has already passed {recipient}");
+                decided.push(Decided {
+                    address,
+                    text,
+                    decision: Decision::Failed(Some(Status::LOOP)),
+                });
+            }
+            !delivery.addresses.is_empty()
+        });
+    }
+}
+
+/// The difference is inside the hash, so that it does not disclose other recipients.
+fn of_shared_copy(salt: &str) -> String {
+    format!("{salt} shared")
+}
+
+/// Returns the recipients that were redirected to an address, each with that address. Lists have their own guard.
+fn redirections<'m, 'a>(
+    message: &'m QueuedMessage,
+    address: &'a Address,
+) -> impl Iterator<Item = (&'m str, &'a str)> {
+    let counts = !address.is_blind && kind_of(&message.envelope) != SenderKind::ListPost;
+    let is_redirected = move |number: &&u32| {
+        counts && (!address.parents.is_empty() || message.expansion_of(**number).is_some())
+    };
+    let steps = address
+        .recipients
+        .iter()
+        .filter(is_redirected)
+        .map(|number| (original(message, *number), &*address.rcpt.address));
+    steps.filter(|(recipient, to)| !recipient.eq_ignore_ascii_case(to))
+}
+
+/// Returns the address with which the message arrived for a recipient.
+fn original(message: &QueuedMessage, mut number: u32) -> &str {
+    while let Some(from) = message.expansion_of(number).filter(|from| from.recipient < number) {
+        number = from.recipient;
+    }
+    message.recipients.get(number as usize).map_or("", |attempt| &attempt.recipient.address)
+}

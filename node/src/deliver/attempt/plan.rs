@@ -1,0 +1,563 @@
+//! Plan of one attempt: the route of each open recipient, the transactions that result, and the
+//! expansions that must be recorded first.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, HashMap, HashSet},
+    time::Duration,
+};
+
+use ppsw_base::{Expansion, Recipient, Ret, UnixMs};
+use ppsw_mail::{
+    AddrSpec, canonical_address,
+    message::{
+        Status,
+        bounce::{Event, ReturnPath, asks, passed_notify, passed_ret},
+    },
+};
+use ppsw_policy::{
+    limits::ROUTE_CHILDREN_MAX,
+    route::{Destination, Protocol, RouteResult, Target},
+};
+use ppsw_spool::{
+    limits::{EXPANDED_BYTES_MAX, RECIPIENT_OVERHEAD},
+    queue::{Attempt, Expand, QueuedMessage},
+};
+use tokio::task::coop::consume_budget;
+
+use super::{
+    dsn_options::{Confirmed, Onward, confirming, has_requests, is_one_of_several, sender_for},
+    grace::Spared,
+};
+use crate::{
+    auth::provenance,
+    client::{commands::is_sendable, envelope::Rcpt},
+    deliver::traits::Routing,
+};
+
+/// Maximum message size of a list of which each member gets an own copy, so that bounces name the member and one click ends a
+/// subscription. Larger ones go to many members at once.
+const PERSONAL_BYTES_MAX: u64 = 256 << 10;
+
+/// The work of one attempt.
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    /// Expansions to record. While there are any, the attempt does nothing else.
+    pub(crate) expansions: Vec<Expand>,
+    /// One for each destination and sender.
+    pub(crate) deliveries: Vec<Delivery>,
+    /// Addresses that routing decided without a transaction.
+    pub(crate) decided: Vec<Decided>,
+    /// For each recipient that was routed: the keys of all addresses that it leads to.
+    pub(crate) targets: BTreeMap<u32, Vec<String>>,
+    /// Keys that are finished for any recipient of the message.
+    pub(crate) done: HashSet<String>,
+    pub(crate) spared: Option<Spared>,
+}
+
+/// The addresses that get the message at one destination, normally in one transaction.
+#[derive(Debug)]
+pub(crate) struct Delivery {
+    pub(crate) destination: Destination,
+    /// Sender of the transaction.
+    pub(crate) return_path: String,
+    pub(crate) addresses: Vec<Address>,
+    /// `RET` for the next hop.
+    pub(crate) ret: Option<Ret>,
+}
+
+impl Delivery {
+    /// Returns the return path without a VERP tag, which would make each copy of a newsletter look like unrelated mail.
+    pub(crate) fn origin(&self) -> Cow<'_, str> {
+        let path = self.addresses.first().map_or("", |address| &address.return_path);
+        let spec = AddrSpec::new(path);
+        let local = spec.local();
+        let tag = local.find('+').or_else(|| local[..local.find('=')?].find('-'));
+        match tag {
+            Some(tag) => format!("{}@{}", &local[..tag], spec.domain()).into(),
+            None => path.into(),
+        }
+    }
+}
+
+/// One final address and the recipients that lead to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Address {
+    pub(crate) rcpt: Rcpt,
+    /// Identifies the address in outcomes: its text, with the name of the router if it is a copy.
+    pub(crate) key: String,
+    /// Indexes of recipients; never empty.
+    pub(crate) recipients: Vec<u32>,
+    pub(crate) parents: Vec<String>,
+    /// Receives bounces; empty: nobody does.
+    pub(crate) return_path: String,
+    /// The sender that the next hop gets, if it is a tagged form of `return_path`.
+    pub(crate) tagged_sender: Option<String>,
+    /// The sender must get no report about this address.
+    pub(crate) is_blind: bool,
+    /// The recipients for which its delivery is reported as a success.
+    pub(crate) confirms: Vec<Confirmed>,
+    /// One of its recipients leads to other addresses too, so its failure says nothing about that recipient.
+    pub(crate) is_one_of_several: bool,
+}
+
+impl Address {
+    /// Returns the sender that the next hop gets.
+    pub(crate) fn sender(&self) -> &str {
+        self.tagged_sender.as_ref().unwrap_or(&self.return_path)
+    }
+}
+
+/// An address that routing does not send anywhere now.
+#[derive(Debug)]
+pub(crate) struct Decided {
+    pub(crate) address: Address,
+    pub(crate) text: String,
+    pub(crate) decision: Decision,
+}
+
+/// Decision about an address that is not sent anywhere now, with the status code of the reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    Failed(Option<Status>),
+    Deferred(Option<Status>),
+    /// An operator has suspended its destination.
+    Suspended {
+        rule: u64,
+        until: UnixMs,
+    },
+}
+
+impl Plan {
+    /// Removes the work of another plan for the same message.
+    pub(crate) fn subtract(&mut self, other: &Self) {
+        let delivered = other.deliveries.iter().flat_map(|delivery| &delivery.addresses);
+        let decided = other.decided.iter().map(|decided| &decided.address);
+        // The plans may have chosen different spellings of an address.
+        let meaning = |address: &Address| {
+            let (spec, rest) = address.key.split_at(AddrSpec::leading(&address.key).len());
+            [&*AddrSpec::new(spec).meaning(), rest].concat()
+        };
+        let taken: HashSet<String> = delivered.chain(decided).map(meaning).collect();
+        for delivery in &mut self.deliveries {
+            delivery.addresses.retain(|address| !taken.contains(&meaning(address)));
+        }
+        self.deliveries.retain(|delivery| !delivery.addresses.is_empty());
+        self.decided.retain(|decided| !taken.contains(&meaning(&decided.address)));
+    }
+}
+
+/// Returns the numbers of the recipients that are due.
+pub(crate) fn due(message: &QueuedMessage, now: UnixMs) -> Vec<u32> {
+    let open = |attempt: &Attempt| attempt.is_open() && attempt.next_due <= now;
+    let numbered = (0_u32..).zip(&message.recipients);
+    numbered.filter(|(_, attempt)| open(attempt)).map(|(number, _)| number).collect()
+}
+
+/// Routes the recipients that are due at `now`.
+pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: UnixMs) -> Plan {
+    let due = due(message, now);
+    let routed = routing.route(message, &due).await;
+    assemble(message, routing, due, routed).await
+}
+
+/// Plans the deliveries whose lookups are answered within `limit`. This plan finishes no recipient,
+/// because each may have further addresses.
+pub(crate) async fn partial_plan(
+    message: &QueuedMessage,
+    routing: &dyn Routing,
+    due: Vec<u32>,
+    limit: Duration,
+) -> Plan {
+    let routed = routing.route_within(message, &due, limit).await;
+    let plan = assemble(message, routing, due, routed).await;
+    // Only the whole plan can tell what is really deferred.
+    Plan { targets: BTreeMap::new(), decided: Vec::new(), ..plan }
+}
+
+/// Makes a plan from the targets of the recipients with the numbers in `due`.
+async fn assemble(
+    message: &QueuedMessage,
+    routing: &dyn Routing,
+    due: Vec<u32>,
+    mut routed: Vec<Vec<Target>>,
+) -> Plan {
+    let path = match provenance::return_path(&message.envelope) {
+        Some(recorded) => recorded,
+        None if has_requests(message) => routing.return_path(&message.envelope).await,
+        None => ReturnPath::Plausible,
+    };
+    let mut plan = Plan { done: done(message), ..Plan::default() };
+    super::duplicates::unify(&mut routed, &plan.done);
+    if routing.grace_rule().is_some() {
+        plan.spared = routing.spared(message, &due).await;
+    }
+    let mut deliveries = Deliveries::default();
+    let mut expanded = Expanded::new(message);
+    for (number, targets) in due.into_iter().zip(routed) {
+        // A long list must not keep other tasks waiting.
+        consume_budget().await;
+        plan.targets.insert(number, targets.iter().map(Target::key).collect());
+        let has_several = is_one_of_several(message, number, &targets);
+        let onward = Onward { message, routing, path, number, has_several };
+        let confirming = confirming(message, number, &targets);
+        for (index, target) in targets.into_iter().enumerate() {
+            let confirmed = confirming.filter(|(chosen, _)| *chosen == index).map(|(_, it)| it);
+            let key = target.key();
+            if plan.done.contains(&key) {
+                continue;
+            }
+            let return_path = return_path(message, number, &target);
+            let target = match target {
+                Target {
+                    result: RouteResult::Expand(into), address, parents, errors_to, ..
+                } => {
+                    let from = Expansion { recipient: number, address, parents, errors_to };
+                    match expanded.add(from, into, confirmed.is_some()) {
+                        Ok(expand) => {
+                            plan.expansions.extend(expand);
+                            continue;
+                        }
+                        Err((from, why)) => Target {
+                            address: from.address,
+                            copy: None,
+                            is_blind: false,
+                            parents: from.parents,
+                            errors_to: from.errors_to,
+                            result: RouteResult::Defer(format!("{} {why}", Status::LIST)),
+                            status: Some(Status::LIST),
+                        },
+                    }
+                }
+                target => target,
+            };
+            let (address, result) = address(onward, target, key, return_path, confirmed);
+            let (text, decision): (_, fn(_) -> _) = match result {
+                _ if !is_sendable(&address.rcpt.address) || !is_sendable(&address.return_path) => {
+                    let why = "the address cannot be written in SMTP";
+                    (format!("{} {why}", Status::BAD_SYNTAX), Decision::Failed)
+                }
+                // The sender is tagged when the message has come back.
+                RouteResult::Deliver(filter) if filter.client.is_content_filter => {
+                    deliveries.add(filter, address);
+                    continue;
+                }
+                RouteResult::Deliver(destination) => {
+                    let tagged_sender = tagged_sender(message, number, routing, &address);
+                    deliveries.add(destination, Address { tagged_sender, ..address });
+                    continue;
+                }
+                RouteResult::Fail(text) => (text, Decision::Failed),
+                RouteResult::Defer(text) => (text, Decision::Deferred),
+                RouteResult::Expand(_) => continue,
+            };
+            let (status, text) = Status::split(&text);
+            plan.decided.push(Decided {
+                address,
+                text: text.to_owned(),
+                decision: decision(status),
+            });
+        }
+    }
+    plan.deliveries = deliveries.divided(passed_ret(&message.envelope, path));
+    let order = &routing.options().remote_sort_domains;
+    if !order.is_empty() {
+        plan.deliveries.sort_by_key(|delivery| rank(order, delivery));
+    }
+    plan
+}
+
+/// Position of the first domain of a delivery in `remote_sort_domains`. Domains that are not listed
+/// come last.
+fn rank(order: &[String], delivery: &Delivery) -> usize {
+    let address = delivery.addresses.first().map_or("", |address| address.rcpt.address.as_str());
+    let domain = AddrSpec::new(address).domain().to_ascii_lowercase();
+    let fits = |pattern: &String| match pattern.strip_prefix('*') {
+        Some(end) => domain.ends_with(end),
+        None => domain == *pattern,
+    };
+    order.iter().position(fits).unwrap_or(order.len())
+}
+
+/// Keys that are finished for any recipient, so that nobody gets a message twice when a second
+/// alias leads to the same address later.
+fn done(message: &QueuedMessage) -> HashSet<String> {
+    let mut done = HashSet::new();
+    for attempt in &message.recipients {
+        // Earlier versions recorded domains as they were written.
+        done.extend(attempt.done.iter().map(|key| same(key)));
+        // The queue does not keep the recipient's own address once it is finished, but only its copies.
+        if !attempt.is_open() && attempt.done.iter().all(|key| Target::is_key_of_copy(key)) {
+            done.insert(same(&attempt.recipient.address));
+        }
+    }
+    done
+}
+
+/// Groups addresses by destination and sender, each address once.
+#[derive(Default)]
+struct Deliveries {
+    list: Vec<Vec<Address>>,
+    /// By sender and destination: the index of the delivery.
+    by_place: BTreeMap<(String, Box<Destination>), usize>,
+    /// By key: the index of the delivery, and the index of the address in it.
+    known: HashMap<String, (usize, usize)>,
+}
+
+impl Deliveries {
+    /// Adds an address. Two recipients that lead to the same address get one copy.
+    fn add(&mut self, destination: Box<Destination>, address: Address) {
+        if let Some((delivery, at)) = self.known.get(&address.key) {
+            let known = &mut self.list[*delivery][*at];
+            known.recipients.extend(address.recipients);
+            if !address.confirms.is_empty() && asks(&known.rcpt.notify, Event::Success) {
+                // The next hop can report only one of them, so we report all.
+                let others =
+                    known.rcpt.notify.split(',').filter(|word| !asks(word, Event::Success));
+                let others = others.collect::<Vec<_>>().join(",");
+                known.rcpt.notify = if others.is_empty() { "NEVER".to_owned() } else { others };
+            }
+            known.confirms.extend(address.confirms);
+            known.is_one_of_several |= address.is_one_of_several;
+            return;
+        }
+        let place = (address.sender().to_owned(), destination);
+        let delivery = *self.by_place.entry(place).or_insert(self.list.len());
+        if delivery == self.list.len() {
+            self.list.push(Vec::new());
+        }
+        self.known.insert(address.key.clone(), (delivery, self.list[delivery].len()));
+        self.list[delivery].push(address);
+    }
+
+    /// Returns the deliveries in the order of their first addresses.
+    fn divided(self, ret: Option<Ret>) -> Vec<Delivery> {
+        let mut places = Vec::from_iter(self.by_place);
+        places.sort_unstable_by_key(|(_, delivery)| *delivery);
+        let mut deliveries = Vec::with_capacity(places.len());
+        for (((return_path, destination), _), addresses) in places.into_iter().zip(self.list) {
+            // A program gets one address at a time, as in Exim, because its environment names the
+            // address.
+            let most = match destination.program {
+                Some(_) => 1,
+                None if destination.protocol == Protocol::List => 1,
+                None => destination.client.max_recipients.max(1).into(),
+            };
+            let mut rest = addresses.into_iter();
+            while rest.len() > most {
+                let (destination, return_path) = ((*destination).clone(), return_path.clone());
+                let addresses = rest.by_ref().take(most).collect();
+                deliveries.push(Delivery { destination, return_path, addresses, ret });
+            }
+            let addresses = rest.collect();
+            deliveries.push(Delivery { destination: *destination, return_path, addresses, ret });
+        }
+        deliveries
+    }
+}
+
+/// The expansions of one attempt.
+struct Expanded<'a> {
+    message: &'a QueuedMessage,
+    /// Addresses that are recipients already.
+    known: HashSet<String>,
+    /// Addresses that this attempt expands.
+    now: HashSet<String>,
+    /// Number of recipients that the message will have.
+    count: usize,
+    /// Bytes of the recipients that come from expansions.
+    bytes: usize,
+}
+
+impl<'a> Expanded<'a> {
+    fn new(message: &'a QueuedMessage) -> Self {
+        let from_expansions = message.recipients.iter().filter(|a| a.expansion.is_some());
+        let bytes = from_expansions.map(|a| a.recipient.address.len() + RECIPIENT_OVERHEAD).sum();
+        let (known, now) = (HashSet::new(), HashSet::new());
+        Self { message, known, now, count: message.recipients.len(), bytes }
+    }
+
+    /// Returns the entry to record, or `None` if another recipient leads to the same list. An error
+    /// says why the message cannot take the expansion. With `confirms`, the first member inherits the
+    /// request for a report of success.
+    fn add(
+        &mut self,
+        from: Expansion,
+        into: Vec<String>,
+        confirms: bool,
+    ) -> Result<Option<Expand>, (Expansion, String)> {
+        if self.now.contains(&from.address) {
+            return Ok(None);
+        }
+        if self.known.is_empty() {
+            self.known =
+                self.message.recipients.iter().map(|a| same(&a.recipient.address)).collect();
+        }
+        // An expansion may contain the address that it came from, or an ancestor. Keep these
+        // although they are known: they still need a route.
+        let number = from.recipient;
+        let mut own: HashSet<String> = self
+            .message
+            .ancestors(number)
+            .into_iter()
+            .chain(from.parents.iter().map(String::as_str))
+            .map(same)
+            .collect();
+        own.insert(same(&from.address));
+        own.extend(
+            self.message.recipients.get(number as usize).map(|a| same(&a.recipient.address)),
+        );
+        let parent = self.message.recipients.get(number as usize).map(|a| &a.recipient);
+        let mut seen = HashSet::new();
+        let mut new = Vec::new();
+        for address in into {
+            let key = same(&address);
+            if seen.insert(key.clone()) && (own.contains(&key) || self.known.insert(key)) {
+                // A mailing list sends its own notifications (RFC 3461 §5.2.7.3).
+                let keeps = parent.filter(|_| from.errors_to.is_none());
+                let notify = keeps.map_or("", |parent| &parent.notify);
+                let success = confirms && new.is_empty();
+                let envelope = &self.message.envelope;
+                new.push(Recipient {
+                    address,
+                    notify: passed_notify(notify, success, envelope, ReturnPath::Plausible),
+                    original: keeps.map(|parent| parent.original.clone()).unwrap_or_default(),
+                    ..Recipient::default()
+                });
+            }
+        }
+        let bytes = new
+            .iter()
+            .map(|to| to.address.len() + to.notify.len() + to.original.len() + RECIPIENT_OVERHEAD);
+        let (bytes, count) = (self.bytes + bytes.sum::<usize>(), self.count + new.len());
+        if count > ROUTE_CHILDREN_MAX + self.message.envelope.recipients.len() + 1
+            || bytes > EXPANDED_BYTES_MAX
+        {
+            let why = format!(
+                "{} expands to {} addresses, more than a message can have; shorten its lists",
+                from.address,
+                new.len()
+            );
+            return Err((from, why));
+        }
+        let first = u32::try_from(self.count).unwrap_or(u32::MAX);
+        (self.bytes, self.count) = (bytes, count);
+        self.now.insert(from.address.clone());
+        Ok(Some(Expand {
+            message: self.message.id,
+            from,
+            into: new,
+            due: self.message.envelope.received,
+            first,
+            partial: false,
+        }))
+    }
+}
+
+/// Canonical form of a key: texts that mean the same address become equal, because a domain has one
+/// canonical form. Text behind the address stays as it is.
+fn same(key: &str) -> String {
+    let (address, rest) = key.split_at(AddrSpec::leading(key).len());
+    [&*canonical_address(address), rest].concat()
+}
+
+/// Returns the sender for a target. A bounce keeps its null sender whatever `errors-to` says:
+/// otherwise it could be bounced in turn.
+fn return_path(message: &QueuedMessage, number: u32, target: &Target) -> String {
+    let sender = &message.envelope.sender;
+    if sender.is_empty() {
+        return String::new();
+    }
+    match &target.errors_to {
+        Some(errors_to) => errors_to.clone(),
+        None => sender_for(message, number),
+    }
+}
+
+/// Returns the sender for the next hop, if it is not the return path itself. Addresses of lists in
+/// `errors-to` are our own.
+fn tagged_sender(
+    message: &QueuedMessage,
+    number: u32,
+    routing: &dyn Routing,
+    address: &Address,
+) -> Option<String> {
+    let sender = &message.envelope.sender;
+    let member = message.recipients.get(number as usize).map(|member| &member.recipient.address);
+    if message.size <= PERSONAL_BYTES_MAX
+        && let Some(path) = member.and_then(|to| routing.member_path(&address.return_path, to))
+    {
+        return Some(path);
+    }
+    if sender.is_empty() || address.return_path != *sender {
+        return None;
+    }
+    let forwarded = !address.parents.is_empty() || message.expansion_of(number).is_some();
+    let user = &message.envelope.origin.authenticated;
+    routing.tagged_sender(sender, user, &address.rcpt.address, forwarded)
+}
+
+fn address(
+    onward: Onward<'_>,
+    target: Target,
+    key: String,
+    return_path: String,
+    confirmed: Option<Confirmed>,
+) -> (Address, RouteResult) {
+    let address = Address {
+        rcpt: onward.rcpt(&target, &return_path, confirmed),
+        key,
+        recipients: vec![onward.number],
+        parents: target.parents,
+        return_path,
+        tagged_sender: None,
+        is_blind: target.is_blind,
+        confirms: Vec::from_iter(confirmed),
+        is_one_of_several: onward.has_several,
+    };
+    (address, target.result)
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_policy::route::{ClientOptions, Tls};
+
+    use super::*;
+
+    #[test]
+    fn transactions_have_as_many_recipients_as_the_transport_allows() {
+        for (max_recipients, expected) in [(2, vec![2, 2, 1]), (100, vec![5])] {
+            let destination = Destination {
+                router: String::new(),
+                transport: String::new(),
+                protocol: Protocol::Smtp,
+                hosts: Vec::new(),
+                strip_nul: false,
+                tls: Tls::May,
+                client: ClientOptions { max_recipients, ..ClientOptions::default() },
+                program: None,
+            };
+            let mut deliveries = Deliveries::default();
+            for number in 0..5 {
+                let address = format!("{number}@a.example");
+                let address = Address {
+                    rcpt: Rcpt { address: address.clone(), ..Rcpt::default() },
+                    key: address,
+                    recipients: vec![number],
+                    parents: Vec::new(),
+                    return_path: "s@b.example".to_owned(),
+                    tagged_sender: None,
+                    is_blind: false,
+                    confirms: Vec::new(),
+                    is_one_of_several: false,
+                };
+                deliveries.add(Box::new(destination.clone()), address);
+            }
+            let divided = deliveries.divided(None);
+            let sizes: Vec<usize> = divided.iter().map(|d| d.addresses.len()).collect();
+            assert_eq!(sizes, expected);
+            let all = divided.iter().flat_map(|delivery| &delivery.addresses);
+            assert!(all.map(|address| address.recipients[0]).eq(0..5));
+        }
+    }
+}

@@ -1,0 +1,397 @@
+//! Turns the answers of an attempt into its outcome.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use ppsw_base::{PartitionId, Reason, UnixMs};
+use ppsw_control::ActiveRules;
+use ppsw_mail::{
+    message::{Status, bounce::Kind},
+    smtp::ServerReply,
+};
+use ppsw_policy::{
+    retry::{Cause, DeliveryError},
+    route::Protocol,
+};
+use ppsw_spool::queue::{Delivered, Outcome, QueuedMessage, Verdict};
+
+use super::{
+    grace::{extension, extra_wait},
+    plan::{Address, Plan},
+};
+use crate::{
+    client::{
+        diagnostic::Diagnostic, envelope::RecipientResult, hosts::Candidate, reply::printable,
+        tls::Encryption,
+    },
+    deliver::traits::Routing,
+};
+
+/// Longest wait before suspended recipients are looked at again: a node that was away when the
+/// suspension ended does not know of its end.
+pub(crate) const SUSPENDED_RETRY: Duration = Duration::from_secs(15 * 60);
+
+/// Wait before a message that could not be read here is tried again, although its retry rules have
+/// ended.
+const UNREAD_RETRY: Duration = Duration::from_secs(15 * 60);
+
+/// After this many attempts, a throttled message follows the retry rules like any other.
+const THROTTLED_ATTEMPTS_MAX: u32 = 10;
+
+/// Shortest wait before an address is tried again that only soft bounce has kept from failing.
+const SOFTENED_RETRY: Duration = Duration::from_secs(15 * 60);
+
+/// Result of an attempt for one address.
+#[derive(Clone, Debug)]
+pub(crate) struct Result {
+    pub(crate) address: Address,
+    pub(crate) verdict: Verdict,
+    pub(crate) text: String,
+    pub(crate) status: Status,
+    pub(crate) reason: Reason,
+    pub(crate) reply: Option<Arc<ServerReply>>,
+    pub(crate) router: String,
+    pub(crate) transport: String,
+    /// Its router discards mail.
+    pub(crate) is_discarded: bool,
+    pub(crate) host: Option<Candidate>,
+    pub(crate) time: Duration,
+    /// Whether an earlier address of the same transaction was delivered too.
+    pub(crate) further: bool,
+    /// Kind of the report about a success; `None`: the next hop reports it.
+    pub(crate) success: Option<Kind>,
+    /// How the connection to the host was encrypted.
+    pub(crate) encryption: Encryption,
+    /// Output of a program that goes into the bounce.
+    pub(crate) output: String,
+    /// The answers of the other hosts that were asked.
+    pub(crate) others: Vec<(Candidate, String)>,
+}
+
+impl Result {
+    /// Creates the result of an address that no host was asked about. Its status means that an
+    /// administrator decided so, unless the caller changes it.
+    pub(crate) fn without_host(address: Address, verdict: Verdict, text: String) -> Self {
+        Self {
+            address,
+            verdict,
+            text,
+            status: Status::REFUSED,
+            reason: Reason::Other,
+            reply: None,
+            router: String::new(),
+            transport: String::new(),
+            is_discarded: false,
+            host: None,
+            time: Duration::ZERO,
+            further: false,
+            success: None,
+            encryption: Encryption::default(),
+            output: String::new(),
+            others: Vec::new(),
+        }
+    }
+
+    /// Creates the result of a judged answer, without the facts about its host.
+    pub(crate) fn judged(address: Address, judgement: Judgement) -> Self {
+        let Judgement { verdict, text, status, reason, reply } = judgement;
+        Self { status, reason, reply, ..Self::without_host(address, verdict, text) }
+    }
+}
+
+/// Meaning of an answer by the retry rules.
+#[derive(Clone, Debug)]
+pub(crate) struct Judgement {
+    pub(crate) verdict: Verdict,
+    pub(crate) text: String,
+    pub(crate) status: Status,
+    pub(crate) reason: Reason,
+    pub(crate) reply: Option<Arc<ServerReply>>,
+}
+
+/// The step of an attempt that has given an address its answer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum FoundBy {
+    Routing,
+    Delivery,
+}
+
+/// An attempted message, with everything that judging its answers and writing reports need.
+pub(crate) struct Attempted<'a> {
+    pub(crate) message: &'a QueuedMessage,
+    pub(crate) routing: &'a dyn Routing,
+    pub(crate) now: UnixMs,
+    /// Whether other nodes have confirmed the clock. If not, the message counts as new, so that it does not expire.
+    pub(crate) knows_age: bool,
+    /// When this node was last unable to deliver. No mail expires soon afterwards.
+    pub(crate) outage_end: UnixMs,
+    /// For the end of soft bounce, until which no address fails.
+    pub(crate) active_rules: &'a (dyn Fn() -> Arc<ActiveRules> + Send + Sync),
+    /// See [`ppsw_control::Plane::stands_in_for`].
+    pub(crate) stands_in_for: &'a (dyn Fn(PartitionId) -> bool + Send + Sync),
+    /// Host name of this node.
+    pub(crate) name: &'a str,
+}
+
+/// Results that partial outcomes of an attempt have recorded.
+#[derive(Debug, Default)]
+pub(crate) struct Early {
+    /// By recipient: the keys of the addresses that are finished.
+    pub(crate) done: BTreeMap<u32, BTreeSet<String>>,
+    pub(crate) finished: BTreeSet<u32>,
+}
+
+impl Attempted<'_> {
+    /// How old the message is.
+    pub(crate) fn age(&self) -> Duration {
+        self.now.since(self.message.envelope.received)
+    }
+
+    /// The age by which the message is retried, reported as delayed, or given up.
+    pub(crate) fn known_age(&self) -> Duration {
+        if self.knows_age { self.age() } else { Duration::ZERO }
+    }
+
+    fn soft_bounce_until(&self) -> Option<UnixMs> {
+        (self.active_rules)().soft_bounce_until(self.now)
+    }
+
+    /// Whether this node has the message only because the node that accepted it stands aside. Its address and its resolver are
+    /// then a borrowed path, on which no refusal is permanent.
+    fn is_borrowed(&self) -> bool {
+        (self.stands_in_for)(PartitionId::from(self.message.id.node))
+    }
+
+    /// Whether the message is itself a bounce, so that nobody is told of its failure.
+    pub(crate) fn is_bounce(&self) -> bool {
+        self.message.envelope.sender.is_empty()
+    }
+
+    /// Returns the short wait after a throttling reply, which is no fault of the message. It doubles
+    /// with each attempt, in case the host does object to this message.
+    fn throttled_wait(&self, cause: Cause) -> Option<Duration> {
+        // This comes first, because every member of a long list is judged.
+        let Cause::Throttled { .. } = cause else { return None };
+        let attempts = self.message.recipients.iter().map(|it| it.attempts).max().unwrap_or(0);
+        (attempts < THROTTLED_ATTEMPTS_MAX).then(|| Duration::from_secs(1 << attempts))
+    }
+
+    /// Judges an answer by the retry rules. Returns `None` if the result is unknown and nothing may
+    /// be recorded. Without `status`, the status code in the answer counts.
+    pub(crate) fn judge(
+        &self,
+        address: &str,
+        answer: RecipientResult,
+        mx: Option<bool>,
+        status: Option<Status>,
+    ) -> Option<Judgement> {
+        let cause = match &answer {
+            RecipientResult::Deferred { cause, .. } => *cause,
+            _ => Cause::Other,
+        };
+        let next = || {
+            let rule = self.routing.retry(address, &DeliveryError { cause, mx });
+            let after_outage = || extra_wait(&rule, self.now.since(self.outage_end));
+            let by_rule = rule.next(self.known_age()).or_else(after_outage);
+            by_rule.into_iter().chain(self.throttled_wait(cause)).min()
+        };
+        let later = |wait| Verdict::Deferred { next_due: self.now.plus(wait) };
+        let said = answer.diagnostic().and_then(|why| why.status);
+        let reply = answer.diagnostic().and_then(|why| why.reply.clone());
+        let reason = match (&answer, status) {
+            (RecipientResult::Suspended { rule: Some(rule), .. }, _) => {
+                Reason::Suspended { rule: *rule }
+            }
+            (_, Some(status)) => Reason::Local { status },
+            (answer, None) => answer.diagnostic().map(Diagnostic::reason).unwrap_or_default(),
+        };
+        let (verdict, text, status) = match answer {
+            RecipientResult::Fenced => return None,
+            RecipientResult::Delivered(what) => {
+                (Verdict::Delivered, what.text, said.unwrap_or(Status::SUCCESS))
+            }
+            RecipientResult::Failed(why) => {
+                (Verdict::Failed, why.text, status.or(said).unwrap_or(Status::UNDEFINED))
+            }
+            RecipientResult::Unread(text) => {
+                (later(next().unwrap_or(UNREAD_RETRY)), text, Status::SYSTEM.in_class(4))
+            }
+            RecipientResult::Suspended { text, until, .. } => {
+                let next_due = until.min(self.now.plus(SUSPENDED_RETRY));
+                (Verdict::Deferred { next_due }, text, Status::NOT_ACCEPTING)
+            }
+            RecipientResult::Deferred { why: Diagnostic { text, .. }, .. } => {
+                let status = status.or(said).unwrap_or_else(|| status_of(cause));
+                match next() {
+                    Some(wait) => (later(wait), text, status),
+                    None if self.soft_bounce_until().is_some() => {
+                        (later(SOFTENED_RETRY), text, status.in_class(4))
+                    }
+                    None => {
+                        // The host's own status code, or a permanent reason, says more than that
+                        // the time is over.
+                        let tells = said.is_some() || status.is_permanent();
+                        let status = if tells { status } else { Status::EXPIRED };
+                        let text = format!("retry timeout exceeded; last: {text}");
+                        (Verdict::Failed, text, status)
+                    }
+                }
+            }
+        };
+        let judged = Judgement { verdict, text: printable(&text), status, reason, reply };
+        if judged.verdict != Verdict::Failed {
+            return Some(judged);
+        }
+        let softened =
+            |wait| Judgement { verdict: later(wait), status: status.in_class(4), ..judged.clone() };
+        if self.soft_bounce_until().is_some() {
+            return Some(softened(next().unwrap_or_default().max(SOFTENED_RETRY)));
+        }
+        if let Some(wait) = next().filter(|_| self.is_borrowed()) {
+            return Some(softened(wait));
+        }
+        let ignored_until = self.routing.options().ignore_bounce_errors_after;
+        if self.is_bounce() && self.known_age() < ignored_until {
+            // Somebody may repair the table or the server that makes a bounce fail. Exim freezes
+            // such a bounce until `auto_thaw`, and drops it when it is too old.
+            let left = ignored_until.saturating_sub(self.known_age());
+            let wait = self.routing.options().auto_thaw.min(left).max(Duration::from_secs(1));
+            return Some(Judgement { verdict: later(wait), ..judged });
+        }
+        Some(judged)
+    }
+
+    /// Turns a failure into a suspension, if the grace period after a push protects the address.
+    pub(crate) fn spare(
+        &self,
+        plan: &Plan,
+        address: &Address,
+        judged: Judgement,
+        found_by: FoundBy,
+    ) -> Judgement {
+        let grace = plan.spared.as_ref().and_then(|spared| spared.grace_of(&address.key));
+        let Some(grace) = grace.filter(|_| judged.verdict == Verdict::Failed) else {
+            return judged;
+        };
+        match found_by {
+            FoundBy::Routing => grace.note_refusal(&address.rcpt.address),
+            FoundBy::Delivery => grace.note_bad_route(),
+        }
+        let next_due = grace.suspension.until.min(self.now.plus(SUSPENDED_RETRY));
+        Judgement {
+            verdict: Verdict::Deferred { next_due },
+            text: printable(&format!("{}: {}", grace.suspension.text, judged.text)),
+            status: judged.status.in_class(4),
+            reason: Reason::Suspended { rule: grace.suspension.rule },
+            reply: judged.reply,
+        }
+    }
+
+    /// Returns the outcome without reports. It is empty if nothing became known.
+    pub(crate) fn outcome(&self, plan: &Plan, results: &[Result], early: &Early) -> Outcome {
+        let mut done: BTreeMap<u32, BTreeSet<&str>> = BTreeMap::new();
+        let mut out = Vec::new();
+        for result in results {
+            for recipient in &result.address.recipients {
+                let address = &result.address.key;
+                if !matches!(result.verdict, Verdict::Deferred { .. }) {
+                    done.entry(*recipient).or_default().insert(address);
+                }
+                out.push(Delivered {
+                    recipient: *recipient,
+                    address: address.clone(),
+                    verdict: result.verdict.clone(),
+                    text: result.text.clone(),
+                    reason: result.reason,
+                    host: result.host.as_ref().map(|host| host.name.clone()).unwrap_or_default(),
+                });
+            }
+        }
+        let finished = plan
+            .targets
+            .iter()
+            .filter(|(number, _)| !early.finished.contains(number))
+            .filter(|(number, targets)| {
+                let before = self.message.recipients.get(**number as usize).map(|r| &r.done);
+                let now = done.get(number);
+                let early = early.done.get(number);
+                targets.iter().all(|target| {
+                    plan.done.contains(target)
+                        || before.is_some_and(|done| done.contains(target))
+                        || now.is_some_and(|done| done.contains(target.as_str()))
+                        || early.is_some_and(|done| done.contains(target))
+                })
+            })
+            .map(|(number, _)| *number)
+            .collect();
+        Outcome {
+            message: self.message.id,
+            results: out,
+            finished,
+            creates: Vec::new(),
+            warned: false,
+            partial: false,
+        }
+    }
+
+    /// Whether every recipient is finished after this outcome.
+    pub(crate) fn completes(&self, outcome: &Outcome, early: &Early) -> bool {
+        let finished: HashSet<u32> = outcome.finished.iter().copied().collect();
+        (0_u32..).zip(&self.message.recipients).all(|(number, attempt)| {
+            !attempt.is_open() || finished.contains(&number) || early.finished.contains(&number)
+        })
+    }
+
+    /// Returns when the message will be given up. `None` for a bounce whose last error has no
+    /// status code: permanent and temporary errors end it at different times.
+    pub(crate) fn expiry(&self) -> Option<UnixMs> {
+        let open = self.message.recipients.iter().filter(|attempt| attempt.is_open());
+        let ages = open.map(|attempt| {
+            let rule = self.routing.retry(&attempt.recipient.address, &DeliveryError::default());
+            if self.is_bounce() && attempt.reason.status()?.is_permanent() {
+                return Some(self.routing.options().ignore_bounce_errors_after);
+            }
+            Some(rule.expires_after())
+        });
+        let ages: Option<Vec<Duration>> = ages.collect();
+        let age = ages?.into_iter().max()?;
+        let extended = self.outage_end.plus(extension(age));
+        let expiry = self.message.envelope.received.plus(age).max(extended);
+        Some(self.soft_bounce_until().map_or(expiry, |until| until.max(expiry)))
+    }
+}
+
+/// Kind of the report about a success, which we send if the next hop does not. Mailboxes and
+/// programs are the final delivery.
+pub(crate) fn success_of(protocol: Protocol) -> Kind {
+    match protocol {
+        Protocol::Smtp => Kind::Relayed,
+        Protocol::Lmtp | Protocol::Pipe | Protocol::List | Protocol::Discard => Kind::Delivered,
+    }
+}
+
+/// Status code for an answer that has none of its own.
+fn status_of(cause: Cause) -> Status {
+    match cause {
+        Cause::Refused | Cause::TimeoutConnect => Status::NO_ANSWER,
+        Cause::Timeout | Cause::LostConnection => Status::BAD_CONNECTION,
+        Cause::Tls => Status::NO_TLS,
+        Cause::NoRoute => Status::UNROUTEABLE.in_class(4),
+        Cause::Utf8 => Status::NO_UTF8,
+        Cause::RequireTls => Status::NO_REQUIRETLS.in_class(4),
+        Cause::Size => Status::TOO_LARGE.in_class(4),
+        Cause::Reply { .. } | Cause::Throttled { .. } | Cause::Other => Status::NETWORK,
+    }
+}
+
+/// Value of a metric's label `result`.
+pub(crate) fn label(verdict: &Verdict) -> &'static str {
+    match verdict {
+        Verdict::Delivered => "delivered",
+        Verdict::Failed => "failed",
+        Verdict::Deferred { .. } => "deferred",
+    }
+}

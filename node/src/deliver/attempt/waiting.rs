@@ -1,0 +1,129 @@
+//! Mail that waits for its turn: how long its attempt stays, and how it ages without one.
+
+use std::{
+    collections::HashSet,
+    sync::Mutex,
+    time::{Duration, Instant},
+};
+
+use ppsw_base::MutexExt as _;
+use ppsw_mail::message::Status;
+use ppsw_policy::retry::DeliveryError;
+use ppsw_spool::queue::Verdict;
+
+use super::{
+    plan::Delivery,
+    result::{Attempted, Judgement, Result},
+};
+use crate::{
+    client::envelope::RecipientResult,
+    deliver::{context::DeliveryContext, scheduling::destinations::Wait},
+    sys::limits::FENCE_POLL,
+};
+
+/// An attempt stays for so long if it only waits for one of a few transactions to end, which saves routing the message twice.
+const SHORT_WAIT: Duration = Duration::from_secs(10);
+
+/// An attempt with several transactions stays for so long after each, because routing a long list is slow.
+const BETWEEN_TRANSACTIONS: Duration = Duration::from_secs(5);
+
+/// A waiting message is routed again after this time, because the DNS may have changed. An old message has also waited for
+/// so long before its sender is warned or it expires, so that a short line does not cost it its last attempt.
+const REVIEW: Duration = Duration::from_secs(10 * 60);
+
+/// Decides how long the transactions of an attempt wait for their turns before the attempt ends without them.
+pub(crate) struct Patience<'a> {
+    context: &'a DeliveryContext,
+    /// See [`DeliveryContext::route_generation`].
+    generation: u64,
+    begun: Instant,
+    /// The transactions that run, and until when the attempt stays if there are none.
+    state: Mutex<(usize, Instant)>,
+}
+
+/// Counts a running transaction until it is dropped.
+pub(crate) struct Running<'a>(&'a Patience<'a>);
+
+impl<'a> Patience<'a> {
+    pub(crate) fn new(context: &'a DeliveryContext, transactions: usize) -> Self {
+        let begun = context.parts.clock.instant();
+        // The other transactions may be about to start.
+        let until = if transactions > 1 { begun + FENCE_POLL } else { begun };
+        let generation = context.route_generation();
+        Self { context, generation, begun, state: Mutex::new((0, until)) }
+    }
+
+    pub(crate) fn lasts(&self, is_short: bool) -> bool {
+        let (now, (running, until)) = (self.context.parts.clock.instant(), *self.state.locked());
+        self.generation == self.context.route_generation()
+            && (running > 0 || now < until || is_short && now < self.begun + SHORT_WAIT)
+    }
+
+    pub(crate) fn running(&self) -> Running<'_> {
+        self.state.locked().0 += 1;
+        Running(self)
+    }
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        let (running, until) = &mut *self.0.state.locked();
+        *running -= 1;
+        *until = self.0.context.parts.clock.instant() + BETWEEN_TRANSACTIONS;
+    }
+}
+
+/// Adds results for waiting addresses, as far as they need any: for a warning, because they expire, or because another
+/// result would put their recipient off. Returns when the message must be looked at again.
+pub(crate) fn age<'a>(
+    attempted: &Attempted<'_>,
+    waiting: impl Iterator<Item = &'a Delivery>,
+    wait: &Wait,
+    results: &mut Vec<Result>,
+) -> Duration {
+    let left = |limit: Duration| match attempted.knows_age {
+        true => {
+            limit.saturating_sub(attempted.age()).max(limit.min(REVIEW).saturating_sub(wait.time))
+        }
+        false => REVIEW,
+    };
+    let deferred = results.iter().filter(|it| matches!(it.verdict, Verdict::Deferred { .. }));
+    let put_off: HashSet<u32> =
+        deferred.flat_map(|it| it.address.recipients.iter().copied()).collect();
+    let warning = if attempted.message.warned {
+        REVIEW
+    } else {
+        left(attempted.routing.options().delay_warning)
+    };
+    let mut review = if warning.is_zero() { REVIEW } else { warning.min(REVIEW) };
+    for delivery in waiting {
+        for address in &delivery.addresses {
+            let to = &address.rcpt.address;
+            let expiry =
+                left(attempted.routing.retry(to, &DeliveryError::default()).expires_after());
+            review = if expiry.is_zero() { review } else { review.min(expiry) };
+            let is_put_off = address.recipients.iter().any(|number| put_off.contains(number));
+            if !expiry.is_zero() && !warning.is_zero() && !is_put_off {
+                continue;
+            }
+            let still_due = Verdict::Deferred { next_due: attempted.now };
+            let mut result = Result {
+                status: Status::NOT_ACCEPTING,
+                router: delivery.destination.router.clone(),
+                transport: delivery.destination.transport.clone(),
+                ..Result::without_host(address.clone(), still_due, wait.why.clone())
+            };
+            let answer = RecipientResult::later(wait.why.clone());
+            match expiry.is_zero().then(|| attempted.judge(to, answer, None, None)).flatten() {
+                Some(Judgement { verdict: verdict @ Verdict::Failed, text, status, .. }) => {
+                    result = Result { verdict, text, status, ..result };
+                }
+                _ if is_put_off || !attempted.reports(std::slice::from_ref(&result)).is_empty() => {
+                }
+                _ => continue,
+            }
+            results.push(result);
+        }
+    }
+    review
+}

@@ -1,0 +1,35 @@
+//! The fields in which a journal copy names the envelope of its message.
+
+use bytes::Bytes;
+use ppsw_base::Envelope;
+use ppsw_mail::{escaped_address, message::HeaderBuilder};
+
+pub(crate) fn envelope_fields(envelope: &Envelope) -> Bytes {
+    let path = |address: &str| format!("<{}>", escaped_address(address));
+    let mut recipients: Vec<String> =
+        envelope.recipients.iter().map(|recipient| path(&recipient.address)).collect();
+    recipients.iter_mut().rev().skip(1).for_each(|recipient| recipient.push(','));
+    let recipients: Vec<&str> = recipients.iter().map(String::as_str).collect();
+    HeaderBuilder::default()
+        .field("X-Envelope-From", &path(&envelope.sender))
+        .items("X-Envelope-To", &recipients)
+        .finish()
+        .into()
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_base::Recipient;
+
+    use super::*;
+
+    #[test]
+    fn fields_never_need_smtputf8() {
+        let recipient = Recipient { address: "a@bücher.example".into(), ..Recipient::default() };
+        let envelope =
+            Envelope { sender: "é@x".into(), recipients: vec![recipient], ..<_>::default() };
+        let expected =
+            "X-Envelope-From: <%C3%A9@x>\r\nX-Envelope-To: <a@xn--bcher-kva.example>\r\n";
+        assert_eq!(envelope_fields(&envelope), expected);
+    }
+}

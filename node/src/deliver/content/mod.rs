@@ -1,0 +1,7 @@
+//! What a transport sends: the stored message, with its signatures and the changes for one destination.
+
+pub(crate) mod derived;
+pub(crate) mod journal;
+pub(crate) mod rewriting;
+pub(crate) mod short_domains;
+pub(crate) mod signing;

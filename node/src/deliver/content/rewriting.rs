@@ -1,0 +1,121 @@
+//! The copy of a message that a transport with `rewrite` or `header-checks` sends. The queued
+//! message stays as it is, so other transports and bounces get the original.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ppsw_mail::message::{Authors, HeaderScan};
+use ppsw_policy::{AddressPlace, Configuration, route::Changes};
+use ppsw_spool::{
+    log::LogError,
+    queue::{BodyReader, QueuedMessage, Replica},
+};
+
+use super::short_domains::Widened;
+use crate::{
+    client::envelope::{Mail, Rcpt},
+    deliver::{attempt::plan::Delivery, traits::Routing},
+    sys::{blocking, limits::LONG_HEADER_BYTES},
+};
+
+/// The beginning of a message as it is sent.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Head {
+    pub(crate) fields: Bytes,
+    /// The number of stored bytes that the fields replace.
+    pub(crate) replaced: usize,
+}
+
+impl Head {
+    /// Puts other fields before these.
+    pub(crate) fn after(self, first: Bytes) -> Self {
+        let fields =
+            if self.fields.is_empty() { first } else { [first, self.fields].concat().into() };
+        Self { fields, replaced: self.replaced }
+    }
+}
+
+/// A header that a transport has changed.
+#[derive(Debug, Default)]
+pub(crate) struct NewHeader {
+    pub(crate) head: Head,
+    /// Set if the authors are others than before.
+    pub(crate) authors: Option<Authors>,
+}
+
+/// Makes the changes of one transport.
+pub(crate) struct Editor {
+    configuration: Arc<Configuration>,
+    changes: Arc<Changes>,
+    widened: Widened,
+}
+
+impl Editor {
+    /// Returns `None` if the transport changes nothing.
+    pub(crate) fn of(routing: &dyn Routing, delivery: &Delivery) -> Option<Self> {
+        let changes = delivery.destination.client.changes.clone()?;
+        Some(Self { configuration: routing.configuration()?, changes, widened: Widened::default() })
+    }
+
+    /// Like [`Self::of`], but the editor also completes short domains.
+    pub(crate) fn widening(
+        routing: &dyn Routing,
+        delivery: &Delivery,
+        widened: &Widened,
+    ) -> Option<Self> {
+        if widened.is_empty() {
+            return Self::of(routing, delivery);
+        }
+        let changes = delivery.destination.client.changes.clone().unwrap_or_default();
+        Some(Self { configuration: routing.configuration()?, changes, widened: widened.clone() })
+    }
+
+    pub(crate) fn envelope(&self, mail: &mut Mail, recipients: &mut [Rcpt]) {
+        let rewrite = |address: &mut String, place| {
+            let new = self.configuration.outgoing_address(&self.changes, address, place)?;
+            Some(std::mem::replace(address, new))
+        };
+        mail.original_sender = rewrite(&mut mail.sender, AddressPlace::EnvelopeSender);
+        for recipient in recipients {
+            rewrite(&mut recipient.address, AddressPlace::EnvelopeRecipient);
+        }
+    }
+
+    pub(crate) async fn header(
+        self,
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+    ) -> Result<NewHeader, LogError> {
+        let old = stored_header(BodyReader::new(Arc::clone(replica), message)).await?;
+        let is_long = old.len() > LONG_HEADER_BYTES;
+        let id = message.id;
+        let work = move || {
+            let wide = self.widened.apply(&old);
+            let new =
+                self.configuration.outgoing_header(&self.changes, wide.as_ref().unwrap_or(&old));
+            for line in &new.log {
+                tracing::info!(%id, "{line}");
+            }
+            if new.fields == old {
+                return NewHeader::default();
+            }
+            let authors = Some(Authors::of(&new.fields)).filter(|new| *new != Authors::of(&old));
+            NewHeader { head: Head { fields: new.fields.into(), replaced: old.len() }, authors }
+        };
+        Ok(blocking::run_if(is_long, work).await)
+    }
+}
+
+/// Reads the fields exactly as they are stored. Their size was limited when the message arrived.
+async fn stored_header(mut content: BodyReader) -> Result<Vec<u8>, LogError> {
+    let mut header = Vec::new();
+    let mut scan = HeaderScan::default();
+    while let Some(bytes) = content.next().await? {
+        header.extend_from_slice(&bytes);
+        if let Some(end) = scan.end(&header) {
+            header.truncate(end.fields);
+            break;
+        }
+    }
+    Ok(header)
+}

@@ -1,0 +1,218 @@
+//! The signatures of a message (DKIM) or its seal (ARC). They come before its other fields, so it is
+//! read once before it is sent. Everything here is decided by the provenance in the envelope.
+
+use std::{borrow::Cow, sync::Arc};
+
+use async_trait::async_trait;
+use bytes::{Buf as _, Bytes};
+use ppsw_base::{Provenance, SenderKind};
+use ppsw_mail::{
+    AddrSpec, canonical,
+    message::{Authors, FromForm},
+};
+use ppsw_policy::route::Protocol;
+use ppsw_spool::{
+    log::LogError,
+    queue::{BodyReader, QueuedMessage, Replica},
+};
+use tokio::sync::OnceCell;
+
+use super::{
+    journal,
+    rewriting::{Editor, Head, NewHeader},
+    short_domains::Widened,
+};
+use crate::{
+    auth::{
+        provenance::{first_author, kind_of, signing_domain},
+        sign::{Form, SharedHash, Signer, read_header, sign},
+    },
+    client::traits::BodySource,
+    deliver::{
+        attempt::plan::{Address, Delivery},
+        context::DeliveryContext,
+        traits::Routing,
+    },
+};
+
+/// The signatures for each [`Form`] of a message. All deliveries of an attempt share them.
+#[derive(Debug, Default)]
+pub(crate) struct Signatures {
+    by_author: [OnceCell<Bytes>; Form::COUNT],
+    /// The seals of `srs_domain`. Those that a transport asks for are made for each delivery.
+    by_forwarder: [OnceCell<Bytes>; Form::COUNT],
+    /// For the signatures that differ between deliveries, such as those for the members of a list.
+    hash: SharedHash,
+    widened: Widened,
+}
+
+impl Signatures {
+    pub(crate) fn new(widened: Widened) -> Self {
+        Self { widened, ..Self::default() }
+    }
+
+    /// Returns the signatures for a delivery, followed by the header if its transport changes that.
+    pub(crate) async fn of(
+        &self,
+        context: &DeliveryContext,
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+        routing: &dyn Routing,
+        delivery: &Delivery,
+    ) -> Result<Head, LogError> {
+        // A filter may change the message, so it is signed when it has come back.
+        if delivery.destination.client.is_content_filter {
+            return Ok(Head::default());
+        }
+        let header = match Editor::widening(routing, delivery, &self.widened) {
+            // Boxed, so that other mail does not pay for the size of this future.
+            Some(editor) => Box::pin(editor.header(replica, message)).await?,
+            None => NewHeader::default(),
+        };
+        let fields = self.fields(context, replica, message, routing, delivery, &header).await?;
+        let head = header.head.after(fields);
+        if delivery.destination.client.names_envelope {
+            return Ok(head.after(journal::envelope_fields(&message.envelope)));
+        }
+        Ok(head)
+    }
+
+    /// Returns the signature fields for a delivery. Empty if the message is not signed.
+    async fn fields(
+        &self,
+        context: &DeliveryContext,
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+        routing: &dyn Routing,
+        delivery: &Delivery,
+        header: &NewHeader,
+    ) -> Result<Bytes, LogError> {
+        let to = &delivery.destination;
+        let form = Form {
+            strip_nul: to.strip_nul && message.envelope.nul_count > 0,
+            fold_long_lines: to.client.fold_long_lines && to.program.is_none(),
+        };
+        let more = &routing.options().dkim_sign_headers;
+        if kind_of(&message.envelope) == SenderKind::ListPost {
+            let copy = (&header.head, form, &self.hash);
+            return for_member(context, replica, message, delivery, more, copy).await;
+        }
+        let ring = context.parts.keys.current().await;
+        if ring.is_empty() {
+            return Ok(Bytes::new());
+        }
+        let mut provenance = provenance(replica, message, routing).await?;
+        if let Some(authors) = &header.authors {
+            // The policy has chosen the new author, who is signed for if the old one would be.
+            let provenance = provenance.to_mut();
+            provenance.author = first_author(authors);
+            provenance.signs &= authors.form() == FromForm::Valid;
+        }
+        // A signature of a changed header is valid only for this delivery.
+        let own = (header.head.replaced > 0).then(OnceCell::new);
+        let make = async |signer: Signer<'_>| {
+            let mut body = Signed::new(&header.head, replica, message);
+            sign(&ring, signer, &mut body, form, &self.hash, context.parts.clock.now()).await
+        };
+        let slot = form.index();
+        let is_ours = |domain: &&str| routing.signs_for(domain) && !ring.of(domain).is_empty();
+        if let Some(domain) = signing_domain(&provenance).map(canonical).as_deref().filter(is_ours)
+        {
+            let signature = own
+                .as_ref()
+                .unwrap_or(&self.by_author[slot])
+                .get_or_try_init(|| make(Signer::Dkim(domain, more)));
+            return signature.await.cloned();
+        }
+        let found = provenance.authentication.as_ref().filter(|found| !found.results.is_empty());
+        match (found, &to.client.arc_seal, &routing.options().srs_domain) {
+            (Some(found), Some(domain), _) => make(Signer::Arc(domain, found)).await,
+            (Some(found), None, Some(domain)) if is_forwarded(message, delivery) => {
+                let seal = || make(Signer::Arc(domain, found));
+                own.as_ref()
+                    .unwrap_or(&self.by_forwarder[slot])
+                    .get_or_try_init(seal)
+                    .await
+                    .cloned()
+            }
+            _ => Ok(Bytes::new()),
+        }
+    }
+}
+
+/// Returns the provenance in the envelope, or infers it for a message of an older version.
+async fn provenance<'a>(
+    replica: &Arc<Replica>,
+    message: &'a QueuedMessage,
+    routing: &dyn Routing,
+) -> Result<Cow<'a, Provenance>, LogError> {
+    if let Some(known) = &message.envelope.provenance {
+        return Ok(Cow::Borrowed(known));
+    }
+    let header = read_header(&mut BodyReader::new(Arc::clone(replica), message)).await?;
+    Ok(Cow::Owned(routing.infer_provenance(&message.envelope, Authors::of(&header)).await))
+}
+
+/// Whether a redirection has led to another mail server.
+fn is_forwarded(message: &QueuedMessage, delivery: &Delivery) -> bool {
+    let is_redirected = |address: &Address| {
+        let expanded = |number: &u32| message.expansion_of(*number).is_some();
+        !address.parents.is_empty() || address.recipients.iter().any(expanded)
+    };
+    delivery.destination.protocol == Protocol::Smtp && delivery.addresses.iter().any(is_redirected)
+}
+
+/// Returns the fields before a post: how this member leaves, and the signature of the list's domain.
+async fn for_member(
+    context: &DeliveryContext,
+    replica: &Arc<Replica>,
+    message: &QueuedMessage,
+    delivery: &Delivery,
+    more: &[String],
+    (head, form, hash): (&Head, Form, &SharedHash),
+) -> Result<Bytes, LogError> {
+    let Some(first) = delivery.addresses.first() else { return Ok(Bytes::new()) };
+    let number = first.recipients.first().and_then(|number| usize::try_from(*number).ok());
+    let member = number.and_then(|number| message.recipients.get(number));
+    let member = member.filter(|_| first.tagged_sender.is_some());
+    let member = member.map(|member| member.recipient.address.as_str());
+    let fields = Bytes::from(context.parts.lists.member_fields(&first.return_path, member));
+    // The list has addressed the post to itself. The return path may still be the poster's.
+    let list = message.envelope.recipients.first().map_or("", |list| list.address.as_str());
+    let domain = AddrSpec::new(list).canonical_domain();
+    let (ring, now) = (context.parts.keys.current().await, context.parts.clock.now());
+    let mut body = Signed::new(&head.clone().after(fields.clone()), replica, message);
+    let signature = sign(&ring, Signer::Dkim(&domain, more), &mut body, form, hash, now).await?;
+    Ok(if signature.is_empty() { fields } else { [signature, fields].concat().into() })
+}
+
+/// A message as it is sent, beginning with its signature fields.
+pub(crate) struct Signed {
+    /// The fields that are still to be returned, and the bytes that are still to be skipped.
+    head: Head,
+    body: BodyReader,
+}
+
+impl Signed {
+    pub(crate) fn new(head: &Head, replica: &Arc<Replica>, message: &QueuedMessage) -> Self {
+        Self { head: head.clone(), body: BodyReader::new(Arc::clone(replica), message) }
+    }
+}
+
+#[async_trait]
+impl BodySource for Signed {
+    async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
+        if !self.head.fields.is_empty() {
+            return Ok(Some(std::mem::take(&mut self.head.fields)));
+        }
+        while let Some(mut bytes) = self.body.next().await? {
+            let skipped = self.head.replaced.min(bytes.len());
+            self.head.replaced -= skipped;
+            bytes.advance(skipped);
+            if !bytes.is_empty() {
+                return Ok(Some(bytes));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,104 @@
+//! Releases held spam to some of its recipients. A hold concerns a whole message, so they get a copy.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use ppsw_base::{Envelope, FilterVerdict, Reason};
+use ppsw_control::{Verb, Wanted};
+use ppsw_mail::message::Header;
+use ppsw_spool::log::LogError;
+use ppsw_spool::queue::{BodyReader, Delivered, Outcome, QueuedMessage, Replica, Verdict};
+
+use super::actions::{chosen, log_operator, record};
+use crate::{
+    client::traits::BodySource,
+    deliver::{attempt::result::Early, content::derived::derive, context::DeliveryContext},
+};
+
+/// A message without the mark that we have added, which would send it to the spam folder.
+struct Unmarked {
+    reader: BodyReader,
+    has_begun: bool,
+}
+
+#[async_trait]
+impl BodySource for Unmarked {
+    async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
+        let (bytes, is_first) =
+            (self.reader.next().await?, !std::mem::replace(&mut self.has_begun, true));
+        // The fields that we have added come first, and by themselves.
+        let is_header = |bytes: &&Bytes| is_first && !bytes.windows(3).any(|it| it == b"\n\r\n");
+        let Some(added) = bytes.as_ref().filter(is_header) else { return Ok(bytes) };
+        let mut header = Header::new(added.to_vec());
+        header.remove("X-Spam", |_| true);
+        Ok(Some(header.into_bytes().into()))
+    }
+}
+
+/// Queues the copy in the same log entry that finishes these recipients in the original.
+pub(crate) async fn release_copy(
+    context: &DeliveryContext,
+    replica: &Arc<Replica>,
+    message: &Arc<QueuedMessage>,
+    recipients: &[u32],
+    wanted: &Wanted,
+) -> Result<(), String> {
+    let original = &message.envelope;
+    let is_infected =
+        original.provenance.as_ref().is_some_and(|it| it.filters == FilterVerdict::Malware);
+    if is_infected || !original.quarantine.as_ref().is_some_and(|quarantine| quarantine.is_spam) {
+        return Err("it is not held as spam, so only an administrator can release it".to_owned());
+    }
+    let open: Vec<_> = chosen(message, recipients).collect();
+    if open.is_empty() {
+        return Err("it has already been released".to_owned());
+    }
+    let id = context.parts.queues.new_id().ok_or("this node cannot create messages")?;
+    let mut envelope = Envelope {
+        recipients: open.iter().map(|(_, attempt)| attempt.recipient.clone()).collect(),
+        // The time in quarantine must not count against its retries.
+        received: context.parts.clock.now(),
+        // The reader includes these fields.
+        prepend: Bytes::new(),
+        quarantine: None,
+        replaced: Vec::new(),
+        ..original.clone()
+    };
+    if let Verb::ReleaseCopyTo { to } = &wanted.verb {
+        for recipient in &mut envelope.recipients {
+            recipient.address.clone_from(to);
+        }
+    }
+    // Its recipient wants it, so it follows their forwarding like other mail.
+    envelope.provenance.iter_mut().for_each(|provenance| provenance.filters = FilterVerdict::Clean);
+    let mut content =
+        Unmarked { reader: BodyReader::new(Arc::clone(replica), message), has_begun: false };
+    let copy = derive(replica, id, envelope, &mut content).await?;
+    let results = open.iter().map(|(number, attempt)| Delivered {
+        recipient: *number,
+        address: attempt.recipient.address.clone(),
+        verdict: Verdict::Delivered,
+        text: format!("released as {id}"),
+        reason: Reason::Other,
+        host: String::new(),
+    });
+    let outcome = Outcome {
+        message: message.id,
+        results: results.collect(),
+        finished: open.iter().map(|(number, _)| *number).collect(),
+        creates: vec![copy.clone()],
+        warned: false,
+        partial: false,
+    };
+    let routing = context.parts.router.current();
+    let completes = context.attempted(message, &*routing).completes(&outcome, &Early::default());
+    record(replica, outcome).await?;
+    log_operator(context, message, recipients, wanted);
+    context.log_created(message.id, &[copy]);
+    if completes {
+        let now = context.parts.clock.now();
+        context.parts.log.completed(message.id, now.since(original.received));
+    }
+    Ok(())
+}

@@ -1,0 +1,337 @@
+//! Delivery to a program on this machine, one address at a time, like Exim's `pipe`.
+//!
+//! The program gets the whole message as a file on its standard input, so it never sees a part of
+//! one, even if this process dies. It starts only when the attempt mark is in the log and the lease
+//! holds: the start corresponds to the final dot. From then on only the program knows what it has
+//! done, so we wait for its end.
+
+use std::{
+    io::{Seek, SeekFrom},
+    path::Path,
+    time::Duration,
+};
+
+use ppsw_base::units::format_duration;
+use ppsw_mail::message::Status;
+use ppsw_policy::route::Program;
+use ppsw_proto::control as pb;
+use ppsw_spool::queue::QueuedMessage;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    sync::mpsc,
+};
+use tracing::debug;
+
+use super::program::{End, Order, Run};
+use crate::{
+    client::{
+        diagnostic::Diagnostic,
+        envelope::{RecipientResult, Sent},
+        reply::printable,
+        traits::{BodySource, Fence},
+    },
+    deliver::{
+        attempt::{lease::Lease, plan::Delivery},
+        content::signing::Signed,
+        context::{DeliveryContext, Programs},
+    },
+    sys::files,
+};
+
+/// Longest output of a program in a bounce: all recipients of a bounce share
+/// `BOUNCE_RECIPIENTS_BYTES_MAX`.
+const PIPE_RETURN_BYTES_MAX: usize = 8 * 1024;
+
+/// Bytes of a message that go to another node at once.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// Why a program was not run, or has no result.
+enum PipeError {
+    Fenced,
+    /// The message cannot be read.
+    Unread(String),
+    /// Another local problem, which somebody may solve before the next attempt.
+    Later(String),
+}
+
+/// Runs a program for the only address of a delivery.
+pub(crate) async fn pipe(
+    context: &DeliveryContext,
+    body: Signed,
+    message: &QueuedMessage,
+    delivery: &Delivery,
+    program: &Program,
+    fence: &Lease<'_>,
+) -> Vec<Sent> {
+    let clock = &context.parts.clock;
+    let begin = clock.instant();
+    let (answer, output) = match run(context, body, message, delivery, program, fence).await {
+        Ok(run) => run.judged(&delivery.destination.transport, program),
+        Err(PipeError::Fenced) => (RecipientResult::Fenced, String::new()),
+        Err(PipeError::Unread(why)) => (RecipientResult::Unread(why), String::new()),
+        Err(PipeError::Later(why)) => {
+            let text = format!("{}: {why}", delivery.destination.transport);
+            (RecipientResult::later(text), String::new())
+        }
+    };
+    let time = clock.instant().saturating_duration_since(begin);
+    let sent = Sent { time, output, ..Sent::new(answer) };
+    vec![sent; delivery.addresses.len()]
+}
+
+async fn run(
+    context: &DeliveryContext,
+    mut body: Signed,
+    message: &QueuedMessage,
+    delivery: &Delivery,
+    program: &Program,
+    fence: &Lease<'_>,
+) -> Result<Run, PipeError> {
+    let programs = &context.parts.programs;
+    let order = order(message, program);
+    let elsewhere = program.via.as_deref().filter(|node| !context.parts.forward.is_here(node));
+    let prepared = match elsewhere {
+        Some(_) => None,
+        None => Some(programs.prepare(&order).await.map_err(PipeError::Later)?),
+    };
+    let strips = delivery.destination.strip_nul && message.envelope.nul_count > 0;
+    let input = tokio::select! {
+        input = input(&programs.dir, program, &mut body, strips) => input,
+        () = fence.broken() => Err(PipeError::Fenced),
+    };
+    let input = match input {
+        // If the lease has ended too, the log was closed: the message itself is not damaged.
+        Err(PipeError::Unread(_)) if !fence.holds() => Err(PipeError::Fenced),
+        input => input,
+    }?;
+    debug!(id = %message.id, transport = delivery.destination.transport, "starting a program");
+    match (prepared, elsewhere) {
+        (Some(prepared), _) => {
+            may_start(fence).await?;
+            Programs::run(prepared, input, &order).await.map_err(PipeError::Later)
+        }
+        (None, node) => {
+            run_elsewhere(context, node.unwrap_or_default(), &order, input, fence).await
+        }
+    }
+}
+
+/// Waits until the attempt mark is in the log.
+async fn may_start(fence: &Lease<'_>) -> Result<(), PipeError> {
+    let begun = tokio::select! {
+        begun = fence.begun() => begun,
+        () = fence.broken() => false,
+    };
+    match begun && fence.is_open() && fence.holds() {
+        true => Ok(()),
+        false => Err(PipeError::Fenced),
+    }
+}
+
+/// Describes the program with what is known about the message.
+fn order(message: &QueuedMessage, program: &Program) -> Order {
+    let known = program.environment.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
+    let of_message = [
+        ("SENDER".to_owned(), message.envelope.sender.clone()),
+        ("MESSAGE_ID".to_owned(), message.id.to_string()),
+    ];
+    Order {
+        words: program.words.clone(),
+        user: program.user.clone(),
+        timeout: program.timeout,
+        max_output: program.max_output,
+        environment: known.chain(of_message).collect(),
+    }
+}
+
+/// Has another node run the program. It gets the whole message first, and starts the program when the last piece arrives,
+/// which corresponds to the final dot.
+async fn run_elsewhere(
+    context: &DeliveryContext,
+    node: &str,
+    order: &Order,
+    input: std::fs::File,
+    fence: &Lease<'_>,
+) -> Result<Run, PipeError> {
+    let (sender, pieces) = mpsc::channel(2);
+    let feed = async move {
+        let mut input = tokio::fs::File::from_std(input);
+        let order = Some(order.to_proto());
+        let mut next = pb::ProgramPiece { order, ..pb::ProgramPiece::default() };
+        // If nobody listens any more, the other node has answered.
+        while sender.send(std::mem::take(&mut next)).await.is_ok() {
+            let mut piece = vec![0; CHUNK_BYTES];
+            let length = input.read(&mut piece).await.map_err(|error| {
+                PipeError::Later(format!("cannot read the message from a file: {error}"))
+            })?;
+            piece.truncate(length);
+            if length == 0 {
+                may_start(fence).await?;
+                let _ = sender.send(pb::ProgramPiece { start: true, ..next }).await;
+                break;
+            }
+            next.content = piece.into();
+        }
+        Ok(())
+    };
+    let (fed, ended) = tokio::join!(feed, context.parts.forward.run_program(node, pieces));
+    fed?;
+    ended.map(Run::from_proto).map_err(PipeError::Later)
+}
+
+/// Writes the message to an unnamed file with the line ends of this machine, ready to be read from
+/// its beginning.
+async fn input(
+    dir: &Path,
+    program: &Program,
+    body: &mut dyn BodySource,
+    strips: bool,
+) -> Result<std::fs::File, PipeError> {
+    let cannot = |error: std::io::Error| {
+        PipeError::Later(format!("cannot write the message to a file: {error}"))
+    };
+    let mut file = tokio::fs::File::from_std(files::anonymous(dir).map_err(cannot)?);
+    let mut lines = Lines { strips, held: false };
+    file.write_all(program.prefix.as_bytes()).await.map_err(cannot)?;
+    loop {
+        let chunk = body.next().await.map_err(|error| PipeError::Unread(error.to_string()))?;
+        let bytes = match &chunk {
+            Some(chunk) => lines.of(chunk),
+            None => lines.end(),
+        };
+        file.write_all(&bytes).await.map_err(cannot)?;
+        if chunk.is_none() {
+            break;
+        }
+    }
+    file.write_all(program.suffix.as_bytes()).await.map_err(cannot)?;
+    file.flush().await.map_err(cannot)?;
+    let mut file = file.into_std().await;
+    file.seek(SeekFrom::Start(0)).map_err(cannot)?;
+    Ok(file)
+}
+
+/// Converts CRLF to LF, and removes NUL bytes if `strips` is set.
+struct Lines {
+    strips: bool,
+    /// The last byte was a CR, which may be half of a line end.
+    held: bool,
+}
+
+impl Lines {
+    fn of(&mut self, chunk: &[u8]) -> Vec<u8> {
+        let mut out = Vec::with_capacity(chunk.len() + 1);
+        for byte in chunk.iter().copied().filter(|byte| !self.strips || *byte != 0) {
+            if std::mem::take(&mut self.held) && byte != b'\n' {
+                out.push(b'\r');
+            }
+            if byte == b'\r' {
+                self.held = true;
+            } else {
+                out.push(byte);
+            }
+        }
+        out
+    }
+
+    fn end(&mut self) -> Vec<u8> {
+        if std::mem::take(&mut self.held) { vec![b'\r'] } else { Vec::new() }
+    }
+}
+
+impl Run {
+    /// Translates the exit status into an answer, and returns the output that goes into a bounce.
+    fn judged(&self, transport: &str, program: &Program) -> (RecipientResult, String) {
+        let name = program.words.first().map_or("", String::as_str);
+        let output = String::from_utf8_lossy(&self.output).into_owned();
+        let first = output.lines().map(str::trim).find(|line| !line.is_empty());
+        let said = first.map_or_else(String::new, |line| format!(": {line}"));
+        let status = first.and_then(Status::find);
+        let why = |text: String| Diagnostic { text: printable(&text), status, reply: None };
+        let later = |text: String| (RecipientResult::later(why(text)), String::new());
+        let code = match self.end {
+            End::Exited(code) => code,
+            End::TimedOut => {
+                let time = Duration::from_secs(program.timeout.as_secs());
+                let time = format_duration(time);
+                return later(format!(
+                    "child process of {transport} transport timed out after {time} (command: {name}){said}"
+                ));
+            }
+            // Somebody killed it, perhaps during a shutdown: it has not decided about the message.
+            End::Killed(signal) => {
+                return later(format!(
+                    "child process of {transport} transport was ended by signal {signal} (command: {name}){said}"
+                ));
+            }
+        };
+        if code == 0 {
+            return (RecipientResult::Delivered(Diagnostic::default()), String::new());
+        }
+        let text = format!(
+            "child process of {transport} transport returned {code}{} (command: {name}){said}",
+            meaning(code)
+        );
+        if program.temp_errors.contains(&code) {
+            return later(text);
+        }
+        let returned =
+            if program.return_fail_output { cut(&output).to_owned() } else { String::new() };
+        (RecipientResult::Failed(why(text)), returned)
+    }
+}
+
+fn cut(output: &str) -> &str {
+    let mut end = output.len().min(PIPE_RETURN_BYTES_MAX);
+    while !output.is_char_boundary(end) {
+        end -= 1;
+    }
+    &output[..end]
+}
+
+/// Meaning of an exit code, by `sysexits.h` and the shell.
+fn meaning(code: i32) -> &'static str {
+    match code {
+        64 => " (could mean usage or syntax error)",
+        65 => " (could mean error in input data)",
+        66 => " (could mean cannot open input)",
+        67 => " (could mean user unknown)",
+        68 => " (could mean host unknown)",
+        69 => " (could mean service or program unavailable)",
+        70 => " (could mean internal software error)",
+        71 => " (could mean internal operating system error)",
+        72 => " (could mean system file missing)",
+        73 => " (could mean cannot create output)",
+        74 => " (could mean input or output error)",
+        75 => " (could mean temporary error)",
+        76 => " (could mean remote error in protocol)",
+        77 => " (could mean permission denied)",
+        78 => " (could mean configuration error)",
+        126 => " (could mean unable to execute command)",
+        127 => " (could mean command not found)",
+        _ => "",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn converts_line_ends_and_removes_nul_bytes() {
+        for (chunks, expected) in [
+            (vec![&b"a\r\nb\r\n"[..]], &b"a\nb\n"[..]),
+            (vec![b"a\r", b"\nb\r", b"\r\n"], b"a\nb\r\n"),
+            (vec![b"a\rb\r"], b"a\rb\r"),
+            (vec![b"a\nb"], b"a\nb"),
+            (vec![], b""),
+        ] {
+            let mut lines = Lines { strips: false, held: false };
+            let mut out: Vec<u8> = chunks.iter().flat_map(|chunk| lines.of(chunk)).collect();
+            out.extend(lines.end());
+            assert_eq!(out, expected, "{chunks:?}");
+        }
+        let mut lines = Lines { strips: true, held: false };
+        assert_eq!(lines.of(b"a\0\r\0\nb"), b"a\nb");
+    }
+}

@@ -1,0 +1,621 @@
+//! Sends one message to one destination: tries the hosts until each recipient has an answer.
+
+mod borrowed;
+mod checks;
+mod paths;
+
+use std::{
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use ppsw_base::Clock;
+use ppsw_healing::{
+    detours::{Detours, Ends},
+    paths::Path,
+};
+use ppsw_mail::{
+    AddrSpec,
+    message::{
+        Status,
+        bounce::{Event, asks},
+    },
+};
+use ppsw_policy::{
+    retry::{Cause, DeliveryError, RetryRule},
+    route::{Destination, Protocol, Tls},
+};
+use ppsw_proto::control::Egress;
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::{
+    client::{
+        connect::{Connector, Exit, is_shared},
+        connections::Connections,
+        diagnostic::Diagnostic,
+        down::{DownHosts, MessageKey, Way},
+        envelope::{Mail, Rcpt, RecipientResult, Sent},
+        hosts::{Candidate, HostPermits, Tries},
+        open::open,
+        pool::Pool,
+        race::{Raced, race},
+        session::{ConnectionKey, Remote, Session, SessionError},
+        surplus::Further,
+        tls::{Encryption, Trust},
+        tls_failure::Failure,
+        tokens::Tokens,
+        traits::{BodySource, Fence},
+        transaction::{self, After},
+    },
+    config::Sources,
+    deliver::reports::tls::TlsSessions,
+    observe::trace::Tracer,
+    sys::limits::CONNECT_TIMEOUT,
+};
+
+const SMTP_PORT: u16 = 25;
+
+/// The longest pause between two probes of a host.
+const PROBE_PAUSE_MAX: Duration = Duration::from_secs(3_600);
+
+/// Answers of one host in one transaction.
+struct HostReplies {
+    /// One for each recipient.
+    answers: Vec<RecipientResult>,
+    /// See [`transaction::Outcome`].
+    further: Option<Further>,
+    /// Whether the host sends notifications (DSN).
+    notifies: bool,
+    /// How the connection was encrypted.
+    encryption: Encryption,
+    /// The host is this cluster.
+    is_us: bool,
+    /// The connection that was tried in vain, and why it gave no session.
+    failure: Option<Box<(ConnectionKey, SessionError)>>,
+}
+
+impl HostReplies {
+    /// Returns the answers if there is no session.
+    fn unopened(error: &SessionError, recipients: usize) -> Self {
+        let answer = match error {
+            SessionError::Fenced => RecipientResult::Fenced,
+            _ => RecipientResult::Deferred {
+                why: error.diagnostic(),
+                elsewhere: true,
+                cause: error.cause(),
+            },
+        };
+        Self::all(answer, recipients)
+    }
+
+    fn all(answer: RecipientResult, recipients: usize) -> Self {
+        Self {
+            answers: vec![answer; recipients],
+            further: None,
+            notifies: false,
+            encryption: Encryption::default(),
+            is_us: false,
+            failure: None,
+        }
+    }
+}
+
+pub(crate) struct Transmitter {
+    connector: Arc<dyn Connector>,
+    clock: Arc<dyn Clock>,
+    /// Host name of this node, for EHLO.
+    name: String,
+    pool: Pool,
+    down: DownHosts,
+    detours: Mutex<Detours<Arc<checks::Ways>>>,
+    hosts: HostPermits,
+    /// The word by which the greeting of this cluster is recognised.
+    own_tag: Option<String>,
+    sources: Sources,
+    tokens: Option<Tokens>,
+    sessions: TlsSessions,
+    tracer: Tracer,
+}
+
+/// One message for one destination, and everything that is needed to send it.
+pub(crate) struct Transmission<'a> {
+    pub(crate) destination: &'a Destination,
+    /// The mail is for our own domains.
+    pub(crate) is_own: bool,
+    /// The message, which follows when a host that is down returns.
+    pub(crate) message: Option<MessageKey>,
+    /// Returns what counts a new connection against the limit of its destination.
+    pub(crate) connections: &'a (dyn Fn() -> Option<Connections> + Send + Sync),
+    /// Personality through which the message arrived.
+    pub(crate) personality: &'a str,
+    /// Returns the retry rule. A host that could not be reached is asked at least so often.
+    pub(crate) retry: &'a (dyn Fn(DeliveryError) -> RetryRule + Send + Sync),
+    pub(crate) mail: &'a Mail,
+    pub(crate) recipients: &'a [Rcpt],
+    /// Opens the content of the message, again for each host.
+    pub(crate) body: &'a (dyn Fn() -> Box<dyn BodySource> + Send + Sync),
+    pub(crate) fence: &'a dyn Fence,
+}
+
+impl Transmission<'_> {
+    /// Returns what another node must know to connect to a host. `None` if only this node may.
+    fn egress(&self, host: &Candidate) -> Option<Egress> {
+        let client = &self.destination.client;
+        let egress =
+            || Egress { source: client.source.clone(), personality: self.personality.to_owned() };
+        (client.via.is_none() && is_shared(host.address)).then(egress)
+    }
+}
+
+impl Transmitter {
+    pub(crate) fn new(
+        connector: Arc<dyn Connector>,
+        clock: Arc<dyn Clock>,
+        name: String,
+        sources: Sources,
+    ) -> Self {
+        let pool = Pool::new(Arc::clone(&clock));
+        let down = DownHosts::new(Arc::clone(&clock));
+        Self {
+            connector,
+            clock,
+            name,
+            pool,
+            down,
+            detours: Mutex::default(),
+            hosts: HostPermits::default(),
+            own_tag: None,
+            sources,
+            tokens: None,
+            sessions: TlsSessions::default(),
+            tracer: Tracer::default(),
+        }
+    }
+
+    /// Shows its sessions to the watchers of `tracer`.
+    pub(crate) fn watched(self, tracer: Tracer) -> Self {
+        Self { tracer, ..self }
+    }
+
+    /// Counts its sessions there.
+    pub(crate) fn counted(self, sessions: TlsSessions) -> Self {
+        Self { sessions, ..self }
+    }
+
+    /// Authenticates with access tokens where a transport says so.
+    pub(crate) fn with_tokens(self, tokens: Tokens) -> Self {
+        Self { tokens: Some(tokens), ..self }
+    }
+
+    /// Does not deliver to a host whose greeting contains this word.
+    pub(crate) fn avoiding(self, own_tag: String) -> Self {
+        Self { own_tag: Some(own_tag), ..self }
+    }
+
+    pub(crate) fn down_hosts(&self) -> &DownHosts {
+        &self.down
+    }
+
+    /// Takes out sessions that were idle for too long. The caller ends them.
+    pub(crate) fn expired(&self) -> Vec<Session> {
+        self.pool.expired()
+    }
+
+    /// Takes out all idle sessions. The caller ends them.
+    pub(crate) fn idle(&self) -> Vec<Session> {
+        self.pool.drain()
+    }
+
+    /// Tries the hosts by one path, for the recipients at the indexes `wanted`. Returns one answer for each recipient of the
+    /// transmission, in their order.
+    async fn try_hosts(
+        &self,
+        what: &Transmission<'_>,
+        hosts: &[Candidate],
+        path: Path,
+        wanted: &[usize],
+        begin: Instant,
+    ) -> Vec<Sent> {
+        let why = "no host to deliver to".into();
+        let untried =
+            Sent::new(RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Other });
+        let mut sent = vec![untried; what.recipients.len()];
+        let mut tries = Tries::new(hosts.to_vec());
+        // The hosts that this message could not have used anyway begin here.
+        let mut own_preference = None;
+        loop {
+            let mut asked: Vec<usize> =
+                wanted.iter().copied().filter(|index| sent[*index].is_open()).collect();
+            if asked.is_empty() {
+                break;
+            }
+            let next = tokio::select! {
+                biased;
+                next = self.next_host(what, path, &mut tries) => next,
+                () = what.fence.broken() => {
+                    asked.iter().for_each(|index| sent[*index].answer = RecipientResult::Fenced);
+                    break;
+                }
+            };
+            let Some((candidate, raced, _permit)) = next else { break };
+            let connector =
+                raced.as_ref().map_or(&*self.connector, |raced| raced as &dyn Connector);
+            // A host that accepts fewer recipients at once gets the message again for the others.
+            let mut room = asked.len();
+            while !asked.is_empty() {
+                let later = asked.split_off(asked.len().min(room));
+                what.fence.settled(&sent).await;
+                let HostReplies { answers, further, notifies, encryption, is_us, failure } =
+                    self.transact(what, &candidate, connector, path, &asked).await;
+                let is_unreached = failure.as_ref().is_some_and(|it| it.1.is_unreached());
+                if let Some(failure) = failure.filter(|_| path == Path::Direct) {
+                    self.note_failure(what, &candidate, *failure);
+                }
+                if is_us {
+                    tries.end_at(&candidate);
+                    own_preference = Some(candidate.preference);
+                }
+                if answers.iter().any(is_without_route) {
+                    tries.give_back(&candidate);
+                }
+                let time = self.clock.instant().saturating_duration_since(begin);
+                for (index, answer) in asked.iter().zip(answers) {
+                    let host = Some(candidate.clone());
+                    let mx = Some(candidate.mx);
+                    let encryption = encryption.clone();
+                    let notifies =
+                        notifies && asks(&what.recipients[*index].notify, Event::Success);
+                    sent[*index].hear(Sent {
+                        host,
+                        mx,
+                        is_unreached,
+                        time,
+                        notifies,
+                        encryption,
+                        ..Sent::new(answer)
+                    });
+                }
+                let Some(further) = further else { break };
+                room = further.room.unwrap_or(room);
+                let surplus = further.recipients.iter().filter_map(|at| asked.get(*at).copied());
+                asked = surplus.chain(later).collect();
+            }
+        }
+        if path == Path::Direct {
+            let usable =
+                hosts.iter().filter(|host| own_preference.is_none_or(|own| host.preference < own));
+            usable.for_each(|host| self.note_down(what, host, wanted, &mut sent));
+        }
+        sent.iter_mut().for_each(Sent::decide);
+        sent
+    }
+
+    /// Chooses the next address, and waits for its permit. If it has won a race, it comes with its
+    /// connection.
+    async fn next_host(
+        &self,
+        what: &Transmission<'_>,
+        path: Path,
+        tries: &mut Tries,
+    ) -> Option<(Candidate, Option<Raced>, Option<OwnedSemaphorePermit>)> {
+        let is_up = |host: &Candidate| match path {
+            Path::Direct => self.down.is_down(host.address).is_none(),
+            Path::Through(_) => what.egress(host).is_some(),
+        };
+        let first = tries.next(is_up)?;
+        let permit = self.hosts.enter(first.address, what.is_own).await;
+        let client = &what.destination.client;
+        let ends = |host: &Candidate| self.ends(what, host);
+        let rival = tries
+            .rival(&first, is_up)
+            .filter(|_| client.via.is_none() && !self.pool.has(first.address))
+            .filter(|_| path == Path::Direct);
+        let Some((rival, (from, rival_from))) =
+            rival.and_then(|it| ends(&first).zip(ends(&it)).map(|ends| (it, ends)))
+        else {
+            return Some((first, None, permit));
+        };
+        let raced = match self.pool.has(rival.address) {
+            true => None,
+            false => Some(Box::pin(race(&self.connector, from, rival_from, CONNECT_TIMEOUT)).await),
+        };
+        if raced.as_ref().is_some_and(|raced| !raced.has_rival_won) {
+            return Some((first, raced, permit));
+        }
+        drop(permit);
+        tries.exchange(first, &rival);
+        let permit = self.hosts.enter(rival.address, what.is_own).await;
+        Some((rival, raced, permit))
+    }
+
+    /// Returns the addresses of a direct connection. `None` if this node lacks the transport's
+    /// source.
+    fn ends(&self, what: &Transmission<'_>, host: &Candidate) -> Option<Ends> {
+        let name = what.destination.client.source.as_deref();
+        let source = self.sources.choose(name, what.personality, host.address.ip()).ok()?;
+        Some((source.map(|source| source.address), host.address))
+    }
+
+    /// Has deferred mail follow when a host is back, and explains why the host was left out, if
+    /// nothing tells more.
+    fn note_down(
+        &self,
+        what: &Transmission<'_>,
+        host: &Candidate,
+        wanted: &[usize],
+        sent: &mut [Sent],
+    ) {
+        let is_deferred = |index: &usize| {
+            matches!(sent[*index].answer, RecipientResult::Deferred { elsewhere: true, .. })
+        };
+        if !wanted.iter().any(is_deferred) {
+            return;
+        }
+        if let Some(message) = what.message {
+            self.down.wait_for(host.address, message);
+        }
+        let Some((cause, _)) = self.down.is_down(host.address) else { return };
+        let text = format!(
+            "retry time not reached for host {} [{}]: {cause}",
+            host.name,
+            host.address.ip()
+        );
+        let answer = RecipientResult::Deferred { why: text.into(), elsewhere: true, cause };
+        for index in wanted {
+            if sent[*index].is_open() {
+                let skipped = Sent::new(answer.clone());
+                sent[*index].hear(Sent { mx: Some(host.mx), is_unreached: true, ..skipped });
+            }
+        }
+    }
+
+    /// Finds out whether a host that is down is back.
+    pub(crate) async fn probe(&self, way: Way) {
+        let address = way.line.to;
+        match self.greet(&way.line, &way.name, CONNECT_TIMEOUT).await {
+            Err(error) if !has_answered(&error) => {
+                self.down.mark_down(way, error.cause(), PROBE_PAUSE_MAX);
+            }
+            _ => self.note_reached((way.line.from, address)),
+        }
+        self.down.probed(address);
+    }
+
+    /// Opens a session, and ends it.
+    async fn greet(
+        &self,
+        line: &ConnectionKey,
+        name: &str,
+        limit: Duration,
+    ) -> Result<(), SessionError> {
+        let remote = Remote { line, name, token: None, tracer: &self.tracer };
+        let tokens = self.tokens.as_ref();
+        open(&*self.connector, tokens, remote, &self.name, limit).await?.quit().await;
+        Ok(())
+    }
+
+    /// Describes the connection to a host by a path.
+    fn line(
+        &self,
+        what: &Transmission<'_>,
+        candidate: &Candidate,
+        path: Path,
+    ) -> Result<ConnectionKey, SessionError> {
+        let name = what.destination.client.source.as_deref();
+        let source = match self.sources.choose(name, what.personality, candidate.address.ip()) {
+            Ok(source) => source,
+            // A demo has none of the site's source addresses.
+            Err(_) if self.connector.is_confined() => None,
+            Err(error) => {
+                return Err(SessionError::Connect {
+                    text: error.to_string(),
+                    cause: Cause::NoRoute,
+                });
+            }
+        };
+        let from = source.map(|source| source.address);
+        let sender = what.mail.original_sender.as_ref().unwrap_or(&what.mail.sender);
+        let mut line =
+            ConnectionKey::new(&*self.connector, what.destination, candidate, from, sender)?;
+        if let Path::Through(node) = path {
+            line.exit = what.egress(candidate).map(|egress| Box::new(Exit { node, egress }));
+        }
+        if line.identity.helo_name.is_none() && line.exit.is_none() {
+            line.identity.helo_name = source.and_then(|source| source.helo_name.clone());
+        }
+        Ok(line)
+    }
+
+    /// Runs one transaction with one host, for the recipients at the indexes `asked`.
+    async fn transact(
+        &self,
+        what: &Transmission<'_>,
+        candidate: &Candidate,
+        connector: &dyn Connector,
+        path: Path,
+        asked: &[usize],
+    ) -> HostReplies {
+        let recipients: Vec<Rcpt> = asked.iter().map(|i| what.recipients[*i].clone()).collect();
+        let line = match self.line(what, candidate, path) {
+            Ok(line) => line,
+            Err(error) => return HostReplies::unopened(&error, recipients.len()),
+        };
+        // Number of transactions that a connection had carried when the host accepted no more over
+        // it.
+        let mut limit = None;
+        if let Some(mut session) = self.pool.take(&line).await {
+            let carried = session.transactions;
+            let outcome = self.run(what, &mut session, &recipients).await;
+            match outcome.after {
+                _ if outcome.answers.iter().any(RecipientResult::is_rate_limited) => {
+                    return self.end(what, session, outcome).await;
+                }
+                After::Stale => {}
+                After::Spent => {
+                    limit = Some(carried);
+                    // The host may accept only one connection at a time.
+                    session.quit().await;
+                }
+                After::Reusable | After::Over => return self.end(what, session, outcome).await,
+            }
+        }
+        let counted = (what.connections)();
+        while let Some(session) = counted.as_ref().and_then(|counted| self.pool.surplus(counted)) {
+            session.quit().await;
+        }
+        let opened = tokio::select! {
+            opened = self.open(what, candidate, connector, &line) => opened,
+            () = what.fence.broken() => Err(SessionError::Fenced),
+        };
+        match opened {
+            Ok(session) if self.is_us(candidate, &session) => {
+                session.quit().await;
+                let text = format!(
+                    "remote host address is the local host: {} greets as this cluster",
+                    candidate.name
+                );
+                let why = Diagnostic::local(Status::LOOP, &text);
+                // It ranks below the failure of any better host.
+                let answer =
+                    RecipientResult::Deferred { why, elsewhere: true, cause: Cause::NoRoute };
+                HostReplies { is_us: true, ..HostReplies::all(answer, recipients.len()) }
+            }
+            Ok(mut session) => {
+                session.counted = counted;
+                let outcome = self.run(what, &mut session, &recipients).await;
+                if let Some(limit) = limit
+                    && matches!(outcome.after, After::Reusable | After::Over)
+                {
+                    self.pool.learn_limit(candidate.address, limit);
+                }
+                self.end(what, session, outcome).await
+            }
+            Err(error) => {
+                let heard = HostReplies::unopened(&error, recipients.len());
+                HostReplies { failure: Some(Box::new((line, error))), ..heard }
+            }
+        }
+    }
+
+    /// On other ports, a route may lead back here on purpose, or to a filter that passes our
+    /// greeting on.
+    fn is_us(&self, host: &Candidate, session: &Session) -> bool {
+        let is_tagged = |tag: &String| session.greeting.split(' ').any(|word| word == tag);
+        (host.mx || host.address.port() == SMTP_PORT)
+            && self.own_tag.as_ref().is_some_and(is_tagged)
+    }
+
+    async fn end(
+        &self,
+        what: &Transmission<'_>,
+        session: Session,
+        outcome: transaction::Outcome,
+    ) -> HostReplies {
+        let notifies = session.extensions.dsn;
+        let encryption = session.encryption.clone();
+        let announced = session.extensions.limits.messages.unwrap_or(u32::MAX);
+        let most = what.destination.client.connection_max_messages.min(announced);
+        let ended = match outcome.after {
+            After::Reusable => self.pool.put(session, most),
+            After::Spent => Some(session),
+            After::Over | After::Stale => None,
+        };
+        if let Some(session) = ended {
+            session.quit().await;
+        }
+        HostReplies {
+            answers: outcome.answers,
+            further: outcome.further,
+            notifies,
+            encryption,
+            is_us: false,
+            failure: None,
+        }
+    }
+
+    async fn run(
+        &self,
+        what: &Transmission<'_>,
+        session: &mut Session,
+        recipients: &[Rcpt],
+    ) -> transaction::Outcome {
+        let mut body = (what.body)();
+        let client = &what.destination.client;
+        transaction::send(session, client, what.mail, recipients, body.as_mut(), what.fence).await
+    }
+
+    /// Counts a session for the reports to the recipients' domain.
+    fn count(
+        &self,
+        what: &Transmission<'_>,
+        candidate: &Candidate,
+        line: &ConnectionKey,
+        opened: &Result<Session, SessionError>,
+    ) {
+        let Some(to) = what.recipients.first() else { return };
+        let domain = AddrSpec::new(&to.address).domain();
+        let domain = candidate.demands.gateway.as_deref().unwrap_or(domain);
+        let is_public = candidate.mx || candidate.name.eq_ignore_ascii_case(domain);
+        let fault = match opened {
+            Ok(session) => session.tls_fault.as_ref(),
+            Err(SessionError::Tls(why)) => Some(why),
+            // Not about TLS.
+            Err(_) => return,
+        };
+        if is_public && line.protocol == Protocol::Smtp && line.tls != Tls::Never {
+            let dane = matches!(line.trust, Trust::Records(..));
+            let failure = match fault.map(Failure::of_session) {
+                // The domain cannot help a fault of this node.
+                Some(None) => return,
+                failure => failure.flatten(),
+            };
+            self.sessions.count(domain, &candidate.name, dane, failure, self.clock.now());
+        }
+    }
+
+    async fn open(
+        &self,
+        what: &Transmission<'_>,
+        candidate: &Candidate,
+        connector: &dyn Connector,
+        line: &ConnectionKey,
+    ) -> Result<Session, SessionError> {
+        let remote = Remote { line, name: &candidate.name, token: None, tracer: &self.tracer };
+        let tokens = self.tokens.as_ref();
+        let opened = open(connector, tokens, remote, &self.name, CONNECT_TIMEOUT).await;
+        self.count(what, candidate, line, &opened);
+        if line.exit.is_none() && opened.as_ref().err().is_none_or(has_answered) {
+            self.note_reached((line.from, candidate.address));
+        }
+        opened
+    }
+
+    /// Marks a host as down, if that is why no path has led to a session.
+    fn note_failure(
+        &self,
+        what: &Transmission<'_>,
+        host: &Candidate,
+        (line, error): (ConnectionKey, SessionError),
+    ) {
+        let cause = error.cause();
+        let is_our_fault = cause == Cause::NoRoute
+            || matches!(error, SessionError::File(_) | SessionError::Fenced);
+        if is_our_fault || has_answered(&error) {
+            return;
+        }
+        let rule = (what.retry)(DeliveryError { cause, mx: Some(host.mx) });
+        let domain = what.recipients.first().map_or("", |to| AddrSpec::new(&to.address).domain());
+        let way =
+            Way { name: host.name.clone(), line, domain: domain.to_owned(), is_own: what.is_own };
+        self.down.mark_down(way, cause, rule.next(Duration::ZERO).unwrap_or(PROBE_PAUSE_MAX));
+    }
+}
+
+fn is_without_route(answer: &RecipientResult) -> bool {
+    matches!(answer, RecipientResult::Deferred { cause: Cause::NoRoute, .. })
+}
+
+/// A host that answers is not down, even if it is busy or has no TLS, which others may not need.
+const fn has_answered(error: &SessionError) -> bool {
+    matches!(error, SessionError::Refused { .. } | SessionError::Tls(_) | SessionError::Auth { .. })
+}
