@@ -265,7 +265,8 @@ impl DownHosts {
 
     /// Returns the hosts for a store that outlives this process.
     pub(crate) fn dump(&self) -> Vec<Record> {
-        let (now, unix_now) = (self.clock.instant(), self.clock.now());
+        let now = self.clock.instant();
+        let unix_now = self.clock.now();
         let hosts = self.hosts.locked();
         let record = |(address, down): (&SocketAddr, &Down)| {
             let (word, _) = KEPT_CAUSES.iter().find(|(_, cause)| *cause == down.cause)?;
@@ -282,7 +283,8 @@ impl DownHosts {
 
     /// Takes what [`Self::dump`] returned before a restart.
     pub(crate) fn load(&self, records: &[Record]) {
-        let (now, unix_now) = (self.clock.instant(), self.clock.now());
+        let now = self.clock.instant();
+        let unix_now = self.clock.now();
         let mut hosts = self.hosts.locked();
         for (address, kept) in records.iter().take(HOSTS_KNOWN_MAX) {
             let address = std::str::from_utf8(address).ok().and_then(|text| text.parse().ok());
@@ -358,7 +360,8 @@ mod tests {
     fn host_is_probed_less_and_less_often_until_its_mail_follows() {
         let clock = Arc::new(StillClock::default());
         let down = DownHosts::new(Arc::clone(&clock) as _);
-        let (address, second) = ("192.0.2.1:25".parse().unwrap(), Duration::from_secs(1));
+        let address = "192.0.2.1:25".parse().unwrap();
+        let second = Duration::from_secs(1);
         let line = ConnectionKey::anonymous(address, Tls::May);
         let way = Way { name: "mx".into(), line, domain: "d".into(), is_own: false };
         let fail = || {

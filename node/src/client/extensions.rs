@@ -52,7 +52,8 @@ impl Limits {
 
 /// Returns the extensions and the mechanisms of AUTH that the server offers.
 pub(super) fn extensions(reply: &Reply) -> (Extensions, Vec<String>) {
-    let (mut out, mut mechanisms) = (Extensions::default(), Vec::new());
+    let mut out = Extensions::default();
+    let mut mechanisms = Vec::new();
     for line in reply.lines.iter().skip(1) {
         let keyword = line.split([' ', '=']).next().unwrap_or_default();
         match keyword.to_ascii_uppercase().as_str() {

@@ -235,7 +235,8 @@ mod tests {
     #[tokio::test]
     async fn host_of_many_destinations_is_not_flooded() {
         let permits = HostPermits::default();
-        let (address, other) = ("192.0.2.1:25".parse().unwrap(), "192.0.2.2:25".parse().unwrap());
+        let address = "192.0.2.1:25".parse().unwrap();
+        let other = "192.0.2.2:25".parse().unwrap();
         let mut taken = Vec::new();
         while let Some(permit) = permits.enter(address, false).now_or_never() {
             taken.push(permit.unwrap());

@@ -79,7 +79,8 @@ impl Identity {
             Some(auth) => Login::new(auth, host, sender)?,
             None => None,
         };
-        let (helo_name, certificate) = (client.helo_name.clone(), client.certificate.clone());
+        let helo_name = client.helo_name.clone();
+        let certificate = client.certificate.clone();
         Ok(Self { helo_name, certificate, login })
     }
 

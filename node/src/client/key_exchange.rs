@@ -91,8 +91,10 @@ mod tests {
 
     #[test]
     fn both_ends_agree_and_refuse_points_off_the_curve() {
-        let (ours, theirs) = (P521.start().unwrap(), P521.start().unwrap());
-        let (our_key, mut their_key) = (ours.pub_key().to_vec(), theirs.pub_key().to_vec());
+        let ours = P521.start().unwrap();
+        let theirs = P521.start().unwrap();
+        let our_key = ours.pub_key().to_vec();
+        let mut their_key = theirs.pub_key().to_vec();
         let secrets = [ours.complete(&their_key).unwrap(), theirs.complete(&our_key).unwrap()];
         assert_eq!(secrets[0].secret_bytes(), secrets[1].secret_bytes());
         their_key[70] ^= 1;

@@ -45,7 +45,8 @@ impl Opportunistic {
         certificate: &[u8],
         signed: &DigitallySignedStruct,
     ) -> HandshakeSignatureValid {
-        let (scheme, bytes) = (signed.scheme, signed.signature());
+        let scheme = signed.scheme;
+        let bytes = signed.signature();
         self.test(|_| signature::verify_handshake(version, certificate, scheme, message, bytes));
         HandshakeSignatureValid::assertion()
     }

@@ -191,11 +191,12 @@ impl ConnectionKey {
             // The site's keys and passwords may be absent, and the sink must not get them anyway.
             return Ok(Self { protocol, ..Self::anonymous(host.address, Tls::Never) });
         }
-        let (trust, identity) =
-            (Trust::of(destination, host), Identity::new(client, host, sender)?);
+        let trust = Trust::of(destination, host);
+        let identity = Identity::new(client, host, sender)?;
         let has_password = matches!(identity.login, Some(Login::Password { .. }));
         let tls = host.demands.raise(if has_password { tls.max(Tls::Must) } else { tls });
-        let (implicit_tls, via) = (client.implicit_tls, client.via.clone());
+        let implicit_tls = client.implicit_tls;
+        let via = client.via.clone();
         Ok(Self {
             from,
             to: host.address,
@@ -212,7 +213,9 @@ impl ConnectionKey {
 
     /// Describes an SMTP session in which neither end proves who it is.
     pub(crate) fn anonymous(to: SocketAddr, tls: Tls) -> Self {
-        let (protocol, trust, identity) = (Protocol::Smtp, Trust::Anybody, Identity::default());
+        let protocol = Protocol::Smtp;
+        let trust = Trust::Anybody;
+        let identity = Identity::default();
         Self {
             from: None,
             to,
@@ -458,10 +461,12 @@ impl Session {
         remote: Remote<'_>,
         own: Option<Arc<SingleCertAndKey>>,
     ) -> Result<Self, SessionError> {
-        let (to, trust) = (remote.line.to.ip(), &remote.line.trust);
+        let to = remote.line.to.ip();
+        let trust = &remote.line.trust;
         let shaken = tls::handshake(self.stream, remote.name, to, trust, own).await;
         let (stream, encryption, tls_fault) = shaken.map_err(SessionError::Tls)?;
-        let (extensions, mechanisms) = (Extensions::default(), Vec::new());
+        let extensions = Extensions::default();
+        let mechanisms = Vec::new();
         let mut session = Self { stream, encryption, tls_fault, extensions, mechanisms, ..self };
         if session.tap.is_on() {
             let text = format!("TLS: {}", session.encryption.cipher);

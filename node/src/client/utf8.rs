@@ -158,7 +158,8 @@ impl<'a> Peeked<'a> {
     /// Whether a field of the message's header contains characters that are not ASCII. Headers of
     /// MIME parts do not count, because servers have always accepted them.
     pub(super) async fn has_utf8_header(&mut self) -> Result<bool, LogError> {
-        let (mut at, mut looked_through) = (At::LineStart, 0);
+        let mut at = At::LineStart;
+        let mut looked_through = 0;
         while looked_through < LOOKED_THROUGH_MAX {
             let Some(chunk) = self.body.next().await? else { break };
             looked_through += chunk.len();

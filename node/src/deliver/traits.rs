@@ -302,7 +302,8 @@ impl ConfiguredRouter {
     pub fn with_retry(self, rule: Option<&RetryRule>) -> Self {
         let Some(rule) = rule else { return self };
         let Rules { ours, others, .. } = &*self.rules;
-        let (ours, others) = (ours.clone(), others.clone());
+        let ours = ours.clone();
+        let others = others.clone();
         let rules = Arc::new(Rules { only: Some(rule.clone()), ours, others });
         Self { rules, ..self }
     }

@@ -11,6 +11,7 @@
 
 mod addresses;
 mod crates;
+mod tuples;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -38,7 +38,8 @@ impl ApplicationPassword {
     #[must_use]
     pub fn allows(&self, address: &str) -> bool {
         let Some((local, domain)) = AddrSpec::new(address).parts() else { return false };
-        let (local, domain) = (local.to_lowercase(), canonical(domain));
+        let local = local.to_lowercase();
+        let domain = canonical(domain);
         let base = local.split_once('+').map_or(&*local, |(base, _)| base);
         let mut allowed = self.senders.iter().filter_map(|sender| AddrSpec::new(sender).parts());
         allowed.any(|(own_local, own_domain)| {

@@ -65,7 +65,8 @@ impl Record {
             }
             "pending" => {
                 let forwarding = Forwarding { address: next()?, keeps_copy: next()? == YES };
-                let (hash, until_ms) = (next()?, next()?.parse().ok()?);
+                let hash = next()?;
+                let until_ms = next()?.parse().ok()?;
                 self.pending = Some(Pending { forwarding, hash, until_ms });
             }
             "deputy" => self.deputy = Some(next()?),
@@ -106,7 +107,8 @@ impl Record {
             add("deputy", self.deputy.as_slice());
         }
         if let Some(Pending { forwarding, hash, until_ms }) = &self.pending {
-            let (address, keeps_copy) = (forwarding.address.clone(), flag(forwarding.keeps_copy));
+            let address = forwarding.address.clone();
+            let keeps_copy = flag(forwarding.keeps_copy);
             add("pending", &[address, keeps_copy, hash.clone(), until_ms.to_string()]);
         }
         for (name, score) in self.spam.thresholds() {

@@ -42,7 +42,8 @@ impl SpamChoices {
 /// Returns the length of the longest entry that matches an address, with or without its `+` suffix.
 fn best_match(entries: &[String], address: &str) -> Option<usize> {
     let address = AddrSpec::new(address);
-    let (key, domain) = (address.key(), canonical(address.parts()?.1));
+    let key = address.key();
+    let domain = canonical(address.parts()?.1);
     let plain = key.split_once('+').map(|(base, _)| format!("{base}@{domain}"));
     let spellings = AddrSpec::new(&key).other_spellings();
     let matches = |entry: &&String| {

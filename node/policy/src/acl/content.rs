@@ -82,7 +82,8 @@ fn header(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
         }
         None => None,
     };
-    let (name, single) = (name.into(), setting.name == "single-header");
+    let name = name.into();
+    let single = setting.name == "single-header";
     Some(Test::new(negated, Condition::Content(Content::Header { name, text, single })))
 }
 

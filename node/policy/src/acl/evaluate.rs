@@ -355,7 +355,8 @@ impl Evaluation<'_> {
                 self.decision.delay = sum.min(POLICY_DELAY_MAX);
             }
             Step::AddHeader(name, value) => {
-                let (name, value) = (name.to_string(), value.fill_reply(self));
+                let name = name.to_string();
+                let value = value.fill_reply(self);
                 self.edit(Edit::AddField { name, value });
             }
             Step::RemoveHeader(name) => {
@@ -368,7 +369,8 @@ impl Evaluation<'_> {
                 self.edit(Edit::ChangeFields(FieldChange::PrefixSubject(tag.fill_reply(self))));
             }
             Step::Hold(reason) => {
-                let (reason, score) = (reason.fill_reply(self), self.score);
+                let reason = reason.fill_reply(self);
+                let score = self.score;
                 let is_spam = self.is_about_spam(rule);
                 self.edit(Edit::Hold { reason, score, recheck: None, is_spam });
             }

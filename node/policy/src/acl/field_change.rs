@@ -198,7 +198,8 @@ mod tests {
     #[test]
     fn fields_are_changed_by_their_content() {
         let matching = |name: &str, pattern, replacement: Option<&str>| {
-            let (pattern, replacement) = (Regex::new(pattern).unwrap(), replacement.map(Box::from));
+            let pattern = Regex::new(pattern).unwrap();
+            let replacement = replacement.map(Box::from);
             FieldChange::Matching(FieldPattern { name: name.into(), pattern, replacement })
         };
         let header = "X: a\r\n b\r\nY: a b\r\nx: c\r\n";

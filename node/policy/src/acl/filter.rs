@@ -53,7 +53,8 @@ pub(crate) fn compile(block: Option<&KdlNode>, compiler: &mut Compiler<'_>) -> V
 }
 
 fn filter(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Filter> {
-    let (word, span) = (node.name().value(), node.name().span());
+    let word = node.name().value();
+    let span = node.name().span();
     let Some((_, protocol)) = PROTOCOLS.into_iter().find(|(name, _)| *name == word) else {
         compiler.errors.unknown(span, "kind of filter", word, PROTOCOLS.map(|(name, _)| name));
         return None;

@@ -266,7 +266,8 @@ fn stage(word: &str) -> Option<Stage> {
 fn stages(children: &[KdlNode], compiler: &mut Compiler<'_>) -> BTreeMap<Stage, Vec<Rule>> {
     let mut found = BTreeMap::new();
     for child in children {
-        let (word, span) = (child.name().value(), child.name().span());
+        let word = child.name().value();
+        let span = child.name().span();
         let Some(stage) = stage(word) else {
             compiler.errors.unknown(span, "stage", word, STAGES.map(|(name, _)| name));
             continue;
@@ -284,7 +285,8 @@ fn stages(children: &[KdlNode], compiler: &mut Compiler<'_>) -> BTreeMap<Stage, 
 
 fn rules(nodes: &[KdlNode], stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Vec<Rule> {
     let mut found: Vec<Rule> = Vec::new();
-    let (mut decided, mut said) = (false, false);
+    let mut decided = false;
+    let mut said = false;
     for node in nodes {
         if decided && !said {
             let help = "remove it, or put `/-` before it";
@@ -302,7 +304,8 @@ fn rules(nodes: &[KdlNode], stage: Option<Stage>, compiler: &mut Compiler<'_>) -
 }
 
 fn rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Option<Rule> {
-    let (word, span) = (node.name().value(), node.name().span());
+    let word = node.name().value();
+    let span = node.name().span();
     let Some((_, verb)) = VERBS.iter().find(|(name, _)| *name == word) else {
         compiler.errors.unknown(span, "verb", word, VERBS.map(|(name, _)| name));
         return None;
@@ -311,7 +314,8 @@ fn rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Op
         compiler.errors.at(entry.span(), "expected name=value: a condition or a modifier");
     }
     let place = place(node, &compiler.errors);
-    let (message, codes) = (None, Codes::default());
+    let message = None;
+    let codes = Codes::default();
     let mut rule = Rule { place, verb: *verb, message, codes, steps: Vec::new(), check: None };
     let mut code = None;
     let settings = Setting::inner(node, &mut compiler.errors).into_iter();

@@ -21,7 +21,8 @@ impl Settings {
     pub(crate) fn parse(text: &str) -> Self {
         let spaced = text.replace('=', " = ");
         let words = spaced.split([' ', '\t', ',', ';', '\n']).filter(|word| !word.is_empty());
-        let (mut words, mut settings) = (words.peekable(), BTreeMap::new());
+        let mut words = words.peekable();
+        let mut settings = BTreeMap::new();
         while let Some(name) = words.next() {
             let has_value = words.next_if_eq(&"=").is_some();
             let value = if has_value { words.next_if(|word| *word != "=") } else { None };

@@ -32,7 +32,8 @@ pub(super) fn verify(
     }
     let der = CertificateDer::from(der);
     let parsed = signature::parse(&der)?;
-    let (copy, original) = (parsed.tbs_certificate.as_ref(), own.tbs_certificate.as_ref());
+    let copy = parsed.tbs_certificate.as_ref();
+    let original = own.tbs_certificate.as_ref();
     let algorithms: Vec<_> =
         ALGORITHMS.iter().map(|&algorithm| OverOriginal { algorithm, copy, original }).collect();
     let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =

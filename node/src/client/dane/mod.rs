@@ -220,7 +220,8 @@ impl ServerCertVerifier for Recorded {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let (scheme, bytes) = (signed.scheme, signed.signature());
+        let scheme = signed.scheme;
+        let bytes = signed.signature();
         signature::verify_handshake(ProtocolVersion::TLSv1_2, certificate, scheme, message, bytes)
     }
 
@@ -230,7 +231,8 @@ impl ServerCertVerifier for Recorded {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let (scheme, bytes) = (signed.scheme, signed.signature());
+        let scheme = signed.scheme;
+        let bytes = signed.signature();
         signature::verify_handshake(ProtocolVersion::TLSv1_3, certificate, scheme, message, bytes)
     }
 

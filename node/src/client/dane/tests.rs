@@ -125,7 +125,8 @@ fn authority_vouches_for_the_host_or_the_domain() {
 #[test]
 fn only_the_strongest_digest_counts_for_our_own_certificates() {
     let name = "mx.example.org";
-    let (old, new) = (issued(&[name], name, None), issued(&[name], name, None));
+    let old = issued(&[name], name, None);
+    let new = issued(&[name], name, None);
     let now = UnixTime::since_unix_epoch(Duration::ZERO);
     let strong = record(DANE_EE, 1, 2, &old[0]);
     let beside = |other: Tlsa| accepts(&dane(vec![strong.clone(), other], name), &new, now);
@@ -142,7 +143,8 @@ fn malformed_records_are_unusable() {
     for (selector, matching) in [(0, 0), (0, 1), (0, 2), (1, 0), (1, 1), (1, 2)] {
         let good = record(DANE_EE, selector, matching, &own);
         assert!(is_usable(&good));
-        let (short, long) = (&good.data[..good.data.len() - 1], [&good.data[..], &[0]].concat());
+        let short = &good.data[..good.data.len() - 1];
+        let long = [&good.data[..], &[0]].concat();
         for data in [Vec::new(), short.to_vec(), long] {
             assert!(!is_usable(&Tlsa { data, ..good.clone() }), "{selector} {matching}");
         }
@@ -212,17 +214,21 @@ fn signatures_of_unusual_keys_are_verified() {
         ("rsa2048", "sha256", Scheme::RSA_PKCS1_SHA256, false),
         ("rsa2048", "pss", Scheme::RSA_PSS_SHA256, true),
     ] {
-        let (certificate, signed) = (sample(key), sample(&format!("{key}/{method}")));
+        let certificate = sample(key);
+        let signed = sample(&format!("{key}/{method}"));
         let is_valid = |version, message: &[u8], signed: &[u8]| {
             signature::verify_handshake(version, &certificate, scheme, message, signed).is_ok()
         };
-        let (old, new) = (ProtocolVersion::TLSv1_2, ProtocolVersion::TLSv1_3);
+        let old = ProtocolVersion::TLSv1_2;
+        let new = ProtocolVersion::TLSv1_3;
         assert!(is_valid(old, b"hello", &signed), "{key} {method}");
         assert_eq!(is_valid(new, b"hello", &signed), in_tls13, "{key} {method}");
         assert!(!is_valid(old, b"hullo", &signed) && !is_valid(old, b"hello", &[]), "{key}");
     }
-    let (weak, signed) = (sample("rsa512"), sample("rsa512/sha256"));
-    let (version, scheme) = (ProtocolVersion::TLSv1_2, Scheme::RSA_PKCS1_SHA256);
+    let weak = sample("rsa512");
+    let signed = sample("rsa512/sha256");
+    let version = ProtocolVersion::TLSv1_2;
+    let scheme = Scheme::RSA_PKCS1_SHA256;
     assert!(signature::verify_handshake(version, &weak, scheme, b"hello", &signed).is_err());
 }
 

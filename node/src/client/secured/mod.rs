@@ -68,7 +68,8 @@ impl Publications<'_> {
         let mut failures = BTreeSet::new();
         for (domain, known) in &known {
             if let Err(Unavailable::File(Some(failure))) = known.policy {
-                let (domain, host) = (domain.clone(), String::new());
+                let domain = domain.clone();
+                let host = String::new();
                 failures.insert(PolicyFailure { domain, host, failure });
             }
         }
@@ -125,7 +126,8 @@ impl Publications<'_> {
         address: String,
         to: Destination,
     ) -> Result<Box<Destination>, String> {
-        let (result, parents) = (RouteResult::Deliver(Box::new(to)), Vec::new());
+        let result = RouteResult::Deliver(Box::new(to));
+        let parents = Vec::new();
         let target = Target {
             address,
             copy: None,
@@ -207,7 +209,8 @@ impl Judge {
             // A host is not missed if a better one remains.
             let is_missed = to.hosts.first().is_none_or(|best| best.preference >= host.preference);
             if let Some(failure) = unfit.failure().filter(|_| is_missed) {
-                let (domain, host) = (domain.clone(), host.name);
+                let domain = domain.clone();
+                let host = host.name;
                 self.failures.insert(PolicyFailure { domain, host, failure });
             }
             // Mail fails only if no host may become fit.

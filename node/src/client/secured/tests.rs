@@ -34,7 +34,8 @@ async fn routed(
 ) -> ([Vec<Target>; 1], BTreeSet<PolicyFailure>) {
     let mut dns = FixedDns::default().broken("_mta-sts.servfail.example");
     for name in ["strict", "wrong", "down", "servfail", "open"] {
-        let (domain, host) = (format!("{name}.example"), format!("mx.{name}.example"));
+        let domain = format!("{name}.example");
+        let host = format!("mx.{name}.example");
         dns = dns.with_mx(&domain, 10, &host).with_address(&host, [192, 0, 2, 1].into());
         if name != "open" {
             dns = dns.with_text(&format!("_mta-sts.{domain}"), "v=STSv1; id=1");
@@ -51,7 +52,8 @@ async fn routed(
     );
     let files = BTreeMap::from([("policy.kdl".to_owned(), policy.into_bytes())]);
     let configuration = Configuration::from_files(&files).unwrap();
-    let (context, to) = (MessageContext::default(), format!("a@{domain}"));
+    let context = MessageContext::default();
+    let to = format!("a@{domain}");
     let mut routed = [route(configuration.routes(), &*dns, &context, &to).await];
     let sts = StsPolicies::new(Arc::clone(&dns) as _, Arc::new(Web), Arc::new(SystemClock), None);
     let failures = Publications { dns: &*dns, sts: &sts }.secure(&mut routed, required).await;
@@ -71,7 +73,8 @@ fn host(name: &str, sts: Sts) -> (String, Sts) {
 
 #[tokio::test]
 async fn smarthost_is_bound_only_by_its_own_policy() {
-    let (open, strict) = (host("open", Sts::None), host("strict", Sts::Enforced));
+    let open = host("open", Sts::None);
+    let strict = host("strict", Sts::Enforced);
     assert_eq!(secured("wrong.example", "open.example/mx").await, (vec![open.clone()], vec![]));
     assert_eq!(secured("open.example", "strict.example/mx").await.0, std::slice::from_ref(&strict));
     let both = secured("wrong.example", "open.example/mx strict.example/mx 192.0.2.9").await;

@@ -142,7 +142,8 @@ impl StsPolicies {
         clock: Arc<dyn Clock>,
         ca_file: Option<PathBuf>,
     ) -> Self {
-        let (known, update) = (Mutex::default(), Mutex::default());
+        let known = Mutex::default();
+        let update = Mutex::default();
         Self(Arc::new(Shared { dns, fetcher, clock, ca_file, known, update }))
     }
 
@@ -364,7 +365,8 @@ impl Topic for StsPolicies {
     }
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
-        let (mut pages, mut bytes) = (BTreeMap::<usize, pb::ClientNews>::new(), 0);
+        let mut pages = BTreeMap::<usize, pb::ClientNews>::new();
+        let mut bytes = 0;
         for file in self.valid(self.now()) {
             bytes += file.encoded_len();
             pages.entry(bytes / PAGE_BYTES).or_default().policies.push(file);

@@ -30,7 +30,10 @@ pub(crate) enum Mode {
 impl Policy {
     /// Reads the file. Returns `None` if it is not valid: then there is no policy.
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let (mut version, mut mode, mut max_age, mut hosts) = (None, None, None, Vec::new());
+        let mut version = None;
+        let mut mode = None;
+        let mut max_age = None;
+        let mut hosts = Vec::new();
         for line in text.lines().filter(|line| !line.trim().is_empty()) {
             let (name, value) = line.split_once(':')?;
             let value = value.trim();

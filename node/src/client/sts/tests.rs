@@ -80,7 +80,8 @@ async fn inspection_fetches_anew_and_notices_a_change_under_the_same_id() {
 
 #[tokio::test]
 async fn policy_counts_until_it_expires() {
-    let (dns, time) = (Arc::new(Record::default()), Arc::new(Time(AtomicU64::new(1_000))));
+    let dns = Arc::new(Record::default());
+    let time = Arc::new(Time(AtomicU64::new(1_000)));
     let files = Arc::new(Files(Mutex::new(vec![TESTING, ENFORCED])));
     let make = || {
         StsPolicies::new(
@@ -103,7 +104,9 @@ async fn policy_counts_until_it_expires() {
     assert!(enforced(&policies).await, "the DNS is down");
 
     // Another node, one that was down, and this one after a restart.
-    let (other, late, again) = (make(), make(), make());
+    let other = make();
+    let late = make();
+    let again = make();
     other.learn(&mut policies.take_update(), time.now());
     assert_eq!(policies.take_update(), pb::ClientNews::default());
     other.snapshot().into_iter().for_each(|page| late.merge(page, time.now()));
@@ -127,7 +130,8 @@ async fn policy_counts_until_it_expires() {
 
 #[tokio::test]
 async fn policy_is_refreshed_before_it_expires() {
-    let (dns, time) = (Arc::new(Record::default()), Arc::new(Time(AtomicU64::new(1_000))));
+    let dns = Arc::new(Record::default());
+    let time = Arc::new(Time(AtomicU64::new(1_000)));
     let files = Arc::new(Files(Mutex::new(vec![ENFORCED; 3])));
     let policies = StsPolicies::new(
         Arc::clone(&dns) as _,

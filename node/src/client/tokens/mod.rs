@@ -105,14 +105,16 @@ impl Tokens {
             Known::Failure { error, at } if *at > asked => return Err(error.clone()),
             _ => {}
         }
-        let (grant, tokens) = (Grant::read(file)?, self.clone());
+        let grant = Grant::read(file)?;
+        let tokens = self.clone();
         // The caller may give up, but a new refresh token must be stored in any case.
         let renewal = tokio::spawn(async move {
-            let (granted, now) = (tokens.renew(&grant).await, tokens.clock.instant());
+            let granted = tokens.renew(&grant).await;
+            let now = tokens.clock.instant();
             match granted {
                 Ok(Granted { access_token, lifetime, .. }) => {
-                    let (token, until) =
-                        (Arc::new(access_token), now + lifetime.saturating_sub(RESERVE));
+                    let token = Arc::new(access_token);
+                    let until = now + lifetime.saturating_sub(RESERVE);
                     *known = Known::Token { token: Arc::clone(&token), until };
                     Ok(token)
                 }
@@ -163,7 +165,8 @@ impl Tokens {
     }
 
     async fn ask(&self, grant: &Grant, newest: &str) -> Result<Granted, TokenError> {
-        let (form, authorities) = (grant.form(newest), grant.authorities()?);
+        let form = grant.form(newest);
+        let authorities = grant.authorities()?;
         let answer = self.web.send_form(&grant.token_url, &form, &authorities).await;
         grant.granted(newest, &answer.map_err(TokenError::Unreachable)?)
     }

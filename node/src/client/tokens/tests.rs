@@ -124,7 +124,8 @@ async fn token_is_used_until_it_expires_or_is_refused() {
 #[tokio::test]
 async fn nodes_share_refresh_tokens_until_the_file_has_a_new_one() {
     let world = World::new(FIRST);
-    let (one, two) = (world.node(), world.node());
+    let one = world.node();
+    let two = world.node();
     assert_eq!(world.get(&one, 0).await, "t1");
     assert_eq!(world.get(&two, 0).await, "t2");
     assert_eq!(world.get(&one, 600).await, "t3");

@@ -71,7 +71,8 @@ impl LoopGuard {
         if !is_marked || steps.peek().is_none() {
             return fields;
         }
-        let (salt, mut seen) = (message.id.to_string(), BTreeSet::new());
+        let salt = message.id.to_string();
+        let mut seen = BTreeSet::new();
         let numbers = delivery.addresses.iter().flat_map(|address| &address.recipients);
         let mut originals = numbers.map(|number| original(message, *number));
         let first = originals.next();

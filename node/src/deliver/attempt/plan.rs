@@ -345,7 +345,8 @@ impl Deliveries {
             };
             let mut rest = addresses.into_iter();
             while rest.len() > most {
-                let (destination, return_path) = ((*destination).clone(), return_path.clone());
+                let destination = (*destination).clone();
+                let return_path = return_path.clone();
                 let addresses = rest.by_ref().take(most).collect();
                 deliveries.push(Delivery { destination, return_path, addresses, ret });
             }
@@ -373,7 +374,8 @@ impl<'a> Expanded<'a> {
     fn new(message: &'a QueuedMessage) -> Self {
         let from_expansions = message.recipients.iter().filter(|a| a.expansion.is_some());
         let bytes = from_expansions.map(|a| a.recipient.address.len() + RECIPIENT_OVERHEAD).sum();
-        let (known, now) = (HashSet::new(), HashSet::new());
+        let known = HashSet::new();
+        let now = HashSet::new();
         Self { message, known, now, count: message.recipients.len(), bytes }
     }
 
@@ -429,7 +431,8 @@ impl<'a> Expanded<'a> {
         let bytes = new
             .iter()
             .map(|to| to.address.len() + to.notify.len() + to.original.len() + RECIPIENT_OVERHEAD);
-        let (bytes, count) = (self.bytes + bytes.sum::<usize>(), self.count + new.len());
+        let bytes = self.bytes + bytes.sum::<usize>();
+        let count = self.count + new.len();
         if count > ROUTE_CHILDREN_MAX + self.message.envelope.recipients.len() + 1
             || bytes > EXPANDED_BYTES_MAX
         {

@@ -222,7 +222,8 @@ pub(crate) async fn transmit(
     let mut gather: Option<Pin<Box<Sleep>>> = None;
     // Recording progress costs time in proportion to the message's recipients: a long list must not
     // spend all its time on that.
-    let (mut pause, mut recording) = (OUTCOME_GATHER, None);
+    let mut pause = OUTCOME_GATHER;
+    let mut recording = None;
     loop {
         let gathered = async {
             match &mut gather {

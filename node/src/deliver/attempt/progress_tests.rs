@@ -115,7 +115,9 @@ async fn reported(
     };
     let mut results = decided_results(&attempted, &plan);
     if let (Some(answer), Some(delivery)) = (answer, plan.deliveries.first()) {
-        let (time, encryption, output) = (Duration::ZERO, <_>::default(), String::new());
+        let time = Duration::ZERO;
+        let encryption = <_>::default();
+        let output = String::new();
         let sent = Sent { time, encryption, output, ..Sent::new(answer) };
         sent_results(&attempted, &plan, delivery, vec![sent], &mut results);
     }

@@ -54,7 +54,8 @@ impl<'a> Patience<'a> {
     }
 
     pub(crate) fn lasts(&self, is_short: bool) -> bool {
-        let (now, (running, until)) = (self.context.parts.clock.instant(), *self.state.locked());
+        let now = self.context.parts.clock.instant();
+        let (running, until) = *self.state.locked();
         self.generation == self.context.route_generation()
             && (running > 0 || now < until || is_short && now < self.begun + SHORT_WAIT)
     }

@@ -180,7 +180,8 @@ async fn for_member(
     // The list has addressed the post to itself. The return path may still be the poster's.
     let list = message.envelope.recipients.first().map_or("", |list| list.address.as_str());
     let domain = AddrSpec::new(list).canonical_domain();
-    let (ring, now) = (context.parts.keys.current().await, context.parts.clock.now());
+    let ring = context.parts.keys.current().await;
+    let now = context.parts.clock.now();
     let mut body = Signed::new(&head.clone().after(fields.clone()), replica, message);
     let signature = sign(&ring, Signer::Dkim(&domain, more), &mut body, form, hash, now).await?;
     Ok(if signature.is_empty() { fields } else { [signature, fields].concat().into() })

@@ -48,7 +48,8 @@ pub(crate) async fn redirect(
             recipients.len()
         ));
     }
-    let (mut redirected, mut result) = (Vec::new(), Ok(()));
+    let mut redirected = Vec::new();
+    let mut result = Ok(());
     for (number, attempt) in chosen(message, recipients) {
         // The due time stays: a redirection is no reason to hurry.
         let due = attempt.next_due;
@@ -110,8 +111,8 @@ pub(crate) async fn give_up(
         }
         None => {}
     }
-    let (completes, created) =
-        (attempted.completes(&outcome, &Early::default()), outcome.creates.clone());
+    let completes = attempted.completes(&outcome, &Early::default());
+    let created = outcome.creates.clone();
     record(replica, outcome).await?;
     // Before `Completed`, because readers of the log expect nothing after it.
     log_operator(context, message, recipients, wanted);

@@ -140,8 +140,8 @@ impl Deliverer {
         id: MessageId,
         verb: &Verb,
     ) -> Result<Option<Claim>, String> {
-        let (clock, suspects) =
-            (&self.dispatcher.context.parts.clock, &self.dispatcher.containment.suspects);
+        let clock = &self.dispatcher.context.parts.clock;
+        let suspects = &self.dispatcher.containment.suspects;
         let begun = clock.instant();
         let drops = *verb == Verb::Drop;
         let mut hangs = true;

@@ -124,7 +124,8 @@ impl Rechecker {
             }
             let held = filter_result.edits.iter().any(|edit| matches!(edit, Edit::Hold { .. }));
             if filter_result.verdict != Verdict::Accept || filter_result.spam || held {
-                let (reason, score) = (filter_result.why, filter_result.score);
+                let reason = filter_result.why;
+                let score = filter_result.score;
                 return Result::Suspicious(Quarantine { reason, score, ..Quarantine::default() });
             }
             results.push(filter_result.why);

@@ -25,8 +25,8 @@ struct Unmarked {
 #[async_trait]
 impl BodySource for Unmarked {
     async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
-        let (bytes, is_first) =
-            (self.reader.next().await?, !std::mem::replace(&mut self.has_begun, true));
+        let bytes = self.reader.next().await?;
+        let is_first = !std::mem::replace(&mut self.has_begun, true);
         // The fields that we have added come first, and by themselves.
         let is_header = |bytes: &&Bytes| is_first && !bytes.windows(3).any(|it| it == b"\n\r\n");
         let Some(added) = bytes.as_ref().filter(is_header) else { return Ok(bytes) };

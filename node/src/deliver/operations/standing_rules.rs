@@ -124,7 +124,8 @@ pub(crate) async fn wait_for_unlock(
 
 /// Takes addresses with a suspended destination out of the transactions of a plan, and defers them.
 pub(crate) fn suspend(context: &DeliveryContext, plan: &mut Plan) {
-    let (active_rules, now) = ((context.parts.active_rules)(), context.parts.clock.now());
+    let active_rules = (context.parts.active_rules)();
+    let now = context.parts.clock.now();
     if active_rules.suspending(now).is_empty() {
         return;
     }

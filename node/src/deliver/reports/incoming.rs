@@ -61,13 +61,15 @@ pub(crate) async fn read(
     message: &QueuedMessage,
     routing: &dyn Routing,
 ) {
-    let (id, envelope) = (message.id, &message.envelope);
+    let id = message.id;
+    let envelope = &message.envelope;
     let dmarc = envelope.provenance.as_ref().and_then(|it| Some(it.authentication.as_ref()?.dmarc));
     let kind = provenance::kind_of(envelope);
     if dmarc == Some(AuthResult::Fail) || kind == SenderKind::Notice {
         return;
     }
-    let (mut body, mut content) = (BodyReader::new(Arc::clone(replica), message), Vec::new());
+    let mut body = BodyReader::new(Arc::clone(replica), message);
+    let mut content = Vec::new();
     // The delivery that follows reports a message that cannot be read.
     while content.len() as u64 <= MESSAGE_BYTES_MAX
         && let Ok(Some(bytes)) = body.next().await
@@ -91,7 +93,8 @@ pub(crate) async fn read(
             || routing.hosts(parent)
             || envelope.recipients.iter().any(|to| is_addressed(&to.address))
         {
-            let (sender, is_verified) = (sender.clone(), dmarc == Some(AuthResult::Pass));
+            let sender = sender.clone();
+            let is_verified = dmarc == Some(AuthResult::Pass);
             let arrived_ms = envelope.received.0;
             context.parts.received_reports.add(pb::ReceivedReport {
                 sender,

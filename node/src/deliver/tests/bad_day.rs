@@ -154,7 +154,8 @@ async fn bad_day(seed: u64) {
     });
     let dead = (0..DEAD_DOMAINS)
         .map(|n| (format!("u@dead{n}"), via(&[(&format!("dead{n}"), &[ip(100 + n)])])));
-    let (judged, mut replies) = (troubles.clone(), 0);
+    let judged = troubles.clone();
+    let mut replies = 0;
     let site = Site::new(routes(POLICY, users.chain(dead)), move |step, seen| {
         if seen.host >= ip(100) {
             return Some(SILENT.to_owned());
@@ -173,7 +174,8 @@ async fn bad_day(seed: u64) {
     let merge: Vec<u64> = (0..60)
         .map(|n| site.send("news@s.example", &[&format!("u{}@paced.example", n % USERS)], ""))
         .collect();
-    let (mut healthy, mut held) = (BTreeMap::new(), BTreeSet::new());
+    let mut healthy = BTreeMap::new();
+    let mut held = BTreeSet::new();
     for tick in 0..TICKS {
         let mut mail = vec![Mail::random(&mut random)];
         mail.extend(

@@ -98,7 +98,8 @@ async fn long_content_is_sent_before_its_end_is_read() {
             let server = Server::start(Script { ehlo: EHLO, chunk, ..Script::default() }).await;
             let mut there = destination(&[&server], Protocol::Smtp);
             there.client = ClientOptions { chunking, ..ClientOptions::default() };
-            let (fence, mail) = (Switch::default(), Mail::default());
+            let fence = Switch::default();
+            let mail = Mail::default();
             let sent = transmit(&transmitter(), &there, &mail, &["a@y"], &body, &fence).await;
             if chunk.starts_with('5') {
                 assert!(

@@ -311,7 +311,8 @@ async fn next_host_is_asked_after_a_temporary_failure() {
         Script { close: Some(At::Rcpt), ..Script::default() },
         Script { mail: "450 later", ..Script::default() },
     ] {
-        let (bad, good) = (Server::start(script).await, Server::start(Script::default()).await);
+        let bad = Server::start(script).await;
+        let good = Server::start(Script::default()).await;
         let both = destination(&[&bad, &good], Protocol::Smtp);
         let fence = Switch::default();
         let sent = transmit(&transmitter(), &both, &Mail::default(), &["a@y"], &body, &fence).await;
@@ -324,7 +325,8 @@ async fn next_host_is_asked_after_a_temporary_failure() {
         Script { rcpt: vec![("", "550 no")], ..Script::default() },
         Script { close: Some(At::Dot), ..Script::default() },
     ] {
-        let (bad, good) = (Server::start(script).await, Server::start(Script::default()).await);
+        let bad = Server::start(script).await;
+        let good = Server::start(Script::default()).await;
         let both = destination(&[&bad, &good], Protocol::Smtp);
         let fence = Switch::default();
         transmit(&transmitter(), &both, &Mail::default(), &["a@y"], BODY, &fence).await;
@@ -335,7 +337,8 @@ async fn next_host_is_asked_after_a_temporary_failure() {
 #[tokio::test]
 async fn connection_is_reused_and_a_stale_one_replaced() {
     let server = Server::start(Script::default()).await;
-    let (there, us) = (destination(&[&server], Protocol::Smtp), transmitter());
+    let there = destination(&[&server], Protocol::Smtp);
+    let us = transmitter();
     let fence = Switch::default();
     for _ in 0..3 {
         let sent = transmit(&us, &there, &Mail::default(), &["a@y"], BODY, &fence).await;
@@ -397,7 +400,8 @@ impl Dialler for Pipe {
         _: Duration,
     ) -> io::Result<Box<dyn Stream>> {
         let (ours, theirs) = tokio::io::duplex(self.size);
-        let (asked, read_on) = (Arc::clone(&self.asked), Arc::clone(&self.read_on));
+        let asked = Arc::clone(&self.asked);
+        let read_on = Arc::clone(&self.read_on);
         *self.server.lock().unwrap() = Some(tokio::spawn(async move {
             let mut lines = BufReader::with_capacity(1, theirs);
             lines.write_all(b"220 x\r\n").await.unwrap();
@@ -417,7 +421,8 @@ impl Dialler for Pipe {
 
 #[tokio::test]
 async fn final_dot_waiting_for_a_slow_reader_is_not_sent_after_the_lease() {
-    let (asked, read_on) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let asked = Arc::new(Notify::new());
+    let read_on = Arc::new(Notify::new());
     let pipe = Arc::new(Pipe {
         // Room for the data and the first byte of the final dot.
         size: BODY.len() + 2 + 1,
@@ -440,7 +445,8 @@ async fn final_dot_waiting_for_a_slow_reader_is_not_sent_after_the_lease() {
         demands: Default::default(),
     }];
     let there = Destination { hosts, ..destination(&[], Protocol::Smtp) };
-    let (fence, mail) = (Switch::default(), Mail::default());
+    let fence = Switch::default();
+    let mail = Mail::default();
     let end = async {
         asked.notified().await;
         tokio::time::sleep(Duration::from_millis(300)).await;
@@ -462,7 +468,8 @@ async fn unreachable_host_is_not_asked_again_at_once() {
     let there = destination(&[&gone], Protocol::Smtp);
     drop(gone);
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let (us, fence) = (transmitter(), Switch::default());
+    let us = transmitter();
+    let fence = Switch::default();
     let first = transmit(&us, &there, &Mail::default(), &["a@y"], BODY, &fence).await;
     assert!(is(&first[0].answer, "deferred 127.0.0.1"));
     let second = transmit(&us, &there, &Mail::default(), &["a@y"], BODY, &fence).await;

@@ -216,7 +216,8 @@ impl Setting {
         let time: Arc<dyn Clock> = Arc::clone(&clock) as _;
         let (log, thread) = MailLog::open(dir.path(), None, 1, Arc::clone(&time)).unwrap();
         let (sender, spans) = mpsc::channel(100);
-        let (log, spans) = (log.traced(Spans::new(sender)), Mutex::new(spans));
+        let log = log.traced(Spans::new(sender));
+        let spans = Mutex::new(spans);
         let active_rules: Arc<Mutex<Arc<ActiveRules>>> = Arc::default();
         let given = Arc::clone(&active_rules);
         let cluster = Arc::new(ClusterFacts::default());

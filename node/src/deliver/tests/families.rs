@@ -80,7 +80,8 @@ async fn ipv4_address_behind_many_ipv6_addresses_is_reached_at_once() {
         );
         let server = Server::start(Script::default()).await;
         let there = at(&server, [six(8), vec![server.address.ip()]].concat());
-        let (fence, mail) = (Switch::default(), Mail::default());
+        let fence = Switch::default();
+        let mail = Mail::default();
         let sent = transmit(&us, &there, &mail, &["a@y"], BODY, &fence).await;
         assert!(matches!(sent[0].answer, RecipientResult::Delivered(_)), "{:?}", sent[0].answer);
         assert_eq!(machine.asked.lock().unwrap().len(), asked);
@@ -97,7 +98,8 @@ async fn host_is_not_down_if_only_this_machine_has_no_route() {
     let server = Server::start(Script::default()).await;
     let there = at(&server, six(2));
     for tries in [2, 4] {
-        let (fence, mail) = (Switch::default(), Mail::default());
+        let fence = Switch::default();
+        let mail = Mail::default();
         let sent = transmit(&us, &there, &mail, &["a@y"], BODY, &fence).await;
         let RecipientResult::Deferred { why, .. } = &sent[0].answer else {
             panic!("{:?}", sent[0].answer)

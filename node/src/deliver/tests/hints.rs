@@ -77,7 +77,8 @@ async fn message_is_tried_by_its_rule_until_it_is_given_up() {
     let setting = Setting::new(table(&[("a@y", &there)]));
     let id = setting.put(1, "s@x", &["a@y"]);
     let mut ages = Vec::new();
-    let (mut age, mut tries) = (Duration::ZERO, 0);
+    let mut age = Duration::ZERO;
+    let mut tries = 0;
     // The rule of the tests: F,2h,15m; G,16h,30m,1.5; F,5d,8h.
     while setting.queue.get(id).is_some() {
         setting.until("tried", || setting.outcomes_of(id) > tries).await;

@@ -41,7 +41,9 @@ async fn recipients_are_given_up_and_the_sender_is_told_if_wanted() {
     assert_eq!(outcome.results.len(), 1);
     assert_eq!(outcome.results[0].verdict, Verdict::Failed);
     let report = &outcome.creates[0];
-    let (bounce, envelope, bytes) = (report.id, &report.envelope, report.content().unwrap());
+    let bounce = report.id;
+    let envelope = &report.envelope;
+    let bytes = report.content().unwrap();
     assert_eq!((envelope.sender.as_str(), envelope.recipients[0].address.as_str()), ("", "s@x"));
     let message = MessageParser::default().parse(&bytes[..]).unwrap();
     let status = String::from_utf8_lossy(message.parts[2].contents()).into_owned();

@@ -30,8 +30,10 @@ async fn connection_that_takes_no_more_messages_is_replaced_at_once() {
         for refusal in ["451 4.7.0 enough for one connection", "421 4.7.0 too many messages"] {
             let mails_max = Some((3, refusal));
             let server = Server::start(Script { ehlo, mails_max, ..Script::default() }).await;
-            let (there, us) = (destination(&[&server], Protocol::Smtp), transmitter());
-            let (fence, mail) = (Switch::default(), Mail::default());
+            let there = destination(&[&server], Protocol::Smtp);
+            let us = transmitter();
+            let fence = Switch::default();
+            let mail = Mail::default();
             for number in 1..=10 {
                 let sent = transmit(&us, &there, &mail, &["a@y"], BODY, &fence).await;
                 assert!(is_delivered(&sent[0].answer), "{number}: {:?}", sent[0].answer);
@@ -48,8 +50,10 @@ async fn connection_that_takes_no_more_messages_is_replaced_at_once() {
 async fn host_that_takes_no_mail_gets_one_connection_for_each_message() {
     let busy = Script { mails_max: Some((0, "452 4.3.1 disk full")), ..Script::default() };
     let server = Server::start(busy).await;
-    let (there, us) = (destination(&[&server], Protocol::Smtp), transmitter());
-    let (fence, mail) = (Switch::default(), Mail::default());
+    let there = destination(&[&server], Protocol::Smtp);
+    let us = transmitter();
+    let fence = Switch::default();
+    let mail = Mail::default();
     for connections in 1..=3 {
         let sent = transmit(&us, &there, &mail, &["a@y"], BODY, &fence).await;
         assert!(
@@ -97,7 +101,8 @@ async fn surplus_recipients_get_the_message_in_further_transactions() {
         let protocol = if script.lmtp { Protocol::Lmtp } else { Protocol::Smtp };
         let server = Server::start(script).await;
         let there = destination(&[&server], protocol);
-        let (fence, mail) = (Switch::default(), Mail::default());
+        let fence = Switch::default();
+        let mail = Mail::default();
         let sent = transmit(&transmitter(), &there, &mail, &to, BODY, &fence).await;
         let answers: Vec<&RecipientResult> = sent.iter().map(|sent| &sent.answer).collect();
         assert!(answers.iter().all(|answer| is_delivered(answer)), "{answers:?}");
@@ -134,7 +139,8 @@ async fn full_mailbox_is_not_surplus_and_a_further_transaction_needs_progress() 
     ] {
         let server = Server::start(script).await;
         let there = destination(&[&server], Protocol::Smtp);
-        let (fence, mail) = (Switch::default(), Mail::default());
+        let fence = Switch::default();
+        let mail = Mail::default();
         let sent = transmit(&transmitter(), &there, &mail, &["r0@y", "r1@y"], BODY, &fence).await;
         let found = match &sent[1].answer {
             RecipientResult::Deferred { .. } => "deferred",
@@ -148,10 +154,12 @@ async fn full_mailbox_is_not_surplus_and_a_further_transaction_needs_progress() 
 
 #[tokio::test]
 async fn deliveries_are_recorded_before_the_next_transaction() {
-    let (begun, recorded) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    let begun = Arc::new(AtomicUsize::new(0));
+    let recorded = Arc::new(AtomicUsize::new(0));
     let group: Arc<OnceLock<Arc<MemoryGroup>>> = Arc::default();
     let hook: Arc<dyn Fn() + Send + Sync> = {
-        let (begun, recorded) = (Arc::clone(&begun), Arc::clone(&recorded));
+        let begun = Arc::clone(&begun);
+        let recorded = Arc::clone(&recorded);
         let group = Arc::clone(&group);
         Arc::new(move || {
             if begun.fetch_add(1, Ordering::SeqCst) == 1 {

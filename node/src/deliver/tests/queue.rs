@@ -49,9 +49,10 @@ async fn spellings_of_an_address_get_one_copy() {
 
 #[tokio::test]
 async fn message_is_delivered_to_all_its_destinations_in_one_outcome() {
-    let (one, two) = (good().await, good().await);
-    let (to_one, to_two) =
-        (destination(&[&one], Protocol::Smtp), destination(&[&two], Protocol::Smtp));
+    let one = good().await;
+    let two = good().await;
+    let to_one = destination(&[&one], Protocol::Smtp);
+    let to_two = destination(&[&two], Protocol::Smtp);
     let setting = Setting::new(table(&[
         ("a@one", vec![deliver_to("a@one", &to_one)]),
         ("b@one", vec![deliver_to("b@one", &to_one)]),
@@ -76,9 +77,10 @@ async fn message_is_delivered_to_all_its_destinations_in_one_outcome() {
 async fn deliveries_are_recorded_while_another_destination_stalls() {
     let greets = Arc::new(Notify::new());
     let script = Script { greets: Some(Arc::clone(&greets)), ..Script::default() };
-    let (one, two) = (good().await, Server::start(script).await);
-    let (to_one, to_two) =
-        (destination(&[&one], Protocol::Smtp), destination(&[&two], Protocol::Smtp));
+    let one = good().await;
+    let two = Server::start(script).await;
+    let to_one = destination(&[&one], Protocol::Smtp);
+    let to_two = destination(&[&two], Protocol::Smtp);
     let setting = Setting::new(table(&[
         ("a@one", vec![deliver_to("a@one", &to_one)]),
         ("b@two", vec![deliver_to("b@two", &to_two)]),

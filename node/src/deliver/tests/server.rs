@@ -158,7 +158,8 @@ impl Server {
                 let (stream, peer) = listener.accept().await.unwrap();
                 seeing.peers.lock().unwrap().push(peer.ip());
                 seeing.connections.fetch_add(1, Ordering::SeqCst);
-                let (script, seen) = (script.clone(), Arc::clone(&seeing));
+                let script = script.clone();
+                let seen = Arc::clone(&seeing);
                 tokio::spawn(async move { talk(stream, &script, &seen).await });
             }
         });
@@ -202,7 +203,8 @@ async fn talk(stream: TcpStream, script: &Script, seen: &Seen) -> Option<()> {
     }
     say(&mut client, script.greeting).await?;
     let mut taken = Taken::default();
-    let (mut mails, mut surplus) = (0, false);
+    let mut mails = 0;
+    let mut surplus = false;
     loop {
         let line = client.command().await.ok()??;
         seen.commands.lock().unwrap().push(line.clone());

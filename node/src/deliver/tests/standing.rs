@@ -31,7 +31,8 @@ fn stand(setting: &Setting, rules: &[StandingRule]) {
 }
 
 fn rule(id: u64) -> StandingRule {
-    let (by, reason) = ("anna".to_owned(), "it floods".to_owned());
+    let by = "anna".to_owned();
+    let reason = "it floods".to_owned();
     StandingRule { id, by, reason, until_ms: u64::MAX, ..StandingRule::default() }
 }
 
@@ -120,7 +121,8 @@ async fn mail_of_a_locked_user_waits() {
     };
     let locks = Locks::new(vec![lock]);
     *setting.active_rules.lock().unwrap() = Arc::new(ActiveRules::default().with_locks(locks));
-    let (second, held) = (put(2, "anna"), put(3, "anna"));
+    let second = put(2, "anna");
+    let held = put(3, "anna");
     let ids = [first, second, held];
     setting.until("deferred", || ids.iter().all(|id| setting.outcomes_of(*id) == 1)).await;
     let waiting = setting.queue.get(first).unwrap();

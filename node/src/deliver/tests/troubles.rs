@@ -63,7 +63,8 @@ async fn real_throttling_is_learned_whatever_the_reply_and_the_mail() {
         });
         let allowed = (MESSAGES / RATE) as f64;
         pass(allowed / 0.7).await;
-        let (delivered, refusals) = (site.delivered(), site.refusals());
+        let delivered = site.delivered();
+        let refusals = site.refusals();
         let last = delivered.last().unwrap().at;
         println!(
             "{text} at {at:?}, {senders} senders: {} in {last:?}, {refusals} refused",

@@ -87,7 +87,8 @@ impl Dialler for Network {
         to: SocketAddr,
         limit: Duration,
     ) -> io::Result<Box<dyn Stream>> {
-        let (world, host) = (Arc::clone(&self.0), to.ip());
+        let world = Arc::clone(&self.0);
+        let host = to.ip();
         let mut seen = Seen {
             host,
             sender: String::new(),

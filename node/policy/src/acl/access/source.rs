@@ -253,7 +253,8 @@ fn service(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<PolicyS
         Some(entry) => text(entry, "a text", &mut compiler.errors)?,
         None => "",
     };
-    let (context, default_action) = (context.to_owned(), default_action.to_owned());
+    let context = context.to_owned();
+    let default_action = default_action.to_owned();
     Some(PolicyService { server, timeout, context, default_action })
 }
 

@@ -76,7 +76,8 @@ impl Evaluation<'_> {
             self.note(|| format!("no entry for {}", keys.join(" or ")));
             return None;
         };
-        let (table, found) = (hit.table, &hit.found);
+        let table = hit.table;
+        let found = &hit.found;
         if lacks_name && found.key == UNKNOWN {
             // With its name, the client would not have matched, so no refusal may be permanent.
             self.assume_no_name();
@@ -142,7 +143,8 @@ impl Evaluation<'_> {
         if mailbox.domain().is_empty() || self.context.is_simulation {
             return Vec::new();
         }
-        let (domain, dns) = (mailbox.canonical_domain(), self.context.dns);
+        let domain = mailbox.canonical_domain();
+        let dns = self.context.dns;
         let hosts = match dns.mx(&domain).await {
             Ok(hosts) => hosts.into_iter().map(|mx| mx.host).collect(),
             Err(DnsError::NoRecord) => vec![domain.into_owned()],

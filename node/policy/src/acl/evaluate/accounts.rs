@@ -183,7 +183,8 @@ impl Evaluation<'_> {
     fn overrule(&mut self, rule: &'static str, verdict: Verdict) -> Verdict {
         let place = Place { line: 0, text: rule.into() };
         if let Some(notes) = &mut self.notes {
-            let (place, verdict) = (place.clone(), Some(verdict.name()));
+            let place = place.clone();
+            let verdict = Some(verdict.name());
             notes.rules.push(TriedRule { place, conditions: vec![], effects: vec![], verdict });
         }
         self.decision.rule = Some(place);

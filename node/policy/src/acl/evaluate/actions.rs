@@ -52,7 +52,8 @@ impl Evaluation<'_> {
                 self.effect(effect, &format!("{kind} <{name}>"))
             }
             Ok(Action::Prepend(field)) => {
-                let (name, value) = (field.name.to_owned(), field.value.to_owned());
+                let name = field.name.to_owned();
+                let value = field.value.to_owned();
                 self.order(&Edit::AddField { name, value });
                 None
             }
@@ -103,7 +104,8 @@ impl Evaluation<'_> {
             }
             Effect::Bcc(address) => {
                 // The sender must not learn of the copy.
-                let (address, parameters) = (address.to_owned(), vec!["NOTIFY=NEVER".to_owned()]);
+                let address = address.to_owned();
+                let parameters = vec!["NOTIFY=NEVER".to_owned()];
                 self.order(&Edit::AddRecipient(EnvelopeAddress { address, parameters }));
             }
             Effect::Discard(text) => {

@@ -11,8 +11,8 @@ use crate::clients::Reputation;
 impl Evaluation<'_> {
     /// Returns the reputation of the client, with the reason.
     pub(super) fn reputation(&self) -> (Reputation, String) {
-        let (client, domain) =
-            (self.connection.client.ip(), AddrSpec::new(&self.transaction.sender).domain());
+        let client = self.connection.client.ip();
+        let domain = AddrSpec::new(&self.transaction.sender).domain();
         self.context.clients.reputation(client, domain, SystemClock.now())
     }
 
@@ -31,7 +31,8 @@ impl Evaluation<'_> {
             return Truth::No;
         }
         let client = (self.connection.client.ip(), self.connection.client_name.as_deref());
-        let (clients, sender) = (self.context.clients, &self.transaction.sender);
+        let clients = self.context.clients;
+        let sender = &self.transaction.sender;
         let wait = clients.wait(client, sender, recipient, time, SystemClock.now());
         self.reason = Some(match wait {
             Some(wait) => {
@@ -63,7 +64,8 @@ mod tests {
         let configuration = Configuration::from_files(&files).unwrap();
         let eval_context = example::eval_context(0);
         let check = async |client: &str, user: Option<&str>| {
-            let (client, server) = (format!("{client}:4000").parse(), "127.0.0.1:25".parse());
+            let client = format!("{client}:4000").parse();
+            let server = "127.0.0.1:25".parse();
             let mut connection = Connection::new(client.unwrap(), server.unwrap(), Service::Smtp);
             connection.authenticated = user.map(str::to_owned);
             let transaction = Transaction {

@@ -338,7 +338,8 @@ impl Evaluation<'_> {
 
     fn certificate_shown(&self) -> String {
         let connection = &*self.connection;
-        let (client, name) = (connection.client.ip(), connection.client_name.as_deref());
+        let client = connection.client.ip();
+        let name = connection.client_name.as_deref();
         match &connection.certificate {
             Some(own) => match &own.refused {
                 Some(why) => format!("{}: {why}", own.subject),

@@ -40,7 +40,8 @@ impl Evaluation<'_> {
 
     /// Returns a complete request. Attributes that are not known are sent empty, as Postfix does.
     fn attributes(&self, service: &PolicyService, instance: u64, reverse_name: &str) -> String {
-        let (connection, transaction) = (&*self.connection, self.transaction);
+        let connection = &*self.connection;
+        let transaction = self.transaction;
         let state = match self.stage {
             Stage::Connect => "CONNECT",
             Stage::Helo if connection.is_esmtp => "EHLO",

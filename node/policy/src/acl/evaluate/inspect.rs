@@ -217,7 +217,8 @@ fn steps<'a>(acls: Acls<'a>, acl: &str, stage: Stage) -> impl Iterator<Item = &'
 /// Returns all rules that may run in a stage, also in auxiliary ACLs.
 pub(crate) fn rules<'a>(acls: Acls<'a>, acl: &str, stage: Stage) -> Vec<&'a Rule> {
     let Some(Body::Stages(stages)) = acls.get(acl).map(|acl| &acl.body) else { return Vec::new() };
-    let (mut called, mut seen) = (Vec::new(), vec![false; acls.list.len()]);
+    let mut called = Vec::new();
+    let mut seen = vec![false; acls.list.len()];
     let mut rules: Vec<&Rule> = stages.get(&stage).into_iter().flatten().collect();
     let mut found = Vec::new();
     while let Some(rule) = rules.pop() {

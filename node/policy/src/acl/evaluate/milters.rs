@@ -35,7 +35,8 @@ pub(crate) fn session_milters(
     if rules.iter().flat_map(tests).all(|test| milters(test).next().is_none()) {
         return Vec::new();
     }
-    let (mut connection, transaction) = (connection.clone(), Transaction::default());
+    let mut connection = connection.clone();
+    let transaction = Transaction::default();
     Evaluation::new(acls, personality, stage, &mut connection, &transaction, context).binding(rules)
 }
 

@@ -159,7 +159,8 @@ impl Evaluation<'_> {
             }
         }))
         .await;
-        let (mut score, mut heaviest) = (0, None::<(&DnsList, String)>);
+        let mut score = 0;
+        let mut heaviest = None::<(&DnsList, String)>;
         for ((list, question), answers) in lists.iter().zip(questions).zip(answers) {
             let Some(name) = question.filter(|_| list.is_listing(&answers)) else { continue };
             score += list.weight;
@@ -238,7 +239,8 @@ mod tests {
         let files = [(POLICY.to_owned(), rules.into_bytes())].into();
         let configuration = Configuration::from_files(&files).unwrap();
         let eval_context = EvaluationContext { dns, ..example::eval_context(0) };
-        let (client, server) = ("192.0.2.9:4000".parse(), "127.0.0.1:25".parse());
+        let client = "192.0.2.9:4000".parse();
+        let server = "127.0.0.1:25".parse();
         let mut connection = Connection::new(client.unwrap(), server.unwrap(), Service::Smtp);
         let transaction =
             Transaction { recipient: Some("r@y.example".to_owned()), ..Transaction::default() };

@@ -36,7 +36,8 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
-        let (clock, dir) = (Arc::new(TestClock(AtomicU64::new(START))), TempDir::new().unwrap());
+        let clock = Arc::new(TestClock(AtomicU64::new(START)));
+        let dir = TempDir::new().unwrap();
         let caller = Self::caller(&clock);
         Self { caller, clock, dir }
     }
@@ -105,7 +106,8 @@ fn is_later(answer: &Answer, text: &str) -> bool {
 
 #[tokio::test]
 async fn host_is_asked_once_over_one_connection_and_gets_no_mail() {
-    let (bench, server) = (Bench::new(), refusing().await);
+    let bench = Bench::new();
+    let server = refusing().await;
     let to = at(&[&server]);
     for _ in 0..3 {
         assert_eq!(bench.ask(&to, "a@y.example").await, Answer::Yes);
@@ -122,7 +124,8 @@ async fn host_is_asked_once_over_one_connection_and_gets_no_mail() {
 
 #[tokio::test]
 async fn answers_are_kept_for_different_times() {
-    let (bench, server) = (Bench::new(), refusing().await);
+    let bench = Bench::new();
+    let server = refusing().await;
     let to = at(&[&server]);
     let asked = || server.commands().iter().filter(|c| c.starts_with("MAIL")).count();
     let minute = Duration::from_secs(60);
@@ -152,7 +155,8 @@ async fn answers_are_kept_for_different_times() {
 #[tokio::test]
 async fn domain_that_refuses_bounces_is_not_asked_for_each_address() {
     let script = Script { mail: "550 no bounces here", ..Script::default() };
-    let (bench, server) = (Bench::new(), Server::start(script).await);
+    let bench = Bench::new();
+    let server = Server::start(script).await;
     let to = at(&[&server]);
     for address in ["a@y.example", "b@y.example"] {
         assert!(is_no(&bench.ask(&to, address).await, "MAIL FROM:<> was refused: 550 no bounces"));
@@ -169,7 +173,8 @@ async fn refusal_of_our_connection_is_no_answer_and_is_not_kept() {
         Script { rcpt: vec![("anna", "550 5.7.51 TenantInboundAttribution")], ..Script::default() },
         Script { mail: "554 5.7.1 Client host blocked", ..Script::default() },
     ] {
-        let (server, bench) = (Server::start(script).await, Bench::new());
+        let server = Server::start(script).await;
+        let bench = Bench::new();
         assert!(is_later(&bench.ask(&at(&[&server]), "anna@y").await, " 5.7."));
         assert_eq!(bench.caller.recall("y", Recall::Show), []);
     }
@@ -177,7 +182,8 @@ async fn refusal_of_our_connection_is_no_answer_and_is_not_kept() {
 
 #[tokio::test]
 async fn operator_clears_the_answers_about_a_domain() {
-    let (server, bench) = (refusing().await, Bench::new());
+    let server = refusing().await;
+    let bench = Bench::new();
     for address in ["gone@y", "gone@z"] {
         bench.ask(&at(&[&server]), address).await;
     }
@@ -189,7 +195,8 @@ async fn operator_clears_the_answers_about_a_domain() {
 #[tokio::test]
 async fn domain_that_accepts_everybody_is_recognised() {
     let random = CalloutOptions { random: true, ..options() };
-    let (bench, server) = (Bench::new(), Server::start(Script::default()).await);
+    let bench = Bench::new();
+    let server = Server::start(Script::default()).await;
     let to = at(&[&server]);
     for address in ["a@y.example", "b@y.example"] {
         assert_eq!(bench.ask_as(&to, address, "", &random).await, Answer::Yes);
@@ -234,7 +241,8 @@ async fn host_that_gives_no_answer_leaves_the_address_open() {
 
 #[tokio::test]
 async fn callbacks_to_one_host_are_limited() {
-    let (bench, server) = (Bench::new(), refusing().await);
+    let bench = Bench::new();
+    let server = refusing().await;
     let to = at(&[&server]);
     for number in 0..CALLBACKS_PER_HOST_MAX {
         assert_eq!(bench.ask(&to, &format!("a{number}@y.example")).await, Answer::Yes);
@@ -256,7 +264,8 @@ async fn callbacks_to_one_host_are_limited() {
 
 #[tokio::test]
 async fn answers_survive_a_restart() {
-    let (bench, server) = (Bench::new(), refusing().await);
+    let bench = Bench::new();
+    let server = refusing().await;
     let to = at(&[&server]);
     assert_eq!(bench.ask(&to, "a@y.example").await, Answer::Yes);
     assert!(is_no(&bench.ask(&to, "gone@y.example").await, "who?"));
@@ -273,8 +282,10 @@ async fn answers_survive_a_restart() {
 
 #[tokio::test]
 async fn answers_of_earlier_versions_are_taken() {
-    let (bench, server) = (Bench::new(), refusing().await);
-    let (to, path) = (at(&[&server]), bench.dir.path().join("callouts"));
+    let bench = Bench::new();
+    let server = refusing().await;
+    let to = at(&[&server]);
+    let path = bench.dir.path().join("callouts");
     let until = START + 3_600_000;
     let lines = [
         "ppswitch callouts 1".to_owned(),
@@ -292,8 +303,8 @@ async fn answers_of_earlier_versions_are_taken() {
 async fn utf8_address_is_asked_about_where_possible() {
     let bench = Bench::new();
     let ehlo = "250-here\r\n250 SMTPUTF8";
-    let (with, without) =
-        (Server::start(Script { ehlo, ..Script::default() }).await, refusing().await);
+    let with = Server::start(Script { ehlo, ..Script::default() }).await;
+    let without = refusing().await;
     assert_eq!(bench.ask(&at(&[&with]), "pelé@y.example").await, Answer::Yes);
     assert_eq!(bench.ask(&at(&[&with]), "a@y.example").await, Answer::Yes);
     let said = with.commands();
@@ -309,7 +320,8 @@ async fn utf8_address_is_asked_about_where_possible() {
     let options = options();
     let ask = async |servers: &[&Server], address, calls_back| {
         let to = at(servers);
-        let (destination, reverse_path) = (&to, "");
+        let destination = &to;
+        let reverse_path = "";
         let options = &options;
         let question = Question { address, destination, reverse_path, calls_back, options };
         bench.caller.ask(question).await

@@ -51,7 +51,8 @@ async fn obeying(records: Vec<Tlsa>) -> (Bench, Server) {
         .with_no_client_auth()
         .with_single_cert(vec![made.cert.der().clone()], key);
     let starttls = Some(StartTls::Works(Arc::new(config.unwrap())));
-    let (mut bench, published) = (Bench::new(), Arc::new(Published(records)));
+    let mut bench = Bench::new();
+    let published = Arc::new(Published(records));
     let ca_file = bench.dir.path().join("ca.pem");
     files::write(&ca_file, made.cert.pem().as_bytes()).unwrap();
     let sts =
@@ -72,7 +73,8 @@ async fn demand_for_tls_that_has_failed_is_no_answer() {
     for script in [at_mail, at_rcpt] {
         for starttls in [StartTls::Breaks, StartTls::Refused] {
             let broken = Server::start(Script { starttls: Some(starttls), ..script.clone() }).await;
-            let (bench, repaired) = (Bench::new(), refusing().await);
+            let bench = Bench::new();
+            let repaired = refusing().await;
             let answer = bench.ask(&at(&[&broken]), "a@y.example").await;
             assert!(is_later(&answer, "it refuses plaintext"), "{answer:?}");
             assert_eq!(bench.ask(&at(&[&repaired]), "a@y.example").await, Answer::Yes);
@@ -93,8 +95,9 @@ async fn broken_or_silent_tls_leaves_time_for_plaintext() {
 
 #[tokio::test]
 async fn only_hosts_that_pass_mta_sts_are_asked() {
-    let ((bench, listed), old, plain) =
-        (obeying(Vec::new()).await, refusing().await, refusing().await);
+    let (bench, listed) = obeying(Vec::new()).await;
+    let old = refusing().await;
+    let plain = refusing().await;
     let answer = bench.ask(&at(&[&old]), "gone@sts.example").await;
     assert!(is_later(&answer, "lists none of its mail servers"), "{answer:?}");
     let answer = bench.ask(&at(&[&old, &plain]), "gone@sts.example").await;
@@ -110,7 +113,8 @@ async fn only_hosts_that_pass_dane_are_asked() {
     // A digest of the wrong length demands TLS, but no particular certificate.
     for (length, is_asked) in [(32, false), (2, true)] {
         let record = Tlsa { usage: 3, selector: 1, matching: 1, data: vec![0; length] };
-        let ((bench, server), plain) = (obeying(vec![record]).await, refusing().await);
+        let (bench, server) = obeying(vec![record]).await;
+        let plain = refusing().await;
         let answer = bench.ask(&at(&[&plain, &server]), "a@y.example").await;
         assert_eq!(answer == Answer::Yes, is_asked, "{answer:?}");
         assert_eq!(is_later(&answer, "TLSA"), !is_asked, "{answer:?}");

@@ -204,7 +204,8 @@ async fn statuses_are_reported() {
 
 #[tokio::test]
 async fn certificates_are_verified() {
-    let (ca, stranger) = (Authority::new("ca"), Authority::new("stranger"));
+    let ca = Authority::new("ca");
+    let stranger = Authority::new("stranger");
     let with = async |certificate: &Certificate, ca_pem: &str| {
         let server = Server::start(certificate, |_| Answer::Say(ok("x")));
         let source = source(HOST, server.address, ca_pem);

@@ -80,7 +80,8 @@ impl DmarcReporter {
 
     /// Returns the records about one author domain, if it wants reports.
     async fn records(&self, counts: &[(Subject, u32)]) -> Option<(Published, Vec<Record>)> {
-        let (dns, author) = (Records(&*self.dns), &counts.first()?.0.domain);
+        let dns = Records(&*self.dns);
+        let author = &counts.first()?.0.domain;
         // The domain appears in the header of the report.
         if !author.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
             return None;
@@ -102,7 +103,8 @@ impl DmarcReporter {
                     && dmarc::is_aligned(&dns, author, domain, published.is_dkim_strict).await
                         == Ok(true);
             }
-            let (source, author) = (subject.host.clone(), author.clone());
+            let source = subject.host.clone();
+            let author = author.clone();
             records.push(Record { source, author, count: *count, passes_spf, passes_dkim, row });
         }
         Some((published, records))

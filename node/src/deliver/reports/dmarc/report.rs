@@ -45,7 +45,8 @@ impl Report<'_> {
     }
 
     fn xml(&self) -> String {
-        let (published, (begin, end)) = (&self.published, self.period());
+        let published = &self.published;
+        let (begin, end) = self.period();
         let mode = |is_strict| if is_strict { "s" } else { "r" };
         let word = |passes| if passes { "pass" } else { "fail" };
         let feedback = html! {
@@ -98,10 +99,11 @@ impl Report<'_> {
     }
 
     pub(super) fn to_message(&self, to: &str, id: MessageId, now: UnixMs) -> (Envelope, Bytes) {
-        let (domain, submitter, (begin, end)) =
-            (&self.published.domain, self.submitter(), self.period());
-        let (file, boundary) =
-            (format!("{submitter}!{domain}!{begin}!{end}.xml.gz"), format!("report-{id}"));
+        let domain = &self.published.domain;
+        let submitter = self.submitter();
+        let (begin, end) = self.period();
+        let file = format!("{submitter}!{domain}!{begin}!{end}.xml.gz");
+        let boundary = format!("report-{id}");
         let subject =
             &format!("Report Domain: {domain} Submitter: {submitter} Report-ID: <{}>", self.id());
         let from = ("", self.from);

@@ -70,7 +70,8 @@ impl Report<'_> {
         ];
         let policies = policies.into_iter().filter_map(|(kind, name, policy)| {
             let sessions = self.sessions.iter().filter(|(subject, _)| self.kind(subject) == kind);
-            let (mut successes, mut failures) = (0_u32, BTreeMap::new());
+            let mut successes = 0_u32;
+            let mut failures = BTreeMap::new();
             for (subject, count) in sessions {
                 if subject.result.is_empty() {
                     successes = successes.saturating_add(*count);
@@ -122,7 +123,9 @@ impl Report<'_> {
     }
 
     pub(super) fn to_message(&self, to: &str, id: MessageId, now: UnixMs) -> (Envelope, Bytes) {
-        let (domain, submitter, report) = (self.domain, self.submitter(), self.id());
+        let domain = self.domain;
+        let submitter = self.submitter();
+        let report = self.id();
         let begin = self.day * DAY_MS / 1_000;
         let file = format!("{submitter}!{domain}!{begin}!{}.json.gz", begin + DAY_MS / 1_000 - 1);
         let boundary = format!("report-{id}");
@@ -178,7 +181,8 @@ mod tests {
     #[test]
     fn report_is_readable() {
         let session = |dane, result: &str, count| {
-            let (domain, host) = ("a.example".to_owned(), "mx.a.example".to_owned());
+            let domain = "a.example".to_owned();
+            let host = "mx.a.example".to_owned();
             (Subject { day: 20_000, domain, host, dane, result: result.to_owned() }, count)
         };
         let policy = Policy { text: vec!["x".to_owned()], hosts: Vec::new() };

@@ -261,7 +261,8 @@ impl Board {
 
     /// Ends an attempt. With `keeps`, the tickets stay that it has asked for. Returns whether there are any.
     pub(super) fn end_attempt(&mut self, message: MessageId, keeps: bool, now: Instant) -> bool {
-        let (mut void, mut waits) = (Vec::new(), false);
+        let mut void = Vec::new();
+        let mut waits = false;
         for (key, ticket) in self.tickets.range_mut(keys_of(message)) {
             self.listening -= usize::from(ticket.bell.take().is_some());
             if !(std::mem::take(&mut ticket.is_wanted) && keeps) {
@@ -379,7 +380,8 @@ impl Board {
         delay = ROUND_INTERVAL_MAX;
         let retries_first = queue.turns % RETRY_TURN == RETRY_TURN - 1
             || queue.troubles.is_on_trial() && queue.turns % 2 == 1;
-        let (count, turns) = (queue.troubles.list.len() + 1, queue.turns);
+        let count = queue.troubles.list.len() + 1;
+        let turns = queue.turns;
         let troubles = (0..count).map(|number| ((turns + number) % count).checked_sub(1));
         let order = [retries_first, !retries_first].into_iter();
         let order = order.flat_map(|is_retry| {

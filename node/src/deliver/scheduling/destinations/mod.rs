@@ -97,8 +97,8 @@ impl<'a> Request<'a> {
             |domain: &&str| recipients.all(|to| domain_of(to).eq_ignore_ascii_case(domain));
         let destination = &self.delivery.destination;
         let host = destination.best_host().map_or(&destination.transport, |host| &host.name);
-        let (domain, recipient) =
-            (first.map(domain_of).filter(is_shared), first.filter(|_| addresses.len() == 1));
+        let domain = first.map(domain_of).filter(is_shared);
+        let recipient = first.filter(|_| addresses.len() == 1);
         let parts = [Some(host.as_str()), domain, recipient, Some(self.sender)];
         Pattern { is_own: self.is_own, parts }
     }
@@ -129,7 +129,8 @@ impl DestinationQueues {
         let first = delivery.addresses.first()?;
         let (queue, rule) = limits.of(&delivery.destination, is_own);
         let rate = rule.and_then(|rule| rule.rate);
-        let (mut hasher, envelope) = (DefaultHasher::new(), &message.envelope);
+        let mut hasher = DefaultHasher::new();
+        let envelope = &message.envelope;
         first.key.hash(&mut hasher);
         let user = Some(&envelope.origin.authenticated).filter(|user| !user.is_empty());
         let wish = Wish {
@@ -191,7 +192,8 @@ impl DestinationQueues {
             () = self.changed.notified() => {}
             () = pause => {}
         }
-        let (mut board, now) = (self.board.locked(), self.clock.instant());
+        let mut board = self.board.locked();
+        let now = self.clock.instant();
         if now >= board.next_round {
             board.round(now);
         }

@@ -261,11 +261,12 @@ impl Pace {
         self.claims = [self.claims[1], claim];
         // One more announcement follows the last demand, and gives the share back.
         let had_news = std::mem::replace(&mut self.has_news, limits.is_some());
-        let (spent, delivered) =
-            (std::mem::take(&mut self.spent), std::mem::take(&mut self.delivered));
+        let spent = std::mem::take(&mut self.spent);
+        let delivered = std::mem::take(&mut self.delivered);
         let Demand { wanted, open } = if limits.is_some() { demand } else { Demand::default() };
         (had_news || self.has_news || !spent.is_zero()).then(|| {
-            let (claimed, slowdown) = (claim.max(open), self.slowdown.clone());
+            let claimed = claim.max(open);
+            let slowdown = self.slowdown.clone();
             Announcement { wanted, claimed, open, spent, delivered, slowdown }
         })
     }

@@ -60,7 +60,8 @@ fn run(trial: Trial) -> Tally {
         Node { pace, queued, idle: 0, running: Vec::new() }
     };
     let mut nodes = Vec::from(trial.messages.map(node));
-    let (mut tally, mut accepted) = (Tally::default(), VecDeque::new());
+    let mut tally = Tally::default();
+    let mut accepted = VecDeque::new();
     for ms in 0.. {
         let now = origin + Duration::from_millis(ms);
         if ms == trial.kill_ms {
@@ -91,7 +92,8 @@ fn run(trial: Trial) -> Tally {
                     node.pace.throttled(("421", <_>::default()), false, node.demand().open, now);
                 }
             }
-            let (limits, running) = (node.pace.limits(now), node.running.len() as u32);
+            let limits = node.pace.limits(now);
+            let running = node.running.len() as u32;
             let allowed =
                 limits.map_or(CONNECTIONS_MAX, |it| node.pace.connections(it, false, now));
             node.idle = node.idle.min(allowed.saturating_sub(running));

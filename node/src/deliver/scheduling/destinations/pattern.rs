@@ -70,7 +70,8 @@ impl Pattern {
     /// Returns the queue and the pattern in a name from [`Self::encode`].
     pub(super) fn decode(name: &str) -> Option<(&str, Self)> {
         let mut words = name.splitn(2 + PARTS, '\t');
-        let (queue, is_own) = (words.next()?, words.next()?.parse().ok()?);
+        let queue = words.next()?;
+        let is_own = words.next()?.parse().ok()?;
         let parts = std::array::from_fn(|_| Some(words.next()?.strip_prefix('=')?.into()));
         Some((queue, Self { is_own, parts }))
     }

@@ -55,7 +55,8 @@ impl<'a> Permit<'a> {
             let Some(signature) = Signature::of(why.reason()) else { continue };
             // Greylisting may have the same codes.
             let is_open = why.reply.as_ref().is_some_and(|reply| !reply.meaning().is_known);
-            let (board, now) = (self.queues.board.locked(), self.queues.clock.instant());
+            let board = self.queues.board.locked();
+            let now = self.queues.clock.instant();
             if is_open
                 && board
                     .queues
@@ -70,14 +71,15 @@ impl<'a> Permit<'a> {
     /// Tells the queue how the destination has answered for each address.
     pub(crate) fn teach(&self, sent: &mut [Sent]) {
         self.apply_learned(sent);
-        let (request, sent) = (&self.request, &*sent);
+        let request = &self.request;
+        let sent = &*sent;
         let answers = || request.delivery.addresses.iter().zip(sent);
         let judged = answers().find(|(_, sent)| {
             matches!(sent.answer, RecipientResult::Delivered(_) | RecipientResult::Failed(_))
         });
         let refused = answers().find_map(|(address, sent)| self.witness(address, sent));
-        let (is_silent, is_throttled) =
-            (sent.iter().all(Sent::is_unanswered), sent.iter().any(Sent::is_throttled));
+        let is_silent = sent.iter().all(Sent::is_unanswered);
+        let is_throttled = sent.iter().any(Sent::is_throttled);
         if is_throttled {
             counter!("ppsw_delivery_throttled_total").increment(1);
         }
@@ -92,10 +94,8 @@ impl<'a> Permit<'a> {
                 queue.answered();
             }
             if let Some((address, _)) = judged {
-                let (mail, message) = (
-                    request.pattern(std::slice::from_ref(address)),
-                    (request.partition, request.message.id),
-                );
+                let mail = request.pattern(std::slice::from_ref(address));
+                let message = (request.partition, request.message.id);
                 queue.pace.delivered(now);
                 queue.troubles.success((&mail, message), (self.begun, now), &mut board.woken);
             }

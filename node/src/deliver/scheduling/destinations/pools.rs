@@ -42,7 +42,8 @@ impl Pools {
     pub(super) fn take(&mut self, class: Class, is_answering: bool) -> Option<Slot> {
         let own = usize::from(class.is_own);
         let is_answering = is_answering && self.answering[own] < ANSWERING_MAX;
-        let ([fresh, retries], most) = (self.unproven[own], UNPROVEN_MAX[own]);
+        let [fresh, retries] = self.unproven[own];
+        let most = UNPROVEN_MAX[own];
         if !is_answering && (fresh + retries >= most || class.is_retry && retries >= most / 2) {
             self.is_short = true;
             return None;

@@ -32,7 +32,8 @@ pub(crate) struct Wait {
 impl DestinationQueues {
     /// Describes the mail that limits hold back, beginning with the longest queue.
     pub(crate) fn slowed(&self) -> Vec<pb::SlowedDestination> {
-        let (board, now) = (self.board.locked(), self.clock.instant());
+        let board = self.board.locked();
+        let now = self.clock.instant();
         let mut under: HashMap<(&str, usize), usize> = HashMap::new();
         if board.queues.values().any(|queue| queue.waiting > 0 && !queue.troubles.list.is_empty()) {
             for ticket in board.tickets() {
@@ -67,11 +68,12 @@ impl DestinationQueues {
     }
 
     pub(crate) fn wait_of(&self, message: MessageId) -> Option<Wait> {
-        let (board, now) = (self.board.locked(), self.clock.instant());
+        let board = self.board.locked();
+        let now = self.clock.instant();
         let ticket = board.tickets_of(message).min_by_key(|ticket| ticket.since)?;
         let slowed = trouble_of(&board, ticket, now).and_then(|(_, trouble)| {
-            let (name, reply) =
-                (trouble.pattern.describe(&ticket.queue), &trouble.pace.slowdown(now)?.reason);
+            let name = trouble.pattern.describe(&ticket.queue);
+            let reply = &trouble.pace.slowdown(now)?.reason;
             Some(format!(", because {name} is slowed down; last: {reply}"))
         });
         let reason = slowed.unwrap_or_else(|| format!(" at {}", ticket.queue));
@@ -140,7 +142,8 @@ fn describe(
     waiting: usize,
     now: Instant,
 ) -> Option<pb::SlowedDestination> {
-    let (limits, slowdown) = (pace.limits(now)?, pace.slowdown(now));
+    let limits = pace.limits(now)?;
+    let slowdown = pace.slowdown(now);
     let per_hour = |rate: f64| (rate * 3_600.0).round() as u64;
     let is_long = waiting >= LONG_LINE || limits.rate.is_some_and(|rate| waiting as f64 > rate);
     // A suspicion that delays nothing is not worth an operator's attention.

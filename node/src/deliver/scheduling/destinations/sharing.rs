@@ -49,9 +49,12 @@ impl Topic for Pacing {
     }
 
     fn take_update(&self) -> pb::ClientNews {
-        let (is_alone, clock) = ((self.is_alone)(), &self.queues.clock);
-        let (now, unix_seconds) = (clock.instant(), clock.now().0 / 1_000);
-        let (mut board, mut paces) = (self.queues.board.locked(), Vec::new());
+        let is_alone = (self.is_alone)();
+        let clock = &self.queues.clock;
+        let now = clock.instant();
+        let unix_seconds = clock.now().0 / 1_000;
+        let mut board = self.queues.board.locked();
+        let mut paces = Vec::new();
         board.is_alone = is_alone;
         for (name, queue) in &mut board.queues {
             let load = queue.load(is_alone, now);
@@ -75,7 +78,8 @@ impl Topic for Pacing {
     }
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
-        let (board, now) = (self.queues.board.locked(), self.queues.clock.instant());
+        let board = self.queues.board.locked();
+        let now = self.queues.clock.instant();
         let mut paces = Vec::new();
         for (name, queue) in &board.queues {
             for trouble in &queue.troubles.list {
@@ -111,7 +115,8 @@ impl Pacing {
         change: impl Fn(&mut Pace, Announcement, Instant),
     ) {
         let shares_address = addresses.iter().any(|it| self.public_addresses.contains(it));
-        let (mut board, now) = (self.queues.board.locked(), self.queues.clock.instant());
+        let mut board = self.queues.board.locked();
+        let now = self.queues.clock.instant();
         for news in paces {
             let (name, pattern) = Pattern::decode(&news.destination).unzip();
             let name = board.open(name.unwrap_or(&news.destination), false, now);
@@ -152,7 +157,8 @@ fn to_proto(name: &str, news: Announcement, now: Instant) -> pb::PaceNews {
         of_source: slowdown.origin.is_of_source,
     });
     let Announcement { wanted, claimed, open, spent, delivered, .. } = news;
-    let (destination, spent_us) = (name.to_owned(), micros(spent));
+    let destination = name.to_owned();
+    let spent_us = micros(spent);
     pb::PaceNews { destination, wanted, claimed, open, spent_us, delivered, slowdown }
 }
 

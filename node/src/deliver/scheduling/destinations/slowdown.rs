@@ -89,7 +89,8 @@ impl Slowdown {
     /// Returns the slowdown after a refusal, or `None` if `last` has already allowed for it.
     pub(super) fn after(last: Option<&Self>, refusal: &Refusal<'_>, now: Instant) -> Option<Self> {
         let epoch = last.map_or(0, |last| last.epoch) + 1;
-        let (reason, ends) = (refusal.text.to_owned(), now + LIFETIME);
+        let reason = refusal.text.to_owned();
+        let ends = now + LIFETIME;
         let accepted = (refusal.is_of_connection && refusal.connections > 0)
             .then_some(f64::from(refusal.connections));
         let Some(last) = last.filter(|last| last.is_active(now)) else {

@@ -172,7 +172,8 @@ impl Troubles {
             return None;
         }
         trouble.pace.set_tentative(!is_limit);
-        let (all, pattern) = (witness.mail.keeping(0), &trouble.pattern);
+        let all = witness.mail.keeping(0);
+        let pattern = &trouble.pattern;
         let refused =
             |it: &Witness| Refused { is_bystander: !pattern.matches(&it.mail), ..it.into() };
         trouble.refused = self.evidence.within(&all, witness.signature).map(refused).collect();
