@@ -166,6 +166,9 @@ pub trait QueueHooks: Send + Sync + 'static {
         let _ = message;
         None
     }
+    fn scheduler_state(&self, _partition: PartitionId, _message: MessageId) -> pb::SchedulerState {
+        pb::SchedulerState::Unspecified
+    }
     /// Returns a function that explains why a message has not been tried, if a destination is the reason.
     fn why_waiting(&self) -> Box<dyn Fn(MessageId) -> Option<String> + Send + Sync> {
         Box::new(|_| None)

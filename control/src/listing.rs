@@ -60,6 +60,21 @@ pub fn item(
         reason,
         score: quarantine.and_then(|quarantine| quarantine.score).map(|s| f64::from(s) / 100.0),
         unconfirmed: false,
+        scheduler_state: pb::SchedulerState::Unspecified.into(),
+    }
+}
+
+/// Describes what the scheduler does with a message, if it has the message.
+#[must_use]
+pub fn scheduler_state(item: &pb::QueueItem) -> Option<&'static str> {
+    match item.scheduler_state() {
+        pb::SchedulerState::Unspecified => None,
+        pb::SchedulerState::Ready => Some("ready"),
+        pb::SchedulerState::Running => Some("running"),
+        pb::SchedulerState::WaitingForSlot => Some("waiting for a slot"),
+        pb::SchedulerState::WaitingAfterError => Some("waiting after a local error"),
+        pb::SchedulerState::WaitingForOperator => Some("waiting for an operator's command"),
+        pb::SchedulerState::WaitingForTrial => Some("waiting to be tried alone"),
     }
 }
 
@@ -103,6 +118,7 @@ pub fn item_json(item: &pb::QueueItem) -> Value {
         "given_up": rfc3339(item.given_up_ms),
         "size": item.size,
         "state": item.state,
+        "scheduler": scheduler_state(item),
         "node": item.node,
         "partition": item.partition,
         "unconfirmed": item.unconfirmed,

@@ -4,7 +4,7 @@ use comfy_table::{Table, presets};
 use ppsw_base::units::counted;
 use ppsw_control::{
     Pattern,
-    listing::{address, item_json, item_lines},
+    listing::{address, item_json, item_lines, scheduler_state},
     slowed::Slowed,
     state,
 };
@@ -182,6 +182,9 @@ pub(crate) async fn show(admin: &mut Admin, id: &str, as_json: bool) -> Result<(
         origin.client,
         origin.personality
     );
+    if let Some(state) = scheduler_state(item) {
+        say!("  scheduler  {state}");
+    }
     say!("  next retry {}", text(item.next_retry_ms));
     say!("  given up   {}", text(item.given_up_ms));
     for recipient in &item.recipients {

@@ -122,6 +122,7 @@ pub(crate) async fn pages_here(
                     recipients.filter(|(_, attempt)| attempt.state == RecipientState::New);
                 untried.for_each(|(shown, _)| shown.last_error.clone_from(&why));
             }
+            item.set_scheduler_state(hooks.scheduler_state(partition, message.id));
             pb::QueueItem { given_up_ms, unconfirmed, ..item }
         });
     Ok(stream::unfold(items.fuse().boxed(), |mut items| async move {

@@ -1,22 +1,15 @@
 //! The client for Postfix's policy delegation protocol: a request is lines of `name=value` and an
 //! empty line, and so is its answer.
 
-use std::{
-    collections::HashMap,
-    io,
-    sync::{Arc, Mutex},
-};
+use std::{io, sync::Arc};
 
 use metrics::counter;
+use moka::{policy::EvictionPolicy, sync::Cache};
 use ppsw_dial::Dialler;
 use ppsw_policy::{PolicyService, ServiceAnswer};
 use tokio::time::timeout;
 
-use crate::{
-    connection::Connection,
-    failure::Failure,
-    server::{Server, lock},
-};
+use crate::{connection::Connection, failure::Failure, server::Server};
 
 /// Connections to one service: as many as Postfix has server processes by default.
 const CONNECTIONS_MAX: usize = 100;
@@ -26,19 +19,25 @@ const LINE_BYTES_MAX: u64 = 8 * 1024;
 const LINES_MAX: usize = 100;
 
 /// Servers are forgotten beyond this number, so that changes of the policy leave nothing behind.
-const SERVERS_KNOWN_MAX: usize = 1_000;
+const SERVERS_KNOWN_MAX: u64 = 1_000;
 
 /// The policy services that a node talks to.
 #[derive(Debug)]
 pub struct PolicyServices {
     dialler: Arc<dyn Dialler>,
-    servers: Mutex<HashMap<String, Arc<Server<Connection>>>>,
+    servers: Cache<String, Arc<Server<Connection>>>,
 }
 
 impl PolicyServices {
     #[must_use]
     pub fn new(dialler: Arc<dyn Dialler>) -> Self {
-        Self { dialler, servers: Mutex::default() }
+        Self {
+            dialler,
+            servers: Cache::builder()
+                .max_capacity(SERVERS_KNOWN_MAX)
+                .eviction_policy(EvictionPolicy::lru())
+                .build(),
+        }
     }
 
     /// Sends a complete request. Returns within the timeout of the service.
@@ -71,12 +70,8 @@ impl PolicyServices {
     }
 
     fn server(&self, address: &str) -> Arc<Server<Connection>> {
-        let mut servers = lock(&self.servers);
-        if servers.len() >= SERVERS_KNOWN_MAX {
-            servers.clear();
-        }
         let new = || Arc::new(Server::new(&self.dialler, address, CONNECTIONS_MAX));
-        Arc::clone(servers.entry(address.to_owned()).or_insert_with(new))
+        self.servers.get_with_by_ref(address, new)
     }
 }
 

@@ -1,7 +1,6 @@
 //! Passes one message on to one scanner, and returns its result.
 
 use std::{
-    collections::HashMap,
     pin::pin,
     sync::{Arc, Mutex},
 };
@@ -13,6 +12,7 @@ use futures::{
     stream::FuturesUnordered,
 };
 use metrics::{counter, histogram};
+use moka::{policy::EvictionPolicy, sync::Cache};
 use ppsw_dial::Dialler;
 use ppsw_policy::{Edit, Filter, FilterResult, Protocol, Verdict};
 use tokio::{sync::OnceCell, task::JoinHandle, time::Instant};
@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Servers are forgotten beyond this number, so that changes of the policy leave nothing behind.
-const SERVERS_KNOWN_MAX: usize = 1_000;
+const SERVERS_KNOWN_MAX: u64 = 1_000;
 
 const TEST_MESSAGE: &[u8] =
     b"Subject: ppswitch health check\r\n\r\nThis message is not delivered.\r\n";
@@ -38,7 +38,7 @@ const TEST_MESSAGE: &[u8] =
 #[derive(Clone, Debug)]
 pub struct Filters {
     dialler: Arc<dyn Dialler>,
-    servers: Arc<Mutex<HashMap<(Protocol, String), AnyServer>>>,
+    servers: Cache<(Protocol, String), AnyServer>,
     wrap: Option<fn(Check) -> Check>,
 }
 
@@ -66,7 +66,14 @@ pub struct Scan {
 impl Filters {
     #[must_use]
     pub fn new(dialler: Arc<dyn Dialler>) -> Self {
-        Self { dialler, servers: Arc::default(), wrap: None }
+        Self {
+            dialler,
+            servers: Cache::builder()
+                .max_capacity(SERVERS_KNOWN_MAX)
+                .eviction_policy(EvictionPolicy::lru())
+                .build(),
+            wrap: None,
+        }
     }
 
     /// Returns the dialler, which also serves for the servers that check passwords.
@@ -164,23 +171,16 @@ impl Filters {
     }
 
     fn server(&self, filter: &Filter, address: &str) -> AnyServer {
-        let mut servers = lock(&self.servers);
         let key = (filter.protocol, address.to_owned());
         let max = filter.connections_max;
-        if let Some(known) = servers.get(&key).filter(|known| known.connections_max() == max) {
-            return known.clone();
-        }
-        if servers.len() >= SERVERS_KNOWN_MAX {
-            servers.clear();
-        }
-        let server = match filter.protocol {
+        let new = || match filter.protocol {
             Protocol::Clamd | Protocol::Spamd | Protocol::Milter => {
                 AnyServer::Plain(Arc::new(Server::new(&self.dialler, address, max)))
             }
             Protocol::Rspamd => AnyServer::Http(Arc::new(Server::new(&self.dialler, address, max))),
         };
-        servers.insert(key, server.clone());
-        server
+        let is_outdated = |known: &AnyServer| known.connections_max() != max;
+        self.servers.entry(key).or_insert_with_if(new, is_outdated).into_value()
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ppsw_base::levels::EXPIRY_LEVEL;
 use ppsw_policy::{
-    accounts::{Account, ApplicationPassword, Record, Upkeep, UserPage},
+    accounts::{Account, ApplicationPassword, Record, UserPage, ValidityUpdate},
     rate::Rate,
 };
 
@@ -46,7 +46,7 @@ async fn check_passwords(site: &Site) {
     let mut changes = 0;
     for account in configuration.accounts_with("password=") {
         for password in records::read(site, &account).passwords {
-            let Some(upkeep) = password.validity.upkeep(longest, site.cluster.now_ms()) else {
+            let Some(upkeep) = password.validity.due_update(longest, site.cluster.now_ms()) else {
                 continue;
             };
             match update_password(site, &account, &password, &upkeep).await {
@@ -66,7 +66,7 @@ async fn update_password(
     site: &Site,
     account: &Account,
     password: &ApplicationPassword,
-    upkeep: &Upkeep,
+    upkeep: &ValidityUpdate,
 ) -> Result<(), PageError> {
     let reminder = Reminder {
         id: password.id(),
@@ -91,7 +91,7 @@ async fn check_tokens(site: &Site) {
     let longest = configuration.options().api_token_expiry;
     for (subject, token) in tokens::all(&configuration) {
         let upkeep =
-            token.validity.as_ref().and_then(|it| it.upkeep(longest, site.cluster.now_ms()));
+            token.validity.as_ref().and_then(|it| it.due_update(longest, site.cluster.now_ms()));
         if let Some(upkeep) = upkeep
             && let Err(error) = update_token(site, &subject, &token, &upkeep).await
         {
@@ -104,7 +104,7 @@ async fn update_token(
     site: &Site,
     subject: &ManagedObject,
     token: &Token,
-    upkeep: &Upkeep,
+    upkeep: &ValidityUpdate,
 ) -> Result<(), PageError> {
     // Nobody could renew a token that has no creator, or whose creator has no access.
     let creator =
@@ -140,9 +140,9 @@ struct Reminder<'a> {
 }
 
 impl Reminder<'_> {
-    async fn send_if_due(&self, site: &Site, upkeep: &Upkeep) -> Result<(), PageError> {
+    async fn send_if_due(&self, site: &Site, upkeep: &ValidityUpdate) -> Result<(), PageError> {
         let Self { id, to, kind, name, page } = *self;
-        let Some(at_ms) = upkeep.announces else { return Ok(()) };
+        let Some(at_ms) = upkeep.expiry_to_announce else { return Ok(()) };
         if let Some(rate) = Rate::new(1, REPEAT_AFTER)
             && !site.cluster.allows(rate, &format!("reminder {id} {at_ms}")).await
         {

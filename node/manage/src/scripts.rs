@@ -175,7 +175,7 @@ pub(crate) fn owner(
         (subject.kind, file.rsplit_once('.')?.0),
         (Kind::Domain, "aliases") | (Kind::List, "members")
     );
-    let is_valid = token.validity.as_ref()?.admits(client, site.cluster.now_ms());
+    let is_valid = token.validity.as_ref()?.allows_client(client, site.cluster.now_ms());
     (is_reachable && is_valid && has_rights(site, subject, &token))
         .then(|| format!("{AS_AUTHOR}{}", token.title))
 }

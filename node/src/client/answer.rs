@@ -12,12 +12,15 @@ use super::{
 };
 
 /// Returns the meaning of a reply for a recipient. `stage` names the command for people.
-pub(super) fn answer(step: Step, stage: &str, reply: &Reply) -> RecipientResult {
+pub(super) fn result_of_reply(step: Step, stage: &str, reply: &Reply) -> RecipientResult {
     if reply.is_positive() {
-        return RecipientResult::Delivered(Diagnostic::quoting(reply.after(step), reply.text()));
+        return RecipientResult::Delivered(Diagnostic::with_reply(
+            reply.to_server_reply(step),
+            reply.text(),
+        ));
     }
     let text = format!("SMTP error from remote mail server after {stage}: {}", reply.text());
-    let why = Diagnostic::quoting(reply.after(step), printable(&text));
+    let why = Diagnostic::with_reply(reply.to_server_reply(step), printable(&text));
     if reply.is_permanent() {
         return RecipientResult::Failed(why);
     }
@@ -27,16 +30,16 @@ pub(super) fn answer(step: Step, stage: &str, reply: &Reply) -> RecipientResult 
 
 /// Returns the meaning of a refusal before the content. If the server demands the TLS that has just
 /// failed, it has not judged the message, and the fault is the reason to wait.
-pub(super) fn refusal(
+pub(super) fn result_of_refusal(
     session: &Session,
     step: Step,
     stage: &str,
     reply: &Reply,
 ) -> RecipientResult {
     let Some(text) = failed_tls_demanded(session, stage, reply) else {
-        return answer(step, stage, reply);
+        return result_of_reply(step, stage, reply);
     };
-    let why = Diagnostic::quoting(reply.after(step), text);
+    let why = Diagnostic::with_reply(reply.to_server_reply(step), text);
     RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Tls }
 }
 

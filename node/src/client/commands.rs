@@ -7,7 +7,7 @@ use super::{
     extensions::Extensions,
 };
 
-pub(super) fn mail(mail: &Mail, offered: Extensions) -> String {
+pub(super) fn mail_command(mail: &Mail, offered: Extensions) -> String {
     let mut line = format!("MAIL FROM:<{}>", mail.sender);
     if offered.size {
         line.push_str(&format!(" SIZE={}", mail.size));
@@ -35,7 +35,7 @@ pub(super) fn mail(mail: &Mail, offered: Extensions) -> String {
     line
 }
 
-pub(super) fn rcpt(recipient: &Rcpt, offered: Extensions) -> String {
+pub(super) fn rcpt_command(recipient: &Rcpt, offered: Extensions) -> String {
     let mut line = format!("RCPT TO:<{}>", recipient.address);
     if offered.dsn {
         if !recipient.notify.is_empty() {

@@ -17,7 +17,7 @@ use rustls::sign::SingleCertAndKey;
 
 /// Another node from whose address a connection leaves the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Exit {
+pub struct ExitNode {
     pub(crate) node: NodeId,
     pub(crate) egress: Egress,
 }
@@ -69,7 +69,7 @@ pub trait Connector: Dialler {
     /// As [`Self::connect_via`].
     async fn connect_from(
         &self,
-        _exit: &Exit,
+        _exit: &ExitNode,
         _to: SocketAddr,
     ) -> io::Result<(Box<dyn Stream>, String)> {
         Err(io::ErrorKind::NetworkUnreachable.into())

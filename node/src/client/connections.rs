@@ -7,30 +7,30 @@ use std::sync::{
 
 /// Counts the connections with one destination, idle or not: each of them holds a clone.
 #[derive(Clone, Debug)]
-pub(crate) struct Connections {
-    allowed: Arc<AtomicUsize>,
+pub(crate) struct ConnectionCounter {
+    limit: Arc<AtomicUsize>,
 }
 
-impl Default for Connections {
+impl Default for ConnectionCounter {
     fn default() -> Self {
-        Self { allowed: Arc::new(usize::MAX.into()) }
+        Self { limit: Arc::new(usize::MAX.into()) }
     }
 }
 
-impl Connections {
+impl ConnectionCounter {
     pub(crate) fn count(&self) -> usize {
-        Arc::strong_count(&self.allowed) - 1
+        Arc::strong_count(&self.limit) - 1
     }
 
-    pub(crate) fn allow(&self, most: usize) {
-        self.allowed.store(most, Ordering::Relaxed);
+    pub(crate) fn set_limit(&self, most: usize) {
+        self.limit.store(most, Ordering::Relaxed);
     }
 
     pub(super) fn is_same(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.allowed, &other.allowed)
+        Arc::ptr_eq(&self.limit, &other.limit)
     }
 
     pub(super) fn are_too_many(&self) -> bool {
-        self.count() > self.allowed.load(Ordering::Relaxed)
+        self.count() > self.limit.load(Ordering::Relaxed)
     }
 }

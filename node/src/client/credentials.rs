@@ -9,7 +9,7 @@ const SERVICES: [(&str, u16); 4] =
 
 /// The connection for which credentials are needed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wanted<'a> {
+pub(super) struct CredentialQuery<'a> {
     /// The envelope sender. Empty if it does not count.
     pub(super) sender: &'a str,
     pub(super) host: &'a str,
@@ -36,7 +36,7 @@ enum Match {
     Any,
 }
 
-impl Wanted<'_> {
+impl CredentialQuery<'_> {
     fn matches(&self, key: &str) -> Option<Match> {
         if key == "*" {
             return Some(Match::Any);
@@ -85,7 +85,7 @@ fn port_number(port: &str) -> Option<u16> {
 /// That entry is malformed. Lines for other hosts and senders do not matter.
 pub(super) fn find(
     text: &str,
-    wanted: Wanted<'_>,
+    wanted: CredentialQuery<'_>,
 ) -> Result<Option<(String, Zeroizing<String>)>, BadLine> {
     let is_entry =
         |(_, line): &(usize, &str)| !matches!(line.trim().chars().next(), None | Some('#'));
@@ -132,7 +132,7 @@ anna+x@shop.example suffix:1
 
     fn found(text: &str, sender: &str, host: &str, port: u16) -> Result<String, BadLine> {
         let gateway = host.strip_prefix("mx.");
-        let pair = find(text, Wanted { sender, host, gateway, port })?;
+        let pair = find(text, CredentialQuery { sender, host, gateway, port })?;
         Ok(pair.map_or_else(String::new, |(user, password)| format!("{user}/{}", *password)))
     }
 

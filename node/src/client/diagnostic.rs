@@ -20,12 +20,12 @@ impl Diagnostic {
         Self { text: format!("{status} {text}"), status: Some(status), reply: None }
     }
 
-    pub(crate) fn quoting(reply: ServerReply, text: String) -> Self {
+    pub(crate) fn with_reply(reply: ServerReply, text: String) -> Self {
         Self { text, status: Some(reply.status), reply: Some(Arc::new(reply)) }
     }
 
     /// Takes a refusal in the form in which tables and lists give it: it may begin with an enhanced status code or a reply code.
-    pub(crate) fn coded(text: impl Into<String>) -> Self {
+    pub(crate) fn from_coded_text(text: impl Into<String>) -> Self {
         let text = text.into();
         let code = text.split(' ').next().and_then(|word| word.parse().ok());
         let status = match code {

@@ -18,17 +18,17 @@ use ppsw_mail::smtp::plain_length;
 pub(crate) struct DotStuffer {
     /// The next byte begins a line.
     line_start: bool,
-    nuls: Nuls,
+    nuls: NulLineState,
     /// The last byte was a CR, and an LF may follow.
-    cr: bool,
+    has_pending_cr: bool,
     strip_nul: bool,
     /// Whether leading dots are doubled.
-    dots: bool,
+    doubles_dots: bool,
 }
 
 /// State of the current line, if it began with a NUL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Nuls {
+enum NulLineState {
     /// The line contains something else, or did not begin with a NUL.
     Harmless,
     Only,
@@ -36,7 +36,7 @@ enum Nuls {
     AndDot,
 }
 
-impl Nuls {
+impl NulLineState {
     fn followed_by(mut self, text: &[u8]) -> Self {
         for byte in text {
             self = match (self, byte) {
@@ -52,12 +52,18 @@ impl Nuls {
 impl DotStuffer {
     /// `strip_nul`: remove NUL bytes.
     pub(crate) fn new(strip_nul: bool) -> Self {
-        Self { line_start: true, nuls: Nuls::Harmless, cr: false, strip_nul, dots: true }
+        Self {
+            line_start: true,
+            nuls: NulLineState::Harmless,
+            has_pending_cr: false,
+            strip_nul,
+            doubles_dots: true,
+        }
     }
 
     /// Creates an encoder for `BDAT` (RFC 3030 §2), which does not double dots.
-    pub(crate) fn undotted(strip_nul: bool) -> Self {
-        Self { dots: false, ..Self::new(strip_nul) }
+    pub(crate) fn for_bdat(strip_nul: bool) -> Self {
+        Self { doubles_dots: false, ..Self::new(strip_nul) }
     }
 
     /// Appends the wire form of the next chunk to `out`.
@@ -65,15 +71,17 @@ impl DotStuffer {
         // Most chunks have CRLF line ends and no leading dots, so they keep their length.
         out.reserve(chunk.len());
         while let Some(&first) = chunk.first() {
-            if self.cr {
-                self.cr = false;
+            if self.has_pending_cr {
+                self.has_pending_cr = false;
                 self.end_line(out);
                 if first == b'\n' {
                     chunk = &chunk[1..];
                     continue;
                 }
             }
-            if !self.strip_nul && self.nuls == Nuls::Harmless && !matches!(first, b'\n' | b'.' | 0)
+            if !self.strip_nul
+                && self.nuls == NulLineState::Harmless
+                && !matches!(first, b'\n' | b'.' | 0)
             {
                 let plain;
                 (plain, chunk) = chunk.split_at(plain_length(chunk));
@@ -82,10 +90,10 @@ impl DotStuffer {
             }
             let length = memchr::memchr2(b'\r', b'\n', chunk).unwrap_or(chunk.len());
             let (text, rest) = chunk.split_at(length);
-            self.text(text, out);
+            self.encode_text(text, out);
             match rest.split_first() {
                 Some((b'\r', rest)) => {
-                    self.cr = true;
+                    self.has_pending_cr = true;
                     chunk = rest;
                 }
                 Some((_, rest)) => {
@@ -99,13 +107,13 @@ impl DotStuffer {
 
     /// Ends the last line if it has no end. The caller adds the final dot.
     pub(crate) fn finish(&mut self, out: &mut Vec<u8>) {
-        if std::mem::take(&mut self.cr) || !self.line_start {
+        if std::mem::take(&mut self.has_pending_cr) || !self.line_start {
             self.end_line(out);
         }
     }
 
     fn end_line(&mut self, out: &mut Vec<u8>) {
-        if std::mem::replace(&mut self.nuls, Nuls::Harmless) == Nuls::AndDot {
+        if std::mem::replace(&mut self.nuls, NulLineState::Harmless) == NulLineState::AndDot {
             // A server that removes NULs now sees two dots, which mean a line with one dot, not the
             // end.
             out.push(b'.');
@@ -114,26 +122,26 @@ impl DotStuffer {
         self.line_start = true;
     }
 
-    fn text(&mut self, text: &[u8], out: &mut Vec<u8>) {
+    fn encode_text(&mut self, text: &[u8], out: &mut Vec<u8>) {
         if self.strip_nul {
             for piece in text.split(|b| *b == 0).filter(|piece| !piece.is_empty()) {
-                self.plain(piece, out);
+                self.encode_plain_text(piece, out);
             }
         } else if !text.is_empty() {
-            self.plain(text, out);
+            self.encode_plain_text(text, out);
         }
     }
 
-    fn plain(&mut self, text: &[u8], out: &mut Vec<u8>) {
+    fn encode_plain_text(&mut self, text: &[u8], out: &mut Vec<u8>) {
         if self.line_start {
             match text.first() {
-                Some(b'.') if self.dots => out.push(b'.'),
-                Some(0) => self.nuls = Nuls::Only,
+                Some(b'.') if self.doubles_dots => out.push(b'.'),
+                Some(0) => self.nuls = NulLineState::Only,
                 _ => {}
             }
             self.line_start = false;
         }
-        if self.nuls != Nuls::Harmless {
+        if self.nuls != NulLineState::Harmless {
             self.nuls = self.nuls.followed_by(text);
         }
         out.extend_from_slice(text);
@@ -209,7 +217,7 @@ mod tests {
         assert_eq!(encoded(&[b"\0.a\0b\r\n\0"], true), b"..ab\r\n");
         assert_eq!(encoded(&[], false), b"");
         let mut plain = Vec::new();
-        let mut stuffer = DotStuffer::undotted(false);
+        let mut stuffer = DotStuffer::for_bdat(false);
         stuffer.encode(b"a\n.\r..b", &mut plain);
         stuffer.finish(&mut plain);
         assert_eq!(plain, b"a\r\n.\r\n..b\r\n");
@@ -265,7 +273,7 @@ mod tests {
             }
             // With `BDAT`, the next hop gets the content as it is. It may pass it on with dots
             // doubled only where they begin a line.
-            let mut chunk = DotStuffer::undotted(strip_nul);
+            let mut chunk = DotStuffer::for_bdat(strip_nul);
             let mut content = Vec::new();
             chunk.encode(head, &mut content);
             chunk.encode(tail, &mut content);

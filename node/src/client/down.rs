@@ -39,9 +39,9 @@ pub(crate) type MessageKey = (PartitionId, MessageId);
 
 /// How a host was reached, so that a probe can do the same.
 #[derive(Clone, Debug)]
-pub(crate) struct Way {
+pub(crate) struct ProbeTarget {
     pub(crate) name: String,
-    pub(crate) line: ConnectionKey,
+    pub(crate) connection: ConnectionKey,
     /// The domain of a recipient, by which operators find the host.
     pub(crate) domain: String,
     pub(crate) is_own: bool,
@@ -50,13 +50,13 @@ pub(crate) struct Way {
 /// All partitions of a node share this state.
 pub(crate) struct DownHosts {
     clock: Arc<dyn Clock>,
-    hosts: Mutex<HashMap<SocketAddr, Down>>,
+    hosts: Mutex<HashMap<SocketAddr, DownHost>>,
     /// The mail of hosts that are back.
-    returned: Mutex<Vec<MessageKey>>,
+    mail_to_retry: Mutex<Vec<MessageKey>>,
 }
 
 #[derive(Debug)]
-struct Down {
+struct DownHost {
     /// Time of the first failure since the host was last reached.
     since: Instant,
     /// The host is not asked before this time. Once it is back: the time of its return.
@@ -65,14 +65,14 @@ struct Down {
     early_probe: Option<Instant>,
     cause: Cause,
     is_back: bool,
-    relapses: u32,
+    repeated_failures: u32,
     /// Unknown after a restart.
-    way: Option<Way>,
+    probe_target: Option<ProbeTarget>,
     is_probed: bool,
     waiting: BTreeSet<MessageKey>,
 }
 
-impl Down {
+impl DownHost {
     const fn new(cause: Cause, now: Instant) -> Self {
         let waiting = BTreeSet::new();
         Self {
@@ -81,8 +81,8 @@ impl Down {
             early_probe: None,
             cause,
             is_back: false,
-            relapses: 0,
-            way: None,
+            repeated_failures: 0,
+            probe_target: None,
             is_probed: false,
             waiting,
         }
@@ -95,13 +95,13 @@ impl Down {
 
 /// Returns how long to leave a host alone that has been down for this time: about a minute after four minutes, two after an
 /// hour, and 25 after a day.
-fn pause(down: Duration) -> Duration {
+fn probe_interval(down: Duration) -> Duration {
     (down / 4).clamp(PAUSE_MIN, PAUSE_SHORT_MAX) + down / 60
 }
 
 impl DownHosts {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, hosts: Mutex::default(), returned: Mutex::default() }
+        Self { clock, hosts: Mutex::default(), mail_to_retry: Mutex::default() }
     }
 
     /// Returns why a host is not asked now, and for how long.
@@ -113,18 +113,18 @@ impl DownHosts {
     }
 
     /// Records that a delivery or a probe could not reach a host. It is left alone for no longer than `most`.
-    pub(crate) fn mark_down(&self, way: Way, cause: Cause, most: Duration) {
-        self.mark(way.line.to, cause, |down, now| {
-            let flapping = (PAUSE_MIN * (1 << down.relapses.min(5))).min(PAUSE_SHORT_MAX);
+    pub(crate) fn mark_down(&self, way: ProbeTarget, cause: Cause, most: Duration) {
+        self.mark(way.connection.to, cause, |down, now| {
+            let flapping = (PAUSE_MIN * (1 << down.repeated_failures.min(5))).min(PAUSE_SHORT_MAX);
             let time = now.saturating_duration_since(down.since);
             let early = (time / 60).min(OWN_PROBE_PAUSE_MAX).max(flapping);
             down.early_probe = way.is_own.then_some(now + early);
-            down.way = Some(way);
+            down.probe_target = Some(way);
             if down.is_probed && now < down.until {
                 // Early probes must not keep deliveries, which may go a new way, off for ever.
                 return down.until.saturating_duration_since(now);
             }
-            pause(time).max(flapping).min(most)
+            probe_interval(time).max(flapping).min(most)
         });
     }
 
@@ -137,23 +137,24 @@ impl DownHosts {
         &self,
         address: SocketAddr,
         cause: Cause,
-        wait: impl FnOnce(&mut Down, Instant) -> Duration,
+        wait: impl FnOnce(&mut DownHost, Instant) -> Duration,
     ) {
         let now = self.clock.instant();
         let mut hosts = self.hosts.locked();
         if hosts.len() >= HOSTS_KNOWN_MAX && !hosts.contains_key(&address) {
             hosts.retain(|_, down| down.until > now || !down.waiting.is_empty());
             if hosts.len() >= HOSTS_KNOWN_MAX / 2 {
-                hosts.retain(|_, down| down.way.as_ref().is_some_and(|way| way.is_own));
+                hosts.retain(|_, down| down.probe_target.as_ref().is_some_and(|way| way.is_own));
             }
             if hosts.len() >= HOSTS_KNOWN_MAX / 2 {
                 hosts.clear();
             }
         }
-        let down = hosts.entry(address).or_insert_with(|| Down::new(cause, now));
+        let down = hosts.entry(address).or_insert_with(|| DownHost::new(cause, now));
         if !down.is_current(now) {
-            let relapses = if now < down.until + RELAPSE_TIME { down.relapses + 1 } else { 0 };
-            *down = Down { relapses, ..Down::new(cause, now) };
+            let repeated_failures =
+                if now < down.until + RELAPSE_TIME { down.repeated_failures + 1 } else { 0 };
+            *down = DownHost { repeated_failures, ..DownHost::new(cause, now) };
         }
         (down.until, down.cause) = (now + wait(down, now), cause);
     }
@@ -161,7 +162,7 @@ impl DownHosts {
     pub(crate) fn mark_up(&self, address: SocketAddr) {
         if let Some(down) = self.hosts.locked().get_mut(&address).filter(|down| !down.is_back) {
             (down.is_back, down.until) = (true, self.clock.instant());
-            self.returned.locked().extend(std::mem::take(&mut down.waiting));
+            self.mail_to_retry.locked().extend(std::mem::take(&mut down.waiting));
         }
     }
 
@@ -171,46 +172,49 @@ impl DownHosts {
     }
 
     /// Has the mail of a host that is down tried again, because another node can reach it.
-    pub(crate) fn release(&self, address: SocketAddr) {
+    pub(crate) fn retry_waiting_mail(&self, address: SocketAddr) {
         if let Some(down) = self.hosts.locked().get_mut(&address) {
-            self.returned.locked().extend(std::mem::take(&mut down.waiting));
+            self.mail_to_retry.locked().extend(std::mem::take(&mut down.waiting));
         }
     }
 
     /// Notes that a deferred message should follow when this host is back, if it is down.
-    pub(crate) fn wait_for(&self, address: SocketAddr, message: MessageKey) {
+    pub(crate) fn add_waiting_message(&self, address: SocketAddr, message: MessageKey) {
         if let Some(down) = self.hosts.locked().get_mut(&address).filter(|down| !down.is_back) {
             down.waiting.insert(message);
         }
     }
 
     /// Takes the mail of the hosts that are back.
-    pub(crate) fn returned(&self) -> Vec<MessageKey> {
-        std::mem::take(&mut *self.returned.locked())
+    pub(crate) fn take_mail_to_retry(&self) -> Vec<MessageKey> {
+        std::mem::take(&mut *self.mail_to_retry.locked())
     }
 
     /// Returns the hosts that must be probed now, because mail still waits for them. The caller ends each probe with
-    /// [`Self::probed`].
-    pub(crate) fn begin_probes(&self, is_queued: impl Fn(MessageKey) -> bool) -> Vec<Way> {
+    /// [`Self::note_probe_end`].
+    pub(crate) fn begin_probes(&self, is_queued: impl Fn(MessageKey) -> bool) -> Vec<ProbeTarget> {
         let now = self.clock.instant();
         let mut hosts = self.hosts.locked();
         let mut running = [0; 2];
-        for way in hosts.values().filter(|down| down.is_probed).filter_map(|down| down.way.as_ref())
+        for way in hosts
+            .values()
+            .filter(|down| down.is_probed)
+            .filter_map(|down| down.probe_target.as_ref())
         {
             running[usize::from(way.is_own)] += 1;
         }
-        let is_due = |down: &&mut Down| {
+        let is_due = |down: &&mut DownHost| {
             let is_time = down.until <= now || down.early_probe.is_some_and(|at| at <= now);
             is_time && !down.is_probed && !down.waiting.is_empty()
         };
-        let mut due: Vec<&mut Down> = hosts.values_mut().filter(is_due).collect();
+        let mut due: Vec<&mut DownHost> = hosts.values_mut().filter(is_due).collect();
         // A host that has just failed is the likeliest to be back.
         due.sort_by_key(|down| std::cmp::Reverse(down.since));
         let mut probes = Vec::new();
         for down in due {
-            let Some(way) = &down.way else {
+            let Some(way) = &down.probe_target else {
                 // A message finds the way again.
-                self.returned.locked().extend(down.waiting.pop_first());
+                self.mail_to_retry.locked().extend(down.waiting.pop_first());
                 continue;
             };
             let running = &mut running[usize::from(way.is_own)];
@@ -227,7 +231,7 @@ impl DownHosts {
         probes
     }
 
-    pub(crate) fn probed(&self, address: SocketAddr) {
+    pub(crate) fn note_probe_end(&self, address: SocketAddr) {
         if let Some(down) = self.hosts.locked().get_mut(&address) {
             down.is_probed = false;
         }
@@ -240,7 +244,8 @@ impl DownHosts {
         for (address, down) in
             self.hosts.locked().iter_mut().filter(|(_, down)| down.is_current(now))
         {
-            let (host, domain) = down.way.as_ref().map_or(("", ""), |way| (&way.name, &way.domain));
+            let (host, domain) =
+                down.probe_target.as_ref().map_or(("", ""), |way| (&way.name, &way.domain));
             let ip = address.ip().to_string();
             if !name.is_empty()
                 && ![host, domain, &ip].iter().any(|it| it.eq_ignore_ascii_case(name))
@@ -257,7 +262,7 @@ impl DownHosts {
             });
             if recall == Recall::Forget {
                 // Its mail still follows if the next probe succeeds.
-                (down.since, down.until, down.relapses) = (now, now, 0);
+                (down.since, down.until, down.repeated_failures) = (now, now, 0);
             }
         }
         found
@@ -268,9 +273,9 @@ impl DownHosts {
         let now = self.clock.instant();
         let unix_now = self.clock.now();
         let hosts = self.hosts.locked();
-        let record = |(address, down): (&SocketAddr, &Down)| {
+        let record = |(address, down): (&SocketAddr, &DownHost)| {
             let (word, _) = KEPT_CAUSES.iter().find(|(_, cause)| *cause == down.cause)?;
-            let kept = KeptDown {
+            let kept = StoredDownHost {
                 cause: (*word).to_owned(),
                 since: unix_now.0.saturating_sub(millis(now.saturating_duration_since(down.since))),
                 until: unix_now.plus(down.until.saturating_duration_since(now)).0,
@@ -288,7 +293,8 @@ impl DownHosts {
         let mut hosts = self.hosts.locked();
         for (address, kept) in records.iter().take(HOSTS_KNOWN_MAX) {
             let address = std::str::from_utf8(address).ok().and_then(|text| text.parse().ok());
-            let Some((address, kept)) = address.zip(serde_json::from_slice::<KeptDown>(kept).ok())
+            let Some((address, kept)) =
+                address.zip(serde_json::from_slice::<StoredDownHost>(kept).ok())
             else {
                 continue;
             };
@@ -296,16 +302,18 @@ impl DownHosts {
             let cause = cause.map_or(Cause::Other, |(_, cause)| *cause);
             let age = unix_now.since(UnixMs(kept.since));
             // A clock that was ahead must not keep a host down for ever.
-            let wait = UnixMs(kept.until).since(unix_now).min(pause(age));
+            let wait = UnixMs(kept.until).since(unix_now).min(probe_interval(age));
             let since = now.checked_sub(age).unwrap_or(now);
-            hosts.entry(address).or_insert(Down { until: now + wait, ..Down::new(cause, since) });
+            hosts
+                .entry(address)
+                .or_insert(DownHost { until: now + wait, ..DownHost::new(cause, since) });
         }
     }
 }
 
 /// A host that is down, as the store has it. Times are those of the wall clock.
 #[derive(Serialize, Deserialize)]
-struct KeptDown {
+struct StoredDownHost {
     cause: String,
     since: u64,
     until: u64,
@@ -362,15 +370,15 @@ mod tests {
         let down = DownHosts::new(Arc::clone(&clock) as _);
         let address = "192.0.2.1:25".parse().unwrap();
         let second = Duration::from_secs(1);
-        let line = ConnectionKey::anonymous(address, Tls::May);
-        let way = Way { name: "mx".into(), line, domain: "d".into(), is_own: false };
+        let connection = ConnectionKey::anonymous(address, Tls::May);
+        let way = ProbeTarget { name: "mx".into(), connection, domain: "d".into(), is_own: false };
         let fail = || {
             down.mark_down(way.clone(), Cause::Refused, 900 * second);
             down.is_down(address).unwrap().1
         };
         let message = (1, MessageId { second: 1, counter: 1, node: 1 });
         assert_eq!(fail(), 2 * second);
-        down.wait_for(address, message);
+        down.add_waiting_message(address, message);
         assert!(down.begin_probes(|_| true).is_empty());
         let mut pauses = vec![2 * second];
         for _ in 0..400 {
@@ -378,7 +386,7 @@ mod tests {
             assert_eq!(down.begin_probes(|_| true).len(), 1);
             assert!(down.begin_probes(|_| true).is_empty(), "the probe is running");
             pauses.push(fail());
-            down.probed(address);
+            down.note_probe_end(address);
         }
         assert!(
             pauses.is_sorted() && pauses[4] < 3 * second && pauses[400] == 900 * second,
@@ -391,9 +399,9 @@ mod tests {
         assert_eq!(again.is_down(address).unwrap().0, Cause::Refused);
 
         down.mark_up(address);
-        assert_eq!((down.is_down(address), down.returned()), (None, vec![message]));
+        assert_eq!((down.is_down(address), down.take_mail_to_retry()), (None, vec![message]));
         assert_eq!(fail(), 4 * second, "it is flapping");
-        down.wait_for(address, message);
+        down.add_waiting_message(address, message);
         clock.advance(4 * second);
         assert!(down.begin_probes(|_| false).is_empty(), "its mail has left the queue");
     }

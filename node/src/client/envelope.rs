@@ -5,7 +5,7 @@ use std::time::Duration;
 use ppsw_base::{Ret, UnixMs};
 use ppsw_policy::retry::Cause;
 
-use super::{diagnostic::Diagnostic, hosts::Candidate, tls::Encryption, xforward::Xforward};
+use super::{diagnostic::Diagnostic, hosts::HostAddress, tls::Encryption, xforward::Xforward};
 
 /// Everything about a message except its content.
 #[derive(Clone, Debug, Default)]
@@ -71,7 +71,7 @@ pub(crate) enum RecipientResult {
 
 impl RecipientResult {
     /// A temporary failure that no other host could avoid.
-    pub(crate) fn later(why: impl Into<Diagnostic>) -> Self {
+    pub(crate) fn deferred(why: impl Into<Diagnostic>) -> Self {
         Self::Deferred { why: why.into(), elsewhere: false, cause: Cause::Other }
     }
 
@@ -91,29 +91,29 @@ impl RecipientResult {
 
 /// Answer for one recipient, and the host that gave it.
 #[derive(Clone, Debug)]
-pub(crate) struct Sent {
+pub(crate) struct DeliveryAnswer {
     pub(crate) answer: RecipientResult,
     /// The host that gave the answer; `None` if there was none to ask.
-    pub(crate) host: Option<Candidate>,
+    pub(crate) host: Option<HostAddress>,
     /// Whether the host comes from an MX record. Also set for a host that was not asked because it
     /// is down.
-    pub(crate) mx: Option<bool>,
+    pub(crate) is_mx: Option<bool>,
     /// No server has spoken at the address of the host, now or when it was last tried.
     pub(crate) is_unreached: bool,
     /// Time from the first connection to the answer.
-    pub(crate) time: Duration,
+    pub(crate) duration: Duration,
     /// A success needs no report from the end of the attempt, normally because the host got the
     /// recipient's `NOTIFY`.
-    pub(crate) notifies: bool,
+    pub(crate) sends_dsn: bool,
     /// How the connection was encrypted.
     pub(crate) encryption: Encryption,
     /// Output of a program that goes into the bounce.
     pub(crate) output: String,
     /// The answers of the other hosts that were asked.
-    pub(crate) others: Vec<(Candidate, String)>,
+    pub(crate) other_host_replies: Vec<(HostAddress, String)>,
 }
 
-impl Sent {
+impl DeliveryAnswer {
     /// Whether another host may be asked.
     pub(crate) fn is_open(&self) -> bool {
         matches!(self.answer, RecipientResult::Deferred { elsewhere: true, .. })
@@ -123,7 +123,7 @@ impl Sent {
     /// Whether no host has opened a session, or none could be asked.
     pub(crate) fn is_unanswered(&self) -> bool {
         matches!(self.answer, RecipientResult::Deferred { elsewhere: true, .. })
-            && matches!(self.weight(), 0 | 1 | 3 | 4)
+            && matches!(self.priority(), 0 | 1 | 3 | 4)
     }
 
     pub(crate) const fn is_throttled(&self) -> bool {
@@ -131,12 +131,12 @@ impl Sent {
     }
 
     /// Ranks answers by how much they tell the sender.
-    fn weight(&self) -> u8 {
+    fn priority(&self) -> u8 {
         let RecipientResult::Deferred { cause, elsewhere: true, .. } = self.answer else {
             return 7;
         };
         match cause {
-            _ if self.mx.is_none() => 0,
+            _ if self.is_mx.is_none() => 0,
             Cause::NoRoute => 1,
             // This is a reason to give up, so a host that may answer later counts for more.
             _ if cause.is_lasting() => 2,
@@ -148,22 +148,22 @@ impl Sent {
     }
 
     /// Adds the answer of a further host or transaction, and keeps the one that tells more.
-    pub(crate) fn hear(&mut self, mut new: Self) {
+    pub(crate) fn merge(&mut self, mut new: Self) {
         let is_same_host = new.host.is_some() && new.host == self.host;
-        if is_same_host || new.weight() > self.weight() {
-            new.others = std::mem::take(&mut self.others);
+        if is_same_host || new.priority() > self.priority() {
+            new.other_host_replies = std::mem::take(&mut self.other_host_replies);
             std::mem::swap(self, &mut new);
         }
         if let (Some(host), RecipientResult::Deferred { why, .. }, false) =
             (new.host, new.answer, is_same_host)
         {
-            self.others.push((host, why.text));
+            self.other_host_replies.push((host, why.text));
         }
     }
 
     /// Draws the conclusion after all hosts were asked: if none supports the message, waiting does
     /// not help, and it fails.
-    pub(crate) fn decide(&mut self) {
+    pub(crate) fn finalise(&mut self) {
         if let RecipientResult::Deferred { why, cause, .. } = &mut self.answer
             && cause.is_lasting()
         {

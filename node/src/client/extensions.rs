@@ -1,6 +1,6 @@
 //! The extensions that a server announces in its reply to EHLO.
 
-use super::{reply::Reply, xforward::Offer};
+use super::{reply::Reply, xforward::XforwardAttributes};
 
 /// AUTH mechanisms that are kept of a server's offer. In practice there are fewer.
 const AUTH_MECHANISMS_MAX: usize = 30;
@@ -19,7 +19,7 @@ pub(crate) struct Extensions {
     pub(crate) chunking: bool,
     pub(crate) requiretls: bool,
     pub(crate) limits: Limits,
-    pub(crate) xforward: Offer,
+    pub(crate) xforward: XforwardAttributes,
 }
 
 /// Limits that the server announces (RFC 9422). `None`: it does not say.
@@ -70,7 +70,7 @@ pub(super) fn extensions(reply: &Reply) -> (Extensions, Vec<String>) {
             "DSN" => out.dsn = true,
             "CHUNKING" => out.chunking = true,
             "REQUIRETLS" => out.requiretls = true,
-            "XFORWARD" => out.xforward = Offer::parse(line),
+            "XFORWARD" => out.xforward = XforwardAttributes::parse(line),
             "LIMITS" => out.limits = Limits::parse(line),
             // Servers wrote "AUTH=PLAIN" before there was a standard.
             "AUTH" => {

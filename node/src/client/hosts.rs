@@ -19,11 +19,11 @@ const HOSTS_TRIED_MAX: usize = 5;
 
 /// One address of a host.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Candidate {
+pub(crate) struct HostAddress {
     pub(crate) name: String,
     pub(crate) address: SocketAddr,
     /// Whether it comes from an MX record.
-    pub(crate) mx: bool,
+    pub(crate) is_mx: bool,
     pub(crate) demands: Demands,
     pub(crate) preference: u16,
 }
@@ -31,7 +31,7 @@ pub(crate) struct Candidate {
 /// Returns all addresses by preference. Hosts of equal preference are in random order (RFC 5321
 /// §5.1), and one address of each comes before the second of any, so that a host that is down costs
 /// one attempt at first. Among hosts of equal preference, the preferred family comes first.
-pub(crate) fn candidates(hosts: &[Host], family: IpFamily) -> Vec<Candidate> {
+pub(crate) fn host_addresses(hosts: &[Host], family: IpFamily) -> Vec<HostAddress> {
     let mut hosts: Vec<&Host> = hosts.iter().collect();
     hosts.shuffle(&mut rand::rng());
     hosts.sort_by_key(|host| host.preference);
@@ -41,17 +41,17 @@ pub(crate) fn candidates(hosts: &[Host], family: IpFamily) -> Vec<Candidate> {
         let most = group.iter().map(|host| host.addresses.len()).max().unwrap_or(0);
         for number in 0..most {
             for host in group {
-                out.extend(host.addresses.get(number).map(|address| Candidate {
+                out.extend(host.addresses.get(number).map(|address| HostAddress {
                     name: host.name.clone(),
                     address: SocketAddr::new(*address, host.port),
-                    mx: host.mx,
+                    is_mx: host.mx,
                     demands: host.demands.clone(),
                     preference: host.preference,
                 }));
             }
         }
         if family != IpFamily::Any {
-            out[first..].sort_by_key(|host: &Candidate| !family.prefers(host.address.ip()));
+            out[first..].sort_by_key(|host: &HostAddress| !family.prefers(host.address.ip()));
         }
     }
     out
@@ -60,72 +60,72 @@ pub(crate) fn candidates(hosts: &[Host], family: IpFamily) -> Vec<Candidate> {
 /// Chooses the addresses that one attempt tries: the first [`HOSTS_TRIED_MAX`], but some of each
 /// family if there are both. This machine, or the way to the host, may have only one family, and
 /// the DNS may list all addresses of the other first.
-pub(crate) struct Tries {
-    rest: VecDeque<Candidate>,
+pub(crate) struct AddressPicker {
+    untried: VecDeque<HostAddress>,
     /// Numbers of IPv4 and IPv6 addresses that were tried.
-    tried: [usize; 2],
+    tried_by_family: [usize; 2],
 }
 
-impl Tries {
-    pub(crate) fn new(candidates: Vec<Candidate>) -> Self {
-        Self { rest: candidates.into(), tried: [0; 2] }
+impl AddressPicker {
+    pub(crate) fn new(candidates: Vec<HostAddress>) -> Self {
+        Self { untried: candidates.into(), tried_by_family: [0; 2] }
     }
 
     /// Returns the next address to try. Hosts that are down do not count as tried.
-    pub(crate) fn next(&mut self, is_up: impl Fn(&Candidate) -> bool) -> Option<Candidate> {
+    pub(crate) fn next(&mut self, is_up: impl Fn(&HostAddress) -> bool) -> Option<HostAddress> {
         loop {
-            let left = HOSTS_TRIED_MAX.saturating_sub(self.tried.iter().sum());
-            let next = self.rest.pop_front().filter(|_| left > 0)?;
+            let left = HOSTS_TRIED_MAX.saturating_sub(self.tried_by_family.iter().sum());
+            let next = self.untried.pop_front().filter(|_| left > 0)?;
             if !is_up(&next) {
                 continue;
             }
             let family = family(&next);
-            let owed = (HOSTS_TRIED_MAX / 2).saturating_sub(self.tried[1 - family]);
-            let is_owed = |host: &&Candidate| self::family(host) != family && is_up(host);
-            if left <= owed && self.rest.iter().filter(is_owed).take(left).count() == left {
+            let owed = (HOSTS_TRIED_MAX / 2).saturating_sub(self.tried_by_family[1 - family]);
+            let is_owed = |host: &&HostAddress| self::family(host) != family && is_up(host);
+            if left <= owed && self.untried.iter().filter(is_owed).take(left).count() == left {
                 // It has its turn if the other family fails.
-                self.rest.push_back(next);
+                self.untried.push_back(next);
                 continue;
             }
-            self.tried[family] += 1;
+            self.tried_by_family[family] += 1;
             return Some(next);
         }
     }
 
     /// Returns an address of the other family that is as good as `host`.
-    pub(crate) fn rival(
+    pub(crate) fn other_family_address(
         &self,
-        host: &Candidate,
-        is_up: impl Fn(&Candidate) -> bool,
-    ) -> Option<Candidate> {
-        let is_rival = |it: &&Candidate| {
+        host: &HostAddress,
+        is_up: impl Fn(&HostAddress) -> bool,
+    ) -> Option<HostAddress> {
+        let is_rival = |it: &&HostAddress| {
             family(it) != family(host) && it.preference == host.preference && is_up(it)
         };
-        self.rest.iter().find(is_rival).cloned()
+        self.untried.iter().find(is_rival).cloned()
     }
 
     /// Tries `rival` instead of `host`, which takes its place among the remaining addresses.
-    pub(crate) fn exchange(&mut self, host: Candidate, rival: &Candidate) {
+    pub(crate) fn swap_with(&mut self, host: HostAddress, rival: &HostAddress) {
         self.give_back(&host);
-        self.tried[family(rival)] += 1;
-        if let Some(place) = self.rest.iter_mut().find(|it| *it == rival) {
+        self.tried_by_family[family(rival)] += 1;
+        if let Some(place) = self.untried.iter_mut().find(|it| *it == rival) {
             *place = host;
         }
     }
 
     /// Leaves out the hosts that are not preferred to `host` (RFC 5321 §5.1).
-    pub(crate) fn end_at(&mut self, host: &Candidate) {
-        self.rest.retain(|it| it.preference < host.preference);
+    pub(crate) fn end_at(&mut self, host: &HostAddress) {
+        self.untried.retain(|it| it.preference < host.preference);
     }
 
     /// Does not count a host as tried, because it was not asked.
-    pub(crate) fn give_back(&mut self, host: &Candidate) {
-        let tried = &mut self.tried[family(host)];
+    pub(crate) fn give_back(&mut self, host: &HostAddress) {
+        let tried = &mut self.tried_by_family[family(host)];
         *tried = tried.saturating_sub(1);
     }
 }
 
-fn family(host: &Candidate) -> usize {
+fn family(host: &HostAddress) -> usize {
     usize::from(host.address.is_ipv6())
 }
 
@@ -137,7 +137,7 @@ pub(crate) struct HostPermits {
 
 impl HostPermits {
     /// Waits for a permit. `None` never occurs, because no semaphore is ever closed.
-    pub(crate) async fn enter(
+    pub(crate) async fn acquire(
         &self,
         address: SocketAddr,
         is_own: bool,
@@ -185,8 +185,8 @@ mod tests {
             host("back", &["192.0.2.9", "2001:db8::9"], 20),
         ];
         let versions = |family| -> String {
-            let version = |host: &Candidate| if host.address.is_ipv4() { '4' } else { '6' };
-            candidates(&hosts, family).iter().map(version).collect()
+            let version = |host: &HostAddress| if host.address.is_ipv4() { '4' } else { '6' };
+            host_addresses(&hosts, family).iter().map(version).collect()
         };
         assert_eq!(versions(IpFamily::PreferV4), "446646");
         assert_eq!(versions(IpFamily::PreferV6), "664464");
@@ -201,7 +201,7 @@ mod tests {
         ];
         let mut firsts = BTreeSet::new();
         for _ in 0..200 {
-            let order = candidates(&hosts, IpFamily::Any);
+            let order = host_addresses(&hosts, IpFamily::Any);
             let names: Vec<_> = order.iter().map(|c| c.name.as_str()).collect();
             assert_eq!(names[2..], ["a", "back"]);
             firsts.insert(names[0].to_owned());
@@ -214,9 +214,10 @@ mod tests {
         let four = ["192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4", "192.0.2.5", "192.0.2.6"];
         let six = ["::1", "::2", "::3", "::4", "::5", "::6"];
         let tried = |addresses: &[&str], down: &[&str]| {
-            let mut tries = Tries::new(candidates(&[host("a", addresses, 0)], IpFamily::Any));
-            let name = |host: &Candidate| host.address.ip().to_string();
-            let is_up = |host: &Candidate| !down.contains(&name(host).as_str());
+            let mut tries =
+                AddressPicker::new(host_addresses(&[host("a", addresses, 0)], IpFamily::Any));
+            let name = |host: &HostAddress| host.address.ip().to_string();
+            let is_up = |host: &HostAddress| !down.contains(&name(host).as_str());
             let hosts = std::iter::from_fn(|| tries.next(is_up));
             hosts.map(|host| name(&host)).collect::<Vec<_>>()
         };
@@ -238,12 +239,12 @@ mod tests {
         let address = "192.0.2.1:25".parse().unwrap();
         let other = "192.0.2.2:25".parse().unwrap();
         let mut taken = Vec::new();
-        while let Some(permit) = permits.enter(address, false).now_or_never() {
+        while let Some(permit) = permits.acquire(address, false).now_or_never() {
             taken.push(permit.unwrap());
         }
         assert_eq!(taken.len(), TRANSACTIONS_PER_HOST_MAX);
-        assert!(permits.enter(other, false).now_or_never().is_some());
+        assert!(permits.acquire(other, false).now_or_never().is_some());
         taken.pop();
-        assert!(permits.enter(address, false).now_or_never().is_some());
+        assert!(permits.acquire(address, false).now_or_never().is_some());
     }
 }

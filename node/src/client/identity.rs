@@ -16,8 +16,8 @@ use zeroize::Zeroizing;
 
 use super::{
     connect::Connector,
-    credentials::{self, Wanted},
-    hosts::Candidate,
+    credentials::{self, CredentialQuery},
+    hosts::HostAddress,
 };
 use crate::sys::files;
 
@@ -72,7 +72,7 @@ impl Identity {
     /// Returns the identity for mail from `sender` to a host.
     pub(crate) fn new(
         client: &ClientOptions,
-        host: &Candidate,
+        host: &HostAddress,
         sender: &str,
     ) -> Result<Self, FileError> {
         let login = match &client.auth {
@@ -129,7 +129,7 @@ fn read_certificate(
 }
 
 impl Login {
-    fn new(auth: &Auth, host: &Candidate, sender: &str) -> Result<Option<Self>, FileError> {
+    fn new(auth: &Auth, host: &HostAddress, sender: &str) -> Result<Option<Self>, FileError> {
         Ok(match auth.clone() {
             Auth::External { identity } => Some(Self::External { identity }),
             Auth::Token { user, grant_file } => Some(Self::Token { user, grant_file }),
@@ -137,13 +137,13 @@ impl Login {
                 Some(Self::Password { user, password: password(&password_file)?, mechanism })
             }
             Auth::Listed { file, by_sender, mechanism } => {
-                let wanted = Wanted {
+                let wanted = CredentialQuery {
                     sender: if by_sender { sender } else { "" },
                     host: &host.name,
                     gateway: host.demands.gateway.as_deref(),
                     port: host.address.port(),
                 };
-                let text = text("credentials", &file, SECRET_FILE_BYTES_MAX)?;
+                let text = read_secret_text("credentials", &file, SECRET_FILE_BYTES_MAX)?;
                 let found = credentials::find(&text, wanted)
                     .map_err(|error| FileError::new("credentials", &file, error))?;
                 found.map(|(user, it)| Self::Password { user, password: Password(it), mechanism })
@@ -154,7 +154,7 @@ impl Login {
 
 /// Reads the password from the first line of a file. Each node has its own copy.
 fn password(file: &Path) -> Result<Password, FileError> {
-    let text = text("password", file, PASSWORD_FILE_BYTES_MAX)?;
+    let text = read_secret_text("password", file, PASSWORD_FILE_BYTES_MAX)?;
     let line = text.lines().next().unwrap_or_default();
     if line.is_empty() || line.contains('\0') {
         return Err(FileError::new("password", file, "expected the password in the first line"));
@@ -162,7 +162,11 @@ fn password(file: &Path) -> Result<Password, FileError> {
     Ok(Password(Zeroizing::new(line.to_owned())))
 }
 
-fn text(kind: &'static str, file: &Path, most: u64) -> Result<Zeroizing<String>, FileError> {
+fn read_secret_text(
+    kind: &'static str,
+    file: &Path,
+    most: u64,
+) -> Result<Zeroizing<String>, FileError> {
     let bytes = read(file, most).map_err(|error| FileError::new(kind, file, error))?;
     let text = str::from_utf8(&bytes).map_err(|error| FileError::new(kind, file, error))?;
     Ok(Zeroizing::new(text.to_owned()))

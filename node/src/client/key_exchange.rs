@@ -84,7 +84,8 @@ mod tests {
     #[test]
     fn first_message_of_a_delivery_fits_into_one_packet() {
         let name = "mx.example.org".try_into().unwrap();
-        let mut client = rustls::ClientConnection::new(super::super::tls::anybody(), name).unwrap();
+        let mut client =
+            rustls::ClientConnection::new(super::super::tls::unverified_config(), name).unwrap();
         let bytes = client.write_tls(&mut Vec::new()).unwrap();
         assert!((100..600).contains(&bytes), "{bytes}");
     }

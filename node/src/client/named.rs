@@ -15,13 +15,13 @@ use rustls::{
 use super::{dane::alternative_names, signature};
 
 #[derive(Debug)]
-pub(super) struct Named {
+pub(super) struct NameListVerifier {
     pub(super) names: Arc<Vec<CertificateName>>,
     pub(super) authorities: Arc<WebPkiServerVerifier>,
 }
 
 /// Returns a host name for which the certificate must be valid in order to match `wanted`.
-fn candidate(wanted: &CertificateName, presented: &[&str]) -> Option<ServerName<'static>> {
+fn name_to_verify(wanted: &CertificateName, presented: &[&str]) -> Option<ServerName<'static>> {
     let name = match wanted {
         CertificateName::Exact(name) => name.trim_end_matches('.').to_owned(),
         CertificateName::Below(domain) => {
@@ -33,7 +33,7 @@ fn candidate(wanted: &CertificateName, presented: &[&str]) -> Option<ServerName<
     ServerName::try_from(name).ok()
 }
 
-impl ServerCertVerifier for Named {
+impl ServerCertVerifier for NameListVerifier {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,
@@ -45,7 +45,7 @@ impl ServerCertVerifier for Named {
         let parsed = signature::parse(own)?;
         let presented = alternative_names(&parsed)?;
         let mut result = Err(CertificateError::NotValidForName.into());
-        for name in self.names.iter().filter_map(|wanted| candidate(wanted, &presented)) {
+        for name in self.names.iter().filter_map(|wanted| name_to_verify(wanted, &presented)) {
             result = self.authorities.verify_server_cert(own, chain, &name, ocsp, now);
             if result.is_ok() {
                 break;

@@ -2,7 +2,7 @@
 
 use super::{
     connect::Connector,
-    session::{OpenLimits, Remote, Session, SessionError},
+    session::{OpenLimits, RemoteServer, Session, SessionError},
     tokens::Tokens,
 };
 
@@ -10,21 +10,21 @@ use super::{
 pub(crate) async fn open(
     connector: &dyn Connector,
     tokens: Option<&Tokens>,
-    remote: Remote<'_>,
+    remote: RemoteServer<'_>,
     name: &str,
     limits: impl Into<OpenLimits>,
 ) -> Result<Session, SessionError> {
     let mut grant = None;
-    if let Some((tokens, file)) = tokens.zip(remote.line.identity.grant_file()) {
+    if let Some((tokens, file)) = tokens.zip(remote.connection.identity.grant_file()) {
         let token = tokens.get(file).await;
         let token =
             token.map_err(|error| SessionError::Auth { text: error.to_string(), reply: None })?;
         grant = Some((tokens, file, token));
     }
     let token = grant.as_ref().map(|(.., token)| token.as_str());
-    let opened = Session::open(connector, Remote { token, ..remote }, name, limits).await;
+    let opened = Session::open(connector, RemoteServer { token, ..remote }, name, limits).await;
     if let (Err(SessionError::Auth { .. }), Some((tokens, file, token))) = (&opened, &grant) {
-        tokens.refuse(file, token).await;
+        tokens.discard(file, token).await;
     }
     opened
 }

@@ -16,24 +16,24 @@ const UNVERIFIED_SCHEMES: [u16; 3] = [0x0809, 0x080a, 0x080b];
 /// Accepts every server. It does not even require a valid signature of the handshake: that proves
 /// nothing about a key that anybody can make, and the alternative is plaintext.
 #[derive(Debug, Default)]
-pub(super) struct Opportunistic {
+pub(super) struct OpportunisticVerifier {
     /// The verifier that would decide if the domain enforced its policy.
-    trial: Option<Arc<dyn ServerCertVerifier>>,
+    strict_verifier: Option<Arc<dyn ServerCertVerifier>>,
     fault: OnceLock<Error>,
 }
 
-impl Opportunistic {
+impl OpportunisticVerifier {
     /// Creates a verifier for one connection, which notes why `trial` would refuse the server.
     pub(super) fn testing(trial: Arc<dyn ServerCertVerifier>) -> Self {
-        Self { trial: Some(trial), fault: OnceLock::new() }
+        Self { strict_verifier: Some(trial), fault: OnceLock::new() }
     }
 
     pub(super) fn fault(&self) -> Option<&Error> {
         self.fault.get()
     }
 
-    fn test<T>(&self, check: impl FnOnce(&dyn ServerCertVerifier) -> Result<T, Error>) {
-        if let Some(Err(error)) = self.trial.as_deref().map(check) {
+    fn note_if_refused<T>(&self, check: impl FnOnce(&dyn ServerCertVerifier) -> Result<T, Error>) {
+        if let Some(Err(error)) = self.strict_verifier.as_deref().map(check) {
             self.fault.get_or_init(|| error);
         }
     }
@@ -47,12 +47,14 @@ impl Opportunistic {
     ) -> HandshakeSignatureValid {
         let scheme = signed.scheme;
         let bytes = signed.signature();
-        self.test(|_| signature::verify_handshake(version, certificate, scheme, message, bytes));
+        self.note_if_refused(|_| {
+            signature::verify_handshake(version, certificate, scheme, message, bytes)
+        });
         HandshakeSignatureValid::assertion()
     }
 }
 
-impl ServerCertVerifier for Opportunistic {
+impl ServerCertVerifier for OpportunisticVerifier {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,
@@ -61,7 +63,7 @@ impl ServerCertVerifier for Opportunistic {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.test(|trial| trial.verify_server_cert(own, chain, name, ocsp, now));
+        self.note_if_refused(|trial| trial.verify_server_cert(own, chain, name, ocsp, now));
         Ok(ServerCertVerified::assertion())
     }
 

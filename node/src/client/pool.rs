@@ -1,16 +1,17 @@
 //! Idle sessions, kept a few seconds for the next message to the same address.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::VecDeque,
     net::SocketAddr,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
+use moka::{policy::EvictionPolicy, sync::Cache};
 use ppsw_base::{Clock, MutexExt as _};
 
 use super::{
-    connections::Connections,
+    connections::ConnectionCounter,
     session::{ConnectionKey, Session},
 };
 use crate::sys::limits::{HOSTS_KNOWN_MAX, IDLE_CONNECTION_TIME};
@@ -23,26 +24,33 @@ const IDLE_CONNECTIONS_MAX: usize = 100;
 const LIMIT_BELIEVED: Duration = Duration::from_secs(3600);
 
 fn is_surplus(session: &Session) -> bool {
-    session.counted.as_ref().is_some_and(Connections::are_too_many)
+    session.connection_counter.as_ref().is_some_and(ConnectionCounter::are_too_many)
 }
 
-pub(crate) struct Pool {
+pub(crate) struct SessionPool {
     clock: Arc<dyn Clock>,
     /// Oldest first.
     idle: Mutex<VecDeque<(Instant, Session)>>,
     /// Hosts that limit the transactions over one connection: the limit, and when it was noticed.
-    limits: Mutex<HashMap<SocketAddr, (u32, Instant)>>,
+    transaction_limits: Cache<SocketAddr, (u32, Instant)>,
 }
 
-impl Pool {
+impl SessionPool {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, idle: Mutex::default(), limits: Mutex::default() }
+        Self {
+            clock,
+            idle: Mutex::default(),
+            transaction_limits: Cache::builder()
+                .max_capacity(HOSTS_KNOWN_MAX as u64)
+                .eviction_policy(EvictionPolicy::lru())
+                .build(),
+        }
     }
 
     /// Takes the youngest idle session of this kind that still works.
-    pub(crate) async fn take(&self, line: &ConnectionKey) -> Option<Session> {
+    pub(crate) async fn take(&self, connection: &ConnectionKey) -> Option<Session> {
         loop {
-            let mut session = self.remove(line)?;
+            let mut session = self.remove(connection)?;
             if session.is_quiet().await {
                 return Some(session);
             }
@@ -50,25 +58,27 @@ impl Pool {
     }
 
     /// Whether there is an idle session with an address.
-    pub(crate) fn has(&self, address: SocketAddr) -> bool {
-        self.idle.locked().iter().any(|(_, session)| session.line.to == address)
+    pub(crate) fn has_idle_session(&self, address: SocketAddr) -> bool {
+        self.idle.locked().iter().any(|(_, session)| session.connection.to == address)
     }
 
     /// Takes an idle session with a destination that has too many. The caller ends it.
-    pub(crate) fn surplus(&self, of: &Connections) -> Option<Session> {
+    pub(crate) fn take_surplus(&self, of: &ConnectionCounter) -> Option<Session> {
         if !of.are_too_many() {
             return None;
         }
-        let is_same = |counted: &Connections| counted.is_same(of);
+        let is_same = |counted: &ConnectionCounter| counted.is_same(of);
         let mut idle = self.idle.locked();
-        let found = idle.iter().position(|(_, it)| it.counted.as_ref().is_some_and(is_same))?;
+        let found =
+            idle.iter().position(|(_, it)| it.connection_counter.as_ref().is_some_and(is_same))?;
         idle.remove(found).map(|(_, session)| session)
     }
 
     /// Keeps a session that may carry up to `messages_max` messages. Returns a session that the
     /// caller must end: this one if it has reached its limit, or the oldest if there are too many.
     pub(crate) fn put(&self, session: Session, messages_max: u32) -> Option<Session> {
-        if session.transactions >= messages_max.min(self.limit(session.line.to))
+        if session.transaction_count
+            >= messages_max.min(self.transaction_limit(session.connection.to))
             || is_surplus(&session)
         {
             return Some(session);
@@ -85,27 +95,19 @@ impl Pool {
     /// ones end in time.
     pub(crate) fn learn_limit(&self, host: SocketAddr, most: u32) {
         let now = self.clock.instant();
-        let mut limits = self.limits.locked();
-        if limits.len() >= HOSTS_KNOWN_MAX {
-            limits.retain(|_, (_, since)| now.saturating_duration_since(*since) < LIMIT_BELIEVED);
-        }
-        if limits.len() >= HOSTS_KNOWN_MAX {
-            limits.clear();
-        }
-        limits.insert(host, (most, now));
+        self.transaction_limits.insert(host, (most, now));
     }
 
-    fn limit(&self, host: SocketAddr) -> u32 {
+    fn transaction_limit(&self, host: SocketAddr) -> u32 {
         let now = self.clock.instant();
-        let limits = self.limits.locked();
-        let known = limits
-            .get(&host)
-            .filter(|(_, since)| now.saturating_duration_since(*since) < LIMIT_BELIEVED);
-        known.map_or(u32::MAX, |(most, _)| *most)
+        match self.transaction_limits.get(&host) {
+            Some((most, since)) if now.saturating_duration_since(since) < LIMIT_BELIEVED => most,
+            _ => u32::MAX,
+        }
     }
 
     /// Removes sessions that were idle for too long, or that another node needs. The caller ends them.
-    pub(crate) fn expired(&self) -> Vec<Session> {
+    pub(crate) fn take_expired(&self) -> Vec<Session> {
         let now = self.clock.instant();
         let mut idle = self.idle.locked();
         let mut out = Vec::new();
@@ -127,10 +129,12 @@ impl Pool {
         idle.drain(..).map(|(_, session)| session).collect()
     }
 
-    fn remove(&self, line: &ConnectionKey) -> Option<Session> {
-        let limit = self.limit(line.to);
+    fn remove(&self, connection: &ConnectionKey) -> Option<Session> {
+        let limit = self.transaction_limit(connection.to);
         let mut idle = self.idle.locked();
-        let fits = |session: &Session| session.line == *line && session.transactions < limit;
+        let fits = |session: &Session| {
+            session.connection == *connection && session.transaction_count < limit
+        };
         let found = idle.iter().rposition(|(_, session)| fits(session))?;
         idle.remove(found).map(|(_, session)| session)
     }

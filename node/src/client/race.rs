@@ -16,7 +16,7 @@ use rustls::sign::SingleCertAndKey;
 use super::connect::{Connector, Dialler, Stream};
 
 /// A connector whose first connection is the result of a race.
-pub(crate) struct Raced {
+pub(crate) struct RacedConnector {
     pub(crate) has_rival_won: bool,
     /// The address to which `result` belongs.
     to: SocketAddr,
@@ -30,7 +30,7 @@ pub(crate) async fn race(
     first: Ends,
     rival: Ends,
     limit: Duration,
-) -> Raced {
+) -> RacedConnector {
     let attempt = |(has_rival_won, (from, to)): (bool, Ends)| async move {
         match connector.connect(from, to, limit).await {
             Err(error) if has_rival_won => Err(error),
@@ -43,11 +43,16 @@ pub(crate) async fn race(
         Ok((has_rival_won, to, result)) => (has_rival_won, to, Some(result)),
         Err(_) => (false, first.1, None),
     };
-    Raced { has_rival_won, to, result: Mutex::new(result), connector: Arc::clone(connector) }
+    RacedConnector {
+        has_rival_won,
+        to,
+        result: Mutex::new(result),
+        connector: Arc::clone(connector),
+    }
 }
 
 #[async_trait]
-impl Dialler for Raced {
+impl Dialler for RacedConnector {
     async fn connect(
         &self,
         from: Option<IpAddr>,
@@ -71,7 +76,7 @@ impl Dialler for Raced {
 }
 
 #[async_trait]
-impl Connector for Raced {
+impl Connector for RacedConnector {
     fn sink(&self, protocol: Protocol) -> Option<SocketAddr> {
         self.connector.sink(protocol)
     }

@@ -73,11 +73,11 @@ impl Reply {
     }
 
     pub(crate) fn meaning(&self, step: Step) -> Meaning {
-        self.after(step).meaning()
+        self.to_server_reply(step).meaning()
     }
 
     /// Returns the whole reply as the answer to a step.
-    pub(crate) fn after(&self, step: Step) -> ServerReply {
+    pub(crate) fn to_server_reply(&self, step: Step) -> ServerReply {
         ServerReply::new(step, self.code, self.lines.join(" "))
     }
 

@@ -11,7 +11,7 @@ use super::{
 
 /// Reasons why a login cannot be tried.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Unable {
+pub(super) enum SaslError {
     #[error("refusing to send the password without TLS")]
     Plaintext,
     #[error("there is no access token")]
@@ -21,22 +21,22 @@ pub(super) enum Unable {
 }
 
 /// The lines that the client has for one login, each with its line end.
-pub(super) struct Exchange {
+pub(super) struct SaslExchange {
     pub(super) command: Zeroizing<String>,
     /// Responses to the server's challenges, in order.
     pub(super) responses: Vec<Zeroizing<String>>,
     /// The server explains a refusal in a challenge, which needs an empty response (XOAUTH2).
-    pub(super) explains: bool,
+    pub(super) has_error_challenge: bool,
 }
 
-impl Exchange {
+impl SaslExchange {
     /// Chooses one of the mechanisms that the server has `offered`.
     pub(super) fn new(
         login: &Login,
         token: Option<&str>,
         offered: &[String],
         is_encrypted: bool,
-    ) -> Result<Self, Unable> {
+    ) -> Result<Self, SaslError> {
         let offers = |name: &str| offered.iter().any(|it| it == name);
         let encoded = |text: &str| Zeroizing::new(BASE64_STANDARD.encode(text));
         let (mechanism, initial, responses) = match login {
@@ -45,9 +45,9 @@ impl Exchange {
                 ("EXTERNAL", Some(Zeroizing::new("=".to_owned())), Vec::new())
             }
             Login::External { identity } => ("EXTERNAL", Some(encoded(identity)), Vec::new()),
-            _ if !is_encrypted => return Err(Unable::Plaintext),
+            _ if !is_encrypted => return Err(SaslError::Plaintext),
             Login::Token { user, .. } => {
-                let token = token.ok_or(Unable::NoToken)?;
+                let token = token.ok_or(SaslError::NoToken)?;
                 let bearer = Zeroizing::new(format!("user={user}\x01auth=Bearer {token}\x01\x01"));
                 ("XOAUTH2", Some(encoded(&bearer)), Vec::new())
             }
@@ -64,7 +64,7 @@ impl Exchange {
         };
         if !offers(mechanism) {
             let offered = if offered.is_empty() { "no AUTH".to_owned() } else { offered.join(" ") };
-            return Err(Unable::NotOffered { wanted: mechanism, offered: printable(&offered) });
+            return Err(SaslError::NotOffered { wanted: mechanism, offered: printable(&offered) });
         }
         let command = Zeroizing::new(match initial {
             Some(initial) => format!("AUTH {mechanism} {}\r\n", *initial),
@@ -72,7 +72,7 @@ impl Exchange {
         });
         let responses =
             responses.iter().map(|it| Zeroizing::new(format!("{}\r\n", **it))).collect();
-        Ok(Self { command, responses, explains: matches!(login, Login::Token { .. }) })
+        Ok(Self { command, responses, has_error_challenge: matches!(login, Login::Token { .. }) })
     }
 }
 

@@ -21,13 +21,13 @@ use tokio::{io::AsyncWriteExt, time::timeout};
 use tracing::info;
 
 use super::{
-    connect::{Connector, Exit, Stream},
+    connect::{Connector, ExitNode, Stream},
     diagnostic::Diagnostic,
     extensions::{Extensions, extensions},
-    hosts::Candidate,
+    hosts::HostAddress,
     identity::{FileError, Identity, Login},
     reply::{Reply, ReplyBuffer, ReplyError},
-    sasl::{self, Exchange},
+    sasl::{self, SaslExchange},
     tls::{self, Encryption, Trust},
     tls_fault::TlsFault,
 };
@@ -90,11 +90,11 @@ impl SessionError {
     pub(crate) fn diagnostic(&self) -> Diagnostic {
         match self {
             Self::Refused { stage, reply } => {
-                Diagnostic::quoting(reply.after(step_of(stage)), self.to_string())
+                Diagnostic::with_reply(reply.to_server_reply(step_of(stage)), self.to_string())
             }
             // The reply is about our login, so nothing may take it for a verdict on the mail or on our address.
             Self::Auth { reply: Some(reply), .. } => Diagnostic {
-                status: Some(reply.after(Step::Connect).status),
+                status: Some(reply.to_server_reply(Step::Connect).status),
                 ..self.to_string().into()
             },
             _ => self.to_string().into(),
@@ -142,13 +142,13 @@ pub(crate) struct ConnectionKey {
     /// See [`ppsw_policy::route::ClientOptions::via`].
     pub(crate) via: Option<String>,
     /// If set, `from` does not apply.
-    pub(crate) exit: Option<Box<Exit>>,
+    pub(crate) exit: Option<Box<ExitNode>>,
 }
 
 /// The server that a session is opened to.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Remote<'a> {
-    pub(crate) line: &'a ConnectionKey,
+pub(crate) struct RemoteServer<'a> {
+    pub(crate) connection: &'a ConnectionKey,
     /// Its host name, by which it chooses its certificate.
     pub(crate) name: &'a str,
     /// For [`Login::Token`].
@@ -182,7 +182,7 @@ impl ConnectionKey {
     pub(crate) fn new(
         connector: &dyn Connector,
         destination: &Destination,
-        host: &Candidate,
+        host: &HostAddress,
         from: Option<IpAddr>,
         sender: &str,
     ) -> Result<Self, FileError> {
@@ -240,7 +240,7 @@ pub(crate) struct Session {
     host: String,
     pub(crate) protocol: Protocol,
     /// Requirements that it was opened with.
-    pub(crate) line: ConnectionKey,
+    pub(crate) connection: ConnectionKey,
     /// How the connection is encrypted.
     pub(crate) encryption: Encryption,
     /// Fault of TLS that does not end the session.
@@ -251,9 +251,9 @@ pub(crate) struct Session {
     /// The first line of the greeting.
     pub(crate) greeting: String,
     /// Number of transactions begun.
-    pub(crate) transactions: u32,
+    pub(crate) transaction_count: u32,
     /// Counts the session against the limit of its destination.
-    pub(crate) counted: Option<super::connections::Connections>,
+    pub(crate) connection_counter: Option<super::connections::ConnectionCounter>,
 }
 
 impl Session {
@@ -261,20 +261,20 @@ impl Session {
     /// required, and fails before the first reply under it, connects once more without it.
     pub(crate) async fn open(
         connector: &dyn Connector,
-        remote: Remote<'_>,
+        remote: RemoteServer<'_>,
         name: &str,
         limits: impl Into<OpenLimits>,
     ) -> Result<Self, SessionError> {
         let limits = limits.into();
         let result = match Self::connect(connector, remote, name, limits).await {
-            Err(SessionError::Tls(why)) if remote.line.may_fall_back() => {
-                info!(peer = %remote.line.to, %why, "STARTTLS failed, retrying in plaintext");
-                let line = ConnectionKey { tls: Tls::Never, ..remote.line.clone() };
-                let plain = Remote { line: &line, ..remote };
+            Err(SessionError::Tls(why)) if remote.connection.may_fall_back() => {
+                info!(peer = %remote.connection.to, %why, "STARTTLS failed, retrying in plaintext");
+                let connection = ConnectionKey { tls: Tls::Never, ..remote.connection.clone() };
+                let plain = RemoteServer { connection: &connection, ..remote };
                 let mut opened = Self::connect(connector, plain, name, limits).await;
                 if let Ok(session) = &mut opened {
                     session.tls_fault = Some(why);
-                    session.line.tls = Tls::May;
+                    session.connection.tls = Tls::May;
                 }
                 counter!("ppsw_delivery_connections_total", "tls" => "failed").increment(1);
                 return opened;
@@ -290,33 +290,35 @@ impl Session {
 
     async fn connect(
         connector: &dyn Connector,
-        remote: Remote<'_>,
+        remote: RemoteServer<'_>,
         name: &str,
         limits: OpenLimits,
     ) -> Result<Self, SessionError> {
-        let line = remote.line;
+        let connection = remote.connection;
         let limit = limits.connect;
-        let own = line.identity.load_certificate(connector).await?;
-        let mut tap = Tap::new(remote.tracer.clone(), Direction::Out, line.to.ip());
+        let own = connection.identity.load_certificate(connector).await?;
+        let mut tap = Tap::new(remote.tracer.clone(), Direction::Out, connection.to.ip());
         if tap.is_on() {
-            tap.note([Some(remote.name), None], &format!("connecting to {}", line.to));
+            tap.note([Some(remote.name), None], &format!("connecting to {}", connection.to));
         }
         let mut name_of_exit = None;
-        let opened = match (connector.sink(line.protocol), &line.via, &line.exit) {
+        let opened = match (connector.sink(connection.protocol), &connection.via, &connection.exit)
+        {
             (Some(sink), ..) => connector.connect(None, sink, limit).await,
-            (None, Some(node), _) => connector.connect_via(node, line.to, limit).await,
-            (None, None, None) => match &line.socket {
+            (None, Some(node), _) => connector.connect_via(node, connection.to, limit).await,
+            (None, None, None) => match &connection.socket {
                 Some(path) => connector.connect_to_socket(path).await,
-                None => connector.connect(line.from, line.to, limit).await,
+                None => connector.connect(connection.from, connection.to, limit).await,
             },
             (None, None, Some(exit)) => {
-                connector.connect_from(exit, line.to).await.map(|(stream, name)| {
+                connector.connect_from(exit, connection.to).await.map(|(stream, name)| {
                     name_of_exit = Some(name);
                     stream
                 })
             }
         };
-        let name = line.identity.helo_name.as_deref().or(name_of_exit.as_deref()).unwrap_or(name);
+        let name =
+            connection.identity.helo_name.as_deref().or(name_of_exit.as_deref()).unwrap_or(name);
         let stream = opened.map_err(|error| {
             if tap.is_on() {
                 tap.note([Some(remote.name), None], &format!("connection failed: {error}"));
@@ -327,7 +329,10 @@ impl Session {
                 io::ErrorKind::NetworkUnreachable => Cause::NoRoute,
                 _ => Cause::Other,
             };
-            let peer = line.socket.as_deref().map_or_else(|| line.to.to_string(), str::to_owned);
+            let peer = connection
+                .socket
+                .as_deref()
+                .map_or_else(|| connection.to.to_string(), str::to_owned);
             SessionError::Connect { text: format!("{peer}: {error}"), cause }
         })?;
         let mut session = Self {
@@ -335,42 +340,43 @@ impl Session {
             buffer: ReplyBuffer::default(),
             tap,
             host: remote.name.to_owned(),
-            protocol: line.protocol,
-            line: line.clone(),
+            protocol: connection.protocol,
+            connection: connection.clone(),
             encryption: Encryption::default(),
             tls_fault: None,
             extensions: Extensions::default(),
             mechanisms: Vec::new(),
             greeting: String::new(),
-            transactions: 0,
-            counted: None,
+            transaction_count: 0,
+            connection_counter: None,
         };
-        if line.implicit_tls {
+        if connection.implicit_tls {
             session = session.encrypted(remote, own.clone()).await?;
         }
         let stage = GREETING;
-        let greeting = session.reply(stage, REMOTE_REPLY_TIMEOUT).await;
+        let greeting = session.read_reply(stage, REMOTE_REPLY_TIMEOUT).await;
         let greeting = greeting.map_err(|error| session.after_handshake(error))?;
         if !greeting.is_positive() {
             return Err(SessionError::Refused { stage, reply: greeting });
         }
         session.greeting = greeting.lines.into_iter().next().unwrap_or_default();
-        session.greet(name).await?;
-        let mut session = match (line.tls, session.extensions.starttls) {
-            _ if line.implicit_tls => session,
+        session.send_greeting(name).await?;
+        let mut session = match (connection.tls, session.extensions.starttls) {
+            _ if connection.implicit_tls => session,
             (Tls::Never, _) => session,
             (Tls::May, false) => Self { tls_fault: Some(TlsFault::NotOffered), ..session },
             (Tls::Must | Tls::Verify, false) => {
                 return Err(SessionError::Tls(TlsFault::NotOffered));
             }
             (Tls::May | Tls::Must | Tls::Verify, true) => {
-                let limit = if line.may_fall_back() { limits.optional_tls } else { Duration::MAX };
+                let limit =
+                    if connection.may_fall_back() { limits.optional_tls } else { Duration::MAX };
                 let late = |_| TlsFault::Handshake(format!("no reply under TLS within {limit:?}"));
                 let started = timeout(limit, session.starttls(remote, name, own)).await;
                 started.map_err(late).map_err(SessionError::Tls)??
             }
         };
-        if let Some(login) = &line.identity.login {
+        if let Some(login) = &connection.identity.login {
             session.authenticate(login, remote.token).await?;
         }
         Ok(session)
@@ -382,8 +388,9 @@ impl Session {
         login: &Login,
         token: Option<&str>,
     ) -> Result<(), SessionError> {
-        let exchange = Exchange::new(login, token, &self.mechanisms, !self.encryption.is_none())
-            .map_err(|unable| SessionError::Auth { text: unable.to_string(), reply: None })?;
+        let exchange =
+            SaslExchange::new(login, token, &self.mechanisms, !self.encryption.is_none())
+                .map_err(|unable| SessionError::Auth { text: unable.to_string(), reply: None })?;
         let mut reply = self.command("AUTH", &exchange.command).await?;
         for response in &exchange.responses {
             if reply.code != 334 {
@@ -393,11 +400,11 @@ impl Session {
                 self.tap.said_secret([Some(&self.host), None]);
             }
             self.write("AUTH", response.as_bytes()).await?;
-            reply = self.reply("AUTH", REMOTE_REPLY_TIMEOUT).await?;
+            reply = self.read_reply("AUTH", REMOTE_REPLY_TIMEOUT).await?;
         }
         let (text, reply) = match reply.code {
             235 => return Ok(()),
-            334 if exchange.explains => {
+            334 if exchange.has_error_challenge => {
                 let last = self.command("AUTH", "\r\n").await?;
                 (format!("{} ({})", last.text(), sasl::challenge(&reply)), last)
             }
@@ -414,7 +421,7 @@ impl Session {
     /// Starts TLS. Nothing that the server said before the handshake counts after it (RFC 3207).
     async fn starttls(
         mut self,
-        remote: Remote<'_>,
+        remote: RemoteServer<'_>,
         name: &str,
         own: Option<Arc<SingleCertAndKey>>,
     ) -> Result<Self, SessionError> {
@@ -423,7 +430,7 @@ impl Session {
         if reply.code != 220 {
             // The server refuses TLS, but the session can go on in plaintext.
             let fault = TlsFault::Refused(reply.text());
-            return match remote.line.tls {
+            return match remote.connection.tls {
                 Tls::Must | Tls::Verify => Err(SessionError::Tls(fault)),
                 Tls::Never | Tls::May => Ok(Self { tls_fault: Some(fault), ..self }),
             };
@@ -432,7 +439,7 @@ impl Session {
             return Err(SessionError::Tls(TlsFault::Injected));
         }
         let mut session = self.encrypted(remote, own).await?;
-        let greeted = session.greet(name).await;
+        let greeted = session.send_greeting(name).await;
         greeted.map_err(|error| session.during_starttls(error))?;
         Ok(session)
     }
@@ -440,7 +447,7 @@ impl Session {
     /// Blames TLS for a session that ends between `STARTTLS` and the first reply under TLS. With
     /// TLS 1.3, a server's objections arrive only after our part of the handshake.
     fn during_starttls(&self, error: SessionError) -> SessionError {
-        let may_fall_back = self.line.may_fall_back();
+        let may_fall_back = self.connection.may_fall_back();
         let error = if may_fall_back { error } else { self.after_handshake(error) };
         match &error {
             // HELO follows only after a reply to EHLO.
@@ -458,11 +465,11 @@ impl Session {
 
     async fn encrypted(
         self,
-        remote: Remote<'_>,
+        remote: RemoteServer<'_>,
         own: Option<Arc<SingleCertAndKey>>,
     ) -> Result<Self, SessionError> {
-        let to = remote.line.to.ip();
-        let trust = &remote.line.trust;
+        let to = remote.connection.to.ip();
+        let trust = &remote.connection.trust;
         let shaken = tls::handshake(self.stream, remote.name, to, trust, own).await;
         let (stream, encryption, tls_fault) = shaken.map_err(SessionError::Tls)?;
         let extensions = Extensions::default();
@@ -480,7 +487,7 @@ impl Session {
     fn after_handshake(&self, error: SessionError) -> SessionError {
         match error {
             SessionError::Broken { error: error @ ReplyError::Io(_), .. }
-                if self.line.identity.certificate.is_some() && !self.encryption.is_none() =>
+                if self.connection.identity.certificate.is_some() && !self.encryption.is_none() =>
             {
                 let text = format!("{error} after our client certificate");
                 SessionError::Auth { text, reply: None }
@@ -489,7 +496,7 @@ impl Session {
         }
     }
 
-    async fn greet(&mut self, name: &str) -> Result<(), SessionError> {
+    async fn send_greeting(&mut self, name: &str) -> Result<(), SessionError> {
         let (stage, verb) = match self.protocol {
             Protocol::Smtp | Protocol::Pipe | Protocol::List | Protocol::Discard => {
                 ("EHLO", "EHLO")
@@ -518,12 +525,12 @@ impl Session {
         stage: &'static str,
         line: &str,
     ) -> Result<Reply, SessionError> {
-        self.say(stage, line.as_bytes()).await?;
-        self.reply(stage, REMOTE_REPLY_TIMEOUT).await
+        self.send_commands(stage, line.as_bytes()).await?;
+        self.read_reply(stage, REMOTE_REPLY_TIMEOUT).await
     }
 
     /// Sends one or more commands.
-    pub(crate) async fn say(
+    pub(crate) async fn send_commands(
         &mut self,
         stage: &'static str,
         commands: &[u8],
@@ -603,7 +610,7 @@ impl Session {
     }
 
     /// Reads one reply. 421 ends the session, whatever command it answers (RFC 5321 §3.8).
-    pub(crate) async fn reply(
+    pub(crate) async fn read_reply(
         &mut self,
         stage: &'static str,
         limit: Duration,
@@ -639,8 +646,8 @@ impl Session {
     /// Ends the session with QUIT. Nothing depends on its success.
     pub(crate) async fn quit(mut self) {
         let goodbye = async {
-            self.say("QUIT", b"QUIT\r\n").await?;
-            self.reply("QUIT", QUIT_TIMEOUT).await
+            self.send_commands("QUIT", b"QUIT\r\n").await?;
+            self.read_reply("QUIT", QUIT_TIMEOUT).await
         };
         let _ = timeout(QUIT_TIMEOUT, goodbye).await;
     }
@@ -648,7 +655,7 @@ impl Session {
 
 impl std::fmt::Debug for Session {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Session").field("peer", &self.line.to).finish_non_exhaustive()
+        f.debug_struct("Session").field("peer", &self.connection.to).finish_non_exhaustive()
     }
 }
 

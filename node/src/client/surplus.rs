@@ -16,36 +16,36 @@ use super::{
 
 /// Replies to the `RCPT` commands of a transaction. Numbers are indexes of recipients.
 #[derive(Debug, Default)]
-pub(super) struct Counted {
-    taken: Vec<usize>,
+pub(super) struct RcptReplies {
+    accepted: Vec<usize>,
     /// Refused after the last accepted recipient, perhaps because there were too many.
     surplus: Vec<usize>,
     /// Refused because of the first recipient: Exchange Online takes one region in a transaction, and Google one domain.
-    apart: Vec<usize>,
+    needing_own_transaction: Vec<usize>,
     /// A recipient has failed for good.
     has_failure: bool,
     /// Number of accepted recipients, if `DATA` was refused because of the others.
-    room: Option<usize>,
+    recipient_limit: Option<usize>,
 }
 
 /// A further transaction with the same host.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Further {
+pub(crate) struct NextTransaction {
     /// Indexes of the recipients that were too many; may be empty.
     pub(crate) recipients: Vec<usize>,
     /// How many recipients the host accepts at once, if that is known.
-    pub(crate) room: Option<usize>,
+    pub(crate) recipient_limit: Option<usize>,
 }
 
-impl Further {
+impl NextTransaction {
     pub(super) const fn with_room(room: usize) -> Self {
-        Self { recipients: Vec::new(), room: Some(room) }
+        Self { recipients: Vec::new(), recipient_limit: Some(room) }
     }
 }
 
 /// Returns how many of the first recipients the server accepts at once, by its announced limits. At
 /// least one.
-pub(super) fn room(limits: Limits, recipients: &[Rcpt]) -> usize {
+pub(super) fn recipient_limit(limits: Limits, recipients: &[Rcpt]) -> usize {
     let most = |limit: Option<u32>| limit.map_or(usize::MAX, |limit| limit as usize);
     let mut domains = HashSet::new();
     let fits = |recipient: &&Rcpt| {
@@ -60,19 +60,19 @@ pub(super) fn room(limits: Limits, recipients: &[Rcpt]) -> usize {
     count.min(most(limits.recipients)).max(1).min(recipients.len())
 }
 
-impl Counted {
-    pub(super) fn reply(&mut self, number: usize, reply: &Reply) {
+impl RcptReplies {
+    pub(super) fn note_reply(&mut self, number: usize, reply: &Reply) {
         if reply.is_positive() {
-            self.taken.push(number);
+            self.accepted.push(number);
             // The host had room for another one, so earlier refusals had a different reason.
             self.surplus.clear();
-        } else if !self.taken.is_empty() && may_be_surplus(reply) {
+        } else if !self.accepted.is_empty() && may_be_surplus(reply) {
             self.surplus.push(number);
         } else {
             self.has_failure |= reply.is_permanent();
         }
         if !reply.is_positive() && reply.meaning(Step::Rcpt).limit == Some(Limit::Transaction) {
-            self.apart.push(number);
+            self.needing_own_transaction.push(number);
         }
     }
 
@@ -80,17 +80,26 @@ impl Counted {
     /// (Exim's `recipients_max_reject`). Then all of them get another chance, fewer at once.
     pub(super) fn refused_at_data(&mut self) {
         if !self.surplus.is_empty() {
-            self.room = Some(self.taken.len());
-            self.taken.append(&mut self.surplus);
-            std::mem::swap(&mut self.taken, &mut self.surplus);
+            self.recipient_limit = Some(self.accepted.len());
+            self.accepted.append(&mut self.surplus);
+            std::mem::swap(&mut self.accepted, &mut self.surplus);
         }
     }
 
     /// Returns the next transaction for this host, once all recipients have an answer; `None` if
     /// this one made no progress. The recipients that were too many become deferred instead of
     /// failed.
-    pub(super) fn further(self, answers: &mut [RecipientResult]) -> Option<Further> {
-        let Self { taken, mut surplus, apart, has_failure, room } = self;
+    pub(super) fn next_transaction(
+        self,
+        answers: &mut [RecipientResult],
+    ) -> Option<NextTransaction> {
+        let Self {
+            accepted: taken,
+            mut surplus,
+            needing_own_transaction,
+            has_failure,
+            recipient_limit,
+        } = self;
         for number in &surplus {
             if let Some(answer) = answers.get_mut(*number)
                 && let RecipientResult::Failed(why) = answer
@@ -109,23 +118,23 @@ impl Counted {
             )
         };
         // A recipient that the host does not know may also have determined the region.
-        let only_failures = taken.is_empty() && has_failure && !apart.is_empty();
-        if room.is_none() && !taken.iter().any(is_settled) && !only_failures {
+        let only_failures = taken.is_empty() && has_failure && !needing_own_transaction.is_empty();
+        if recipient_limit.is_none() && !taken.iter().any(is_settled) && !only_failures {
             return None;
         }
         let at_end = surplus.len();
-        surplus.extend(apart);
+        surplus.extend(needing_own_transaction);
         surplus.sort_unstable();
         surplus.dedup();
         // If the host accepted others after a refusal, their number was not the reason.
         let is_full = at_end > 0 && surplus.len() == at_end;
-        let room = room.or_else(|| is_full.then_some(taken.len()));
-        Some(Further { recipients: surplus, room })
+        let recipient_limit = recipient_limit.or_else(|| is_full.then_some(taken.len()));
+        Some(NextTransaction { recipients: surplus, recipient_limit })
     }
 }
 
 /// Returns subject and detail of the enhanced status code.
-fn detail(reply: &Reply) -> &str {
+fn status_detail(reply: &Reply) -> &str {
     let status = reply.lines.first().and_then(|line| line.split(' ').next()).unwrap_or_default();
     status.split_once('.').map_or("", |(_, rest)| rest)
 }
@@ -133,7 +142,7 @@ fn detail(reply: &Reply) -> &str {
 /// Whether a refusal of `RCPT` may be due to the number of recipients: `452`, or `552` as in RFC
 /// 821, unless the status is about a mailbox. With the status x.5.3 (RFC 3463 §3.6), any code.
 fn may_be_surplus(reply: &Reply) -> bool {
-    let status = detail(reply);
+    let status = status_detail(reply);
     status == "5.3" || matches!(reply.code, 452 | 552) && !status.starts_with("2.")
 }
 
@@ -173,29 +182,31 @@ mod tests {
             (&[OTHER, OTHER], None),
             (&["451 4.7.500 busy", OTHER], None),
         ] {
-            let mut counted = Counted::default();
+            let mut counted = RcptReplies::default();
             for (number, text) in replies.iter().enumerate() {
-                counted.reply(number, &reply(text));
+                counted.note_reply(number, &reply(text));
             }
             let mut answers = vec![RecipientResult::Delivered("ok".into()); replies.len()];
-            let further = counted.further(&mut answers).map(|it| (it.recipients, it.room));
+            let further = counted
+                .next_transaction(&mut answers)
+                .map(|it| (it.recipients, it.recipient_limit));
             assert_eq!(further, expected, "{replies:?}");
         }
     }
 
     #[test]
     fn only_recipients_after_the_last_accepted_one_are_surplus() {
-        let mut counted = Counted::default();
+        let mut counted = RcptReplies::default();
         for (number, text) in ["452 no", "250 ok", "452 no", "250 ok", "452 no", "550 no", "452 no"]
             .into_iter()
             .enumerate()
         {
-            counted.reply(number, &reply(text));
+            counted.note_reply(number, &reply(text));
         }
         let mut answers = vec![RecipientResult::Failed("x".into()); 7];
         answers[1] = RecipientResult::Delivered("ok".into());
-        let further = Further { recipients: vec![4, 6], room: Some(2) };
-        assert_eq!(counted.further(&mut answers), Some(further));
+        let further = NextTransaction { recipients: vec![4, 6], recipient_limit: Some(2) };
+        assert_eq!(counted.next_transaction(&mut answers), Some(further));
         assert!(
             matches!(answers[4], RecipientResult::Deferred { .. })
                 && matches!(answers[5], RecipientResult::Failed(_))

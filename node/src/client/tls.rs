@@ -25,11 +25,11 @@ use tokio_rustls::TlsConnector;
 
 use super::{
     connect::Stream,
-    dane::{self, Recorded},
-    hosts::Candidate,
+    dane::{self, TlsaVerifier},
+    hosts::HostAddress,
     key_exchange,
-    named::Named,
-    opportunistic::Opportunistic,
+    named::NameListVerifier,
+    opportunistic::OpportunisticVerifier,
     tls_fault::TlsFault,
 };
 use crate::sys::{files, tls::description};
@@ -41,7 +41,7 @@ const REMOTE_TLS_TIMEOUT: Duration = Duration::from_secs(60);
 const AUTHORITIES_BYTES_MAX: u64 = 4 << 20;
 
 /// Shared by all connections without a client certificate, so that TLS sessions are resumed.
-static ANYBODY: LazyLock<Arc<ClientConfig>> = LazyLock::new(anybody);
+static ANYBODY: LazyLock<Arc<ClientConfig>> = LazyLock::new(unverified_config);
 
 /// A configuration that lacks only the client certificate.
 type Builder = ConfigBuilder<ClientConfig, WantsClientCert>;
@@ -85,7 +85,7 @@ impl Trust {
     }
 
     /// Returns what a host must prove. Its own records say more than any authority (RFC 8461 §2).
-    pub(crate) fn of(destination: &Destination, host: &Candidate) -> Self {
+    pub(crate) fn of(destination: &Destination, host: &HostAddress) -> Self {
         if host.demands.dane.records.iter().any(dane::is_usable) {
             Self::Records(host.demands.dane.clone())
         } else if let (Tls::Verify, Some(names)) = (destination.tls, &host.demands.names) {
@@ -115,7 +115,7 @@ pub(super) async fn handshake(
     let name = ServerName::try_from(host.trim_end_matches('.').to_owned())
         .unwrap_or_else(|_| ServerName::IpAddress(address.into()));
     let trial = match trust {
-        Trust::Tested(_, file) => Some(trial(file.as_deref())),
+        Trust::Tested(_, file) => Some(testing_verifier(file.as_deref())),
         _ => None,
     };
     let is_anonymous = own.is_none();
@@ -125,16 +125,19 @@ pub(super) async fn handshake(
         (_, Some(Ok(trial))) => finish(verified_by(Arc::clone(trial) as _)),
         (Trust::Anybody | Trust::Tested(..), _) if is_anonymous => Arc::clone(&ANYBODY),
         (Trust::Anybody | Trust::Tested(..), _) => {
-            finish(verified_by(Arc::new(Opportunistic::default())))
+            finish(verified_by(Arc::new(OpportunisticVerifier::default())))
         }
         (Trust::Authorities(_, file), _) => {
-            finish(authorities(file.as_deref()).map_err(TlsFault::Local)?)
+            finish(builder_with_cas(file.as_deref()).map_err(TlsFault::Local)?)
         }
         (Trust::Named(names, file), _) => {
             let authorities = verifier(file.as_deref()).map_err(TlsFault::Local)?;
-            finish(verified_by(Arc::new(Named { names: Arc::clone(names), authorities })))
+            finish(verified_by(Arc::new(NameListVerifier {
+                names: Arc::clone(names),
+                authorities,
+            })))
         }
-        (Trust::Records(dane), _) => finish(verified_by(Arc::new(Recorded(dane.clone())))),
+        (Trust::Records(dane), _) => finish(verified_by(Arc::new(TlsaVerifier(dane.clone())))),
     };
     let connect = TlsConnector::from(config).connect(name, stream);
     let late = |_| TlsFault::Handshake(format!("no handshake within {REMOTE_TLS_TIMEOUT:?}"));
@@ -149,8 +152,8 @@ pub(super) async fn handshake(
 }
 
 /// Returns a verifier that accepts any certificate, but notes why these authorities would not.
-fn trial(file: Option<&Path>) -> Result<Arc<Opportunistic>, String> {
-    Ok(Arc::new(Opportunistic::testing(verifier(file)?)))
+fn testing_verifier(file: Option<&Path>) -> Result<Arc<OpportunisticVerifier>, String> {
+    Ok(Arc::new(OpportunisticVerifier::testing(verifier(file)?)))
 }
 
 pub(crate) fn verifier(file: Option<&Path>) -> Result<Arc<WebPkiServerVerifier>, String> {
@@ -163,7 +166,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { kx_groups: key_exchange::groups(), ..aws_lc_rs::default_provider() })
 }
 
-fn authorities(file: Option<&Path>) -> Result<Builder, String> {
+fn builder_with_cas(file: Option<&Path>) -> Result<Builder, String> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .map_err(|e| e.to_string())?;
@@ -192,8 +195,8 @@ fn roots(file: Option<&Path>) -> Result<RootCertStore, String> {
     Ok(roots)
 }
 
-pub(crate) fn anybody() -> Arc<ClientConfig> {
-    configuration(verified_by(Arc::new(Opportunistic::default())), None)
+pub(crate) fn unverified_config() -> Arc<ClientConfig> {
+    configuration(verified_by(Arc::new(OpportunisticVerifier::default())), None)
 }
 
 fn configuration(builder: Builder, own: Option<Arc<SingleCertAndKey>>) -> Arc<ClientConfig> {

@@ -4,7 +4,7 @@ use crate::client::tls_fault::TlsFault;
 
 /// A result type of a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Failure {
+pub(crate) enum TlsResultType {
     NoStartTls,
     WrongName,
     Expired,
@@ -22,10 +22,10 @@ pub(crate) struct PolicyFailure {
     pub(crate) domain: String,
     /// Empty if the failure concerns all hosts.
     pub(crate) host: String,
-    pub(crate) failure: Failure,
+    pub(crate) failure: TlsResultType,
 }
 
-impl Failure {
+impl TlsResultType {
     /// The failures of a domain that announces an MTA-STS policy, but does not provide it.
     pub(crate) const WITHOUT_POLICY: [Self; 3] =
         [Self::StsFetch, Self::StsInvalid, Self::StsCertificate];

@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use ppsw_spool::log::LogError;
 use zeroize::Zeroizing;
 
-use super::envelope::Sent;
+use super::envelope::DeliveryAnswer;
 
 /// The bytes of one message, in order.
 #[async_trait]
@@ -30,7 +30,7 @@ pub(crate) trait Fence: Send + Sync {
     async fn broken(&self);
     /// Called before each transaction with the answers so far, so that deliveries can be recorded.
     /// The transaction begins when this returns.
-    async fn settled(&self, _sent: &[Sent]) {}
+    async fn settled(&self, _sent: &[DeliveryAnswer]) {}
 }
 
 /// The response to a form, which may contain secrets.
@@ -57,10 +57,10 @@ pub trait SendForm: Send + Sync + 'static {
 }
 
 /// A content in one piece.
-pub(crate) struct Whole(pub(crate) Option<Bytes>);
+pub(crate) struct InMemoryBody(pub(crate) Option<Bytes>);
 
 #[async_trait]
-impl BodySource for Whole {
+impl BodySource for InMemoryBody {
     async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
         Ok(self.0.take().filter(|content| !content.is_empty()))
     }

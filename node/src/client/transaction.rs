@@ -13,16 +13,16 @@ use ppsw_policy::{
 };
 
 use super::{
-    answer::{answer, refusal},
+    answer::{result_of_refusal, result_of_reply},
     commands,
     diagnostic::Diagnostic,
     dot::DotStuffer,
     envelope::{Mail, Rcpt, RecipientResult, RequireTls},
     reply::Reply,
     session::{END_OF_DATA, FINAL_DOT, Session, SessionError},
-    surplus::{self, Counted, Further},
+    surplus::{self, NextTransaction, RcptReplies},
     traits::{BodySource, Fence},
-    utf8::{self, Fitted, Peeked, Support},
+    utf8::{self, FittedEnvelope, PeekableBody, Utf8Support},
 };
 use crate::sys::limits::{QUIT_TIMEOUT, REMOTE_REPLY_TIMEOUT};
 
@@ -42,14 +42,14 @@ const FINAL_REPLY_TIMEOUT: Duration = Duration::from_secs(600);
 pub(crate) struct Outcome {
     /// One for each recipient, in their order.
     pub(crate) answers: Vec<RecipientResult>,
-    pub(crate) after: After,
+    pub(crate) after: SessionState,
     /// A further transaction for which the same host may be asked now; `None`: it would not help.
-    pub(crate) further: Option<Further>,
+    pub(crate) further: Option<NextTransaction>,
 }
 
 /// State of the connection after a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum After {
+pub(crate) enum SessionState {
     /// It can carry another transaction.
     Reusable,
     /// It is over.
@@ -71,7 +71,7 @@ pub(crate) async fn send(
     body: &mut dyn BodySource,
     fence: &dyn Fence,
 ) -> Outcome {
-    let room = surplus::room(session.extensions.limits, recipients);
+    let room = surplus::recipient_limit(session.extensions.limits, recipients);
     let (now, later) = recipients.split_at(room);
     let mut outcome = send_all(session, client, mail, now, body, fence).await;
     if later.is_empty() {
@@ -80,8 +80,8 @@ pub(crate) async fn send(
     let why = "the server accepts fewer recipients at once".into();
     let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Other };
     outcome.answers.resize(recipients.len(), answer);
-    if outcome.after == After::Reusable {
-        let further = outcome.further.get_or_insert_with(|| Further::with_room(room));
+    if outcome.after == SessionState::Reusable {
+        let further = outcome.further.get_or_insert_with(|| NextTransaction::with_room(room));
         further.recipients.extend(room..recipients.len());
     }
     outcome
@@ -100,7 +100,7 @@ async fn send_all(
         let why = Diagnostic::local(Status::NO_REQUIRETLS, text);
         let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::RequireTls };
         let answers = vec![answer; recipients.len()];
-        return Outcome { answers, after: After::Reusable, further: None };
+        return Outcome { answers, after: SessionState::Reusable, further: None };
     }
     if let Some(limit) = session.extensions.size_max.filter(|limit| mail.size > *limit) {
         // Some servers hang up at their limit, which would look like a temporary fault.
@@ -111,9 +111,9 @@ async fn send_all(
         let why = Diagnostic::local(Status::TOO_LARGE, &text);
         let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Size };
         let answers = vec![answer; recipients.len()];
-        return Outcome { answers, after: After::Reusable, further: None };
+        return Outcome { answers, after: SessionState::Reusable, further: None };
     }
-    let mut body = Peeked::new(body);
+    let mut body = PeekableBody::new(body);
     let utf8_header = if mail.smtputf8 {
         tokio::select! {
             found = body.has_utf8_header() => found.map_err(|e| SessionError::Spool(e.to_string())),
@@ -125,28 +125,29 @@ async fn send_all(
     let utf8_header = match utf8_header {
         Ok(found) => found,
         Err(error) => {
-            let answers = vec![unsent(&error, fence); recipients.len()];
-            return Outcome { answers, after: After::Reusable, further: None };
+            let answers = vec![outcome_of_error(&error, fence); recipients.len()];
+            return Outcome { answers, after: SessionState::Reusable, further: None };
         }
     };
-    let support = Support::of(session.extensions.smtputf8, session.protocol, client);
-    let Fitted { mail, recipients: fitting, able } =
-        Fitted::new(mail, recipients, utf8_header, support);
-    let Some(able) = able else {
+    let support = Utf8Support::of(session.extensions.smtputf8, session.protocol, client);
+    let FittedEnvelope { mail, recipients: fitting, sendable_recipients } =
+        FittedEnvelope::new(mail, recipients, utf8_header, support);
+    let Some(able) = sendable_recipients else {
         return send_fitting(session, client, &mail, &fitting, &mut body, fence).await;
     };
-    let mut answers = vec![utf8::refusal(); recipients.len()];
+    let mut answers = vec![utf8::smtputf8_refusal(); recipients.len()];
     if able.is_empty() {
-        return Outcome { answers, after: After::Reusable, further: None };
+        return Outcome { answers, after: SessionState::Reusable, further: None };
     }
     let sent = send_fitting(session, client, &mail, &fitting, &mut body, fence).await;
     for (number, answer) in able.iter().zip(sent.answers) {
         answers[*number] = answer;
     }
-    let further = sent.further.map(|Further { recipients, room }| Further {
-        recipients: recipients.iter().filter_map(|at| able.get(*at).copied()).collect(),
-        room,
-    });
+    let further =
+        sent.further.map(|NextTransaction { recipients, recipient_limit }| NextTransaction {
+            recipients: recipients.iter().filter_map(|at| able.get(*at).copied()).collect(),
+            recipient_limit,
+        });
     Outcome { answers, after: sent.after, further }
 }
 
@@ -159,35 +160,38 @@ async fn send_fitting(
     body: &mut dyn BodySource,
     fence: &dyn Fence,
 ) -> Outcome {
-    session.transactions += 1;
+    session.transaction_count += 1;
     let offered = session.extensions;
-    let mut run = Run {
+    let mut run = Transaction {
         session,
         mail,
         recipients,
         answers: vec![None; recipients.len()],
-        counted: Counted::default(),
-        talked: false,
-        spent: false,
+        rcpt_replies: RcptReplies::default(),
+        has_replied: false,
+        is_session_spent: false,
         chunking: client.chunking && offered.chunking && offered.pipelining,
-        chunks: 0,
-        held: Vec::new(),
-        begun: false,
+        pending_chunk_replies: 0,
+        unsent_content: Vec::new(),
+        has_sent_content: false,
         folder: client.fold_long_lines.then(LineFolder::default),
     };
     if mail.eight_bit && client.eight_bit_strict && !offered.eight_bit {
         // RFC 6152 §3. It also allows a conversion, which would break signatures.
         let text = "the message has 8-bit content, which the remote mail server does not accept";
-        run.settle(&RecipientResult::Failed(Diagnostic::local(Status::NO_CONVERSION, text)));
-        return run.outcome(After::Reusable);
+        run.answer_remaining(&RecipientResult::Failed(Diagnostic::local(
+            Status::NO_CONVERSION,
+            text,
+        )));
+        return run.outcome(SessionState::Reusable);
     }
     let prepared = tokio::select! {
-        prepared = run.prepare(body) => prepared,
+        prepared = run.send_until_final_dot(body) => prepared,
         () = fence.broken() => Err(SessionError::Fenced),
     };
     let ready = match prepared {
         Ok(ready) => ready,
-        Err(error) => return run.broken(&error, fence),
+        Err(error) => return run.abort(&error, fence),
     };
     if !ready {
         return run.reset().await;
@@ -197,13 +201,13 @@ async fn send_fitting(
         () = fence.broken() => false,
     };
     if !begun || !fence.is_open() || !fence.holds() {
-        return run.broken(&SessionError::Fenced, fence);
+        return run.abort(&SessionError::Fenced, fence);
     }
-    run.finish(fence).await
+    run.send_final_dot(fence).await
 }
 
 /// Returns the answer for all recipients after an error before the final dot.
-fn unsent(error: &SessionError, fence: &dyn Fence) -> RecipientResult {
+fn outcome_of_error(error: &SessionError, fence: &dyn Fence) -> RecipientResult {
     match error {
         SessionError::Fenced => RecipientResult::Fenced,
         // The log was closed, because the lease has ended: the new leader has a whole copy and
@@ -212,7 +216,7 @@ fn unsent(error: &SessionError, fence: &dyn Fence) -> RecipientResult {
         SessionError::Spool(_) => RecipientResult::Unread(error.to_string()),
         // During the data, a permanent refusal is about the message, not about the session.
         SessionError::Refused { stage: stage @ "DATA", reply } if reply.is_permanent() => {
-            answer(Step::Data, stage, reply)
+            result_of_reply(Step::Data, stage, reply)
         }
         _ => RecipientResult::Deferred {
             why: error.diagnostic(),
@@ -222,32 +226,35 @@ fn unsent(error: &SessionError, fence: &dyn Fence) -> RecipientResult {
     }
 }
 
-struct Run<'a> {
+struct Transaction<'a> {
     session: &'a mut Session,
     mail: &'a Mail,
     recipients: &'a [Rcpt],
     answers: Vec<Option<RecipientResult>>,
-    counted: Counted,
+    rcpt_replies: RcptReplies,
     /// The server has sent a reply.
-    talked: bool,
+    has_replied: bool,
     /// `MAIL` was refused temporarily.
-    spent: bool,
+    is_session_spent: bool,
     /// Uses `BDAT` instead of `DATA`.
     chunking: bool,
     /// Number of chunks whose replies are still to come.
-    chunks: usize,
+    pending_chunk_replies: usize,
     /// Encoded content that is not sent yet.
-    held: Vec<u8>,
+    unsent_content: Vec<u8>,
     /// Some of the content was sent.
-    begun: bool,
+    has_sent_content: bool,
     /// For transports that fold long lines.
     folder: Option<LineFolder>,
 }
 
-impl Run<'_> {
+impl Transaction<'_> {
     /// Does everything before the final dot. Returns false if all answers are known and nothing
     /// more must be sent.
-    async fn prepare(&mut self, body: &mut dyn BodySource) -> Result<bool, SessionError> {
+    async fn send_until_final_dot(
+        &mut self,
+        body: &mut dyn BodySource,
+    ) -> Result<bool, SessionError> {
         if let Some(client) = &self.mail.xforward {
             let stage = "XFORWARD";
             for command in client.commands(self.session.extensions.xforward) {
@@ -265,7 +272,7 @@ impl Run<'_> {
             if self.answers.iter().all(Option::is_some) {
                 return Ok(false);
             }
-            self.data(body).await?;
+            self.send_content(body).await?;
             return Ok(true);
         }
         let data = if self.session.extensions.pipelining {
@@ -275,20 +282,20 @@ impl Run<'_> {
         };
         let Some(data) = data else { return Ok(false) };
         if data.code != 354 {
-            self.settle(&refusal(self.session, Step::Data, "DATA", &data));
+            self.answer_remaining(&result_of_refusal(self.session, Step::Data, "DATA", &data));
             if data.is_permanent() {
-                self.counted.refused_at_data();
+                self.rcpt_replies.refused_at_data();
             }
             return Ok(false);
         }
         if self.answers.iter().all(Option::is_some) {
             // The server waits for data although it accepted no recipient (RFC 2920 §3.1). It gets
             // an empty message.
-            self.session.say(END_OF_DATA, FINAL_DOT).await?;
-            self.session.reply(END_OF_DATA, REMOTE_REPLY_TIMEOUT).await?;
+            self.session.send_commands(END_OF_DATA, FINAL_DOT).await?;
+            self.session.read_reply(END_OF_DATA, REMOTE_REPLY_TIMEOUT).await?;
             return Ok(false);
         }
-        self.data(body).await?;
+        self.send_content(body).await?;
         Ok(true)
     }
 
@@ -303,12 +310,12 @@ impl Run<'_> {
 
     /// Sends the commands in one write, and reads the replies to all but `last` (RFC 2920).
     async fn envelope_replies(&mut self, last: &str) -> Result<(), SessionError> {
-        let mut lines = commands::mail(self.mail, self.session.extensions);
+        let mut lines = commands::mail_command(self.mail, self.session.extensions);
         for recipient in self.recipients {
-            lines.push_str(&commands::rcpt(recipient, self.session.extensions));
+            lines.push_str(&commands::rcpt_command(recipient, self.session.extensions));
         }
         lines.push_str(last);
-        self.session.say("MAIL", lines.as_bytes()).await?;
+        self.session.send_commands("MAIL", lines.as_bytes()).await?;
         let reply = self.reply("MAIL", REMOTE_REPLY_TIMEOUT).await?;
         self.mail_reply(&reply);
         for index in 0..self.recipients.len() {
@@ -319,32 +326,32 @@ impl Run<'_> {
     }
 
     async fn envelope_step_by_step(&mut self) -> Result<Option<Reply>, SessionError> {
-        let command = commands::mail(self.mail, self.session.extensions);
-        self.session.say("MAIL", command.as_bytes()).await?;
+        let command = commands::mail_command(self.mail, self.session.extensions);
+        self.session.send_commands("MAIL", command.as_bytes()).await?;
         let reply = self.reply("MAIL", REMOTE_REPLY_TIMEOUT).await?;
         self.mail_reply(&reply);
         if !reply.is_positive() {
             return Ok(None);
         }
         for (index, recipient) in self.recipients.iter().enumerate() {
-            let command = commands::rcpt(recipient, self.session.extensions);
-            self.session.say("RCPT", command.as_bytes()).await?;
+            let command = commands::rcpt_command(recipient, self.session.extensions);
+            self.session.send_commands("RCPT", command.as_bytes()).await?;
             let reply = self.reply("RCPT", REMOTE_REPLY_TIMEOUT).await?;
             self.recipient_reply(index, &reply);
         }
         if self.answers.iter().all(Option::is_some) {
             return Ok(None);
         }
-        self.session.say("DATA", b"DATA\r\n").await?;
+        self.session.send_commands("DATA", b"DATA\r\n").await?;
         self.reply("DATA", DATA_REPLY_TIMEOUT).await.map(Some)
     }
 
     /// Sends the content except for its end: the rest in `held` goes with the final dot or in the
     /// last chunk.
-    async fn data(&mut self, body: &mut dyn BodySource) -> Result<(), SessionError> {
+    async fn send_content(&mut self, body: &mut dyn BodySource) -> Result<(), SessionError> {
         let strip_nul = self.mail.strip_nul;
         let mut stuffer = if self.chunking {
-            DotStuffer::undotted(strip_nul)
+            DotStuffer::for_bdat(strip_nul)
         } else {
             DotStuffer::new(strip_nul)
         };
@@ -352,35 +359,35 @@ impl Run<'_> {
             let chunk = body.next().await.map_err(|e| SessionError::Spool(e.to_string()))?;
             let Some(chunk) = chunk else {
                 if let Some(folder) = &mut self.folder {
-                    stuffer.encode(&folder.finish(), &mut self.held);
+                    stuffer.encode(&folder.finish(), &mut self.unsent_content);
                 }
-                stuffer.finish(&mut self.held);
+                stuffer.finish(&mut self.unsent_content);
                 return Ok(());
             };
             if let Some(folder) = &mut self.folder {
                 let (made, rest) = folder.feed(&chunk);
-                stuffer.encode(&made, &mut self.held);
-                stuffer.encode(rest, &mut self.held);
+                stuffer.encode(&made, &mut self.unsent_content);
+                stuffer.encode(rest, &mut self.unsent_content);
             } else {
-                stuffer.encode(&chunk, &mut self.held);
+                stuffer.encode(&chunk, &mut self.unsent_content);
             }
-            if self.held.len() < CONTENT_HELD_BYTES {
+            if self.unsent_content.len() < CONTENT_HELD_BYTES {
                 continue;
             }
-            self.chunks += usize::from(self.chunking);
-            self.begun = true;
-            let content = std::mem::take(&mut self.held);
+            self.pending_chunk_replies += usize::from(self.chunking);
+            self.has_sent_content = true;
+            let content = std::mem::take(&mut self.unsent_content);
             if let Err(error) = self.session.send_content(content, self.chunking).await {
                 self.session.end_of_content();
-                return Err(self.said_instead(error).await);
+                return Err(self.early_reply(error).await);
             }
         }
     }
 
     /// Prefers a reply to the error of a write: a server that refuses during the data may have said
     /// why before it closed the connection.
-    async fn said_instead(&mut self, error: SessionError) -> SessionError {
-        match self.session.reply("DATA", QUIT_TIMEOUT).await {
+    async fn early_reply(&mut self, error: SessionError) -> SessionError {
+        match self.session.read_reply("DATA", QUIT_TIMEOUT).await {
             Ok(reply) if !reply.is_positive() => SessionError::Refused { stage: "DATA", reply },
             Err(said @ SessionError::Refused { .. }) => said,
             Ok(_) | Err(_) => error,
@@ -389,45 +396,45 @@ impl Run<'_> {
 
     /// Sends the final dot, and reads the replies. From here on, a lost connection leaves the
     /// result unknown.
-    async fn finish(mut self, fence: &dyn Fence) -> Outcome {
+    async fn send_final_dot(mut self, fence: &dyn Fence) -> Outcome {
         let stage = END_OF_DATA;
-        let rest = std::mem::take(&mut self.held);
-        self.begun = true;
+        let rest = std::mem::take(&mut self.unsent_content);
+        self.has_sent_content = true;
         // If the server reads slowly, the data and the dot behind them may wait here for longer
         // than any lease. A dot that is not completely written when the fence breaks does not end
         // the message.
         let end = tokio::select! {
             biased;
             written = self.session.send_end(rest, self.chunking) => written,
-            () = fence.broken() => return self.broken(&SessionError::Fenced, fence),
+            () = fence.broken() => return self.abort(&SessionError::Fenced, fence),
         };
         if let Err(error) = end {
             // The server does not have the whole message.
-            let why = self.said_instead(error).await;
-            return self.broken(&why, fence);
+            let why = self.early_reply(error).await;
+            return self.abort(&why, fence);
         }
         if let Err(error) = self.final_replies(stage).await {
             // Without a reply, no other host may be asked, because this one may have the message (RFC 5321
             // §4.5.3.2.6, RFC 1047).
-            self.settle(&RecipientResult::Deferred {
+            self.answer_remaining(&RecipientResult::Deferred {
                 why: error.diagnostic(),
                 elsewhere: matches!(error, SessionError::Refused { .. }),
                 cause: error.cause(),
             });
-            return self.outcome(After::Over);
+            return self.outcome(SessionState::Over);
         }
-        self.outcome(After::Reusable)
+        self.outcome(SessionState::Reusable)
     }
 
     async fn final_replies(&mut self, stage: &'static str) -> Result<(), SessionError> {
         // The first chunk that was refused says why. The replies to later chunks do not.
         let mut refused = None;
-        for _ in 0..std::mem::take(&mut self.chunks) {
+        for _ in 0..std::mem::take(&mut self.pending_chunk_replies) {
             let reply = self.reply(stage, FINAL_REPLY_TIMEOUT).await?;
             refused = refused.or_else(|| (!reply.is_positive()).then_some(reply));
         }
         if let Some(reply) = refused {
-            self.settle(&answer(Step::Data, stage, &reply));
+            self.answer_remaining(&result_of_reply(Step::Data, stage, &reply));
             // LMTP servers may send one reply for each recipient here, or one for all, so the
             // session cannot be used again.
             return if self.session.protocol == Protocol::Lmtp {
@@ -439,7 +446,7 @@ impl Run<'_> {
         match self.session.protocol {
             Protocol::Smtp | Protocol::Pipe | Protocol::List | Protocol::Discard => {
                 let reply = self.reply(stage, FINAL_REPLY_TIMEOUT).await?;
-                self.settle(&answer(Step::Data, stage, &reply));
+                self.answer_remaining(&result_of_reply(Step::Data, stage, &reply));
             }
             Protocol::Lmtp => {
                 // RFC 2033 §4.2: one reply for each recipient that was accepted, in their order.
@@ -447,7 +454,7 @@ impl Run<'_> {
                     (0..self.answers.len()).filter(|i| self.answers[*i].is_none()).collect();
                 for index in open {
                     let reply = self.reply(stage, FINAL_REPLY_TIMEOUT).await?;
-                    self.answers[index] = Some(answer(Step::Data, stage, &reply));
+                    self.answers[index] = Some(result_of_reply(Step::Data, stage, &reply));
                 }
             }
         }
@@ -456,39 +463,39 @@ impl Run<'_> {
 
     /// Resets a transaction that sent nothing, so that the session can be used again.
     async fn reset(self) -> Outcome {
-        if self.spent {
-            return self.outcome(After::Spent);
+        if self.is_session_spent {
+            return self.outcome(SessionState::Spent);
         }
         let reset = self.session.command("RSET", "RSET\r\n").await;
         let reusable = reset.is_ok_and(|reply| reply.is_positive());
-        self.outcome(if reusable { After::Reusable } else { After::Over })
+        self.outcome(if reusable { SessionState::Reusable } else { SessionState::Over })
     }
 
     /// Ends a transaction whose session failed before the final dot.
-    fn broken(mut self, error: &SessionError, fence: &dyn Fence) -> Outcome {
-        self.settle(&unsent(error, fence));
+    fn abort(mut self, error: &SessionError, fence: &dyn Fence) -> Outcome {
+        self.answer_remaining(&outcome_of_error(error, fence));
         let after = match error {
-            SessionError::Fenced | SessionError::Spool(_) => After::Over,
-            SessionError::Refused { stage: "MAIL", .. } => After::Spent,
-            _ if self.begun => After::Over,
+            SessionError::Fenced | SessionError::Spool(_) => SessionState::Over,
+            SessionError::Refused { stage: "MAIL", .. } => SessionState::Spent,
+            _ if self.has_sent_content => SessionState::Over,
             // A server that was silent for five minutes is not asked again at once, unless only the
             // connection may be at fault.
-            SessionError::Timeout { .. } if self.talked => After::Over,
-            _ => After::Stale,
+            SessionError::Timeout { .. } if self.has_replied => SessionState::Over,
+            _ => SessionState::Stale,
         };
         self.outcome(after)
     }
 
     async fn reply(&mut self, stage: &'static str, limit: Duration) -> Result<Reply, SessionError> {
-        let reply = self.session.reply(stage, limit).await?;
-        self.talked = true;
+        let reply = self.session.read_reply(stage, limit).await?;
+        self.has_replied = true;
         Ok(reply)
     }
 
     fn mail_reply(&mut self, reply: &Reply) {
         if !reply.is_positive() {
-            self.settle(&refusal(self.session, Step::Mail, "MAIL", reply));
-            self.spent = !reply.is_permanent();
+            self.answer_remaining(&result_of_refusal(self.session, Step::Mail, "MAIL", reply));
+            self.is_session_spent = !reply.is_permanent();
         }
     }
 
@@ -496,25 +503,25 @@ impl Run<'_> {
         if self.answers[index].is_some() {
             return;
         }
-        self.counted.reply(index, reply);
+        self.rcpt_replies.note_reply(index, reply);
         if !reply.is_positive() {
             let stage = format!("RCPT TO:<{}>", self.recipients[index].address);
-            self.answers[index] = Some(refusal(self.session, Step::Rcpt, &stage, reply));
+            self.answers[index] = Some(result_of_refusal(self.session, Step::Rcpt, &stage, reply));
         }
     }
 
     /// Gives this answer to all recipients that have none.
-    fn settle(&mut self, answer: &RecipientResult) {
+    fn answer_remaining(&mut self, answer: &RecipientResult) {
         for slot in self.answers.iter_mut().filter(|slot| slot.is_none()) {
             *slot = Some(answer.clone());
         }
     }
 
-    fn outcome(self, after: After) -> Outcome {
-        let unanswered = || RecipientResult::later("no answer from remote mail server");
+    fn outcome(self, after: SessionState) -> Outcome {
+        let unanswered = || RecipientResult::deferred("no answer from remote mail server");
         let mut answers: Vec<RecipientResult> =
             self.answers.into_iter().map(|a| a.unwrap_or_else(unanswered)).collect();
-        let further = self.counted.further(&mut answers);
+        let further = self.rcpt_replies.next_transaction(&mut answers);
         Outcome { answers, after, further }
     }
 }

@@ -32,7 +32,7 @@ const LOOKED_THROUGH_MAX: usize = 2 * HEADER_BYTES_MAX;
 
 /// Answer for a recipient that needs `SMTPUTF8`, from a server without it. Another host may offer
 /// it, so the recipient fails only after all have been asked.
-pub(super) fn refusal() -> RecipientResult {
+pub(super) fn smtputf8_refusal() -> RecipientResult {
     let text = "the message needs SMTPUTF8, which the remote mail server does not offer";
     RecipientResult::Deferred {
         why: Diagnostic::local(Status::NO_UTF8.in_class(5), text),
@@ -59,7 +59,7 @@ fn ascii_original(original: &str) -> String {
 
 /// The extent to which a server can take internationalized mail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Support {
+pub(super) enum Utf8Support {
     /// Everything, because it offers `SMTPUTF8`.
     Offered,
     /// Only what has an ASCII form.
@@ -68,7 +68,7 @@ pub(super) enum Support {
     Store,
 }
 
-impl Support {
+impl Utf8Support {
     pub(super) fn of(is_offered: bool, protocol: Protocol, client: &ClientOptions) -> Self {
         // A filter returns the envelope that it gets, so the message would lose its own for good.
         let is_store = client.downgrades_utf8.unwrap_or(protocol == Protocol::Lmtp)
@@ -82,7 +82,7 @@ impl Support {
 
     /// Returns the sender in ASCII. An invented address could be somebody else's, so a store gets the
     /// null sender, which also keeps it from answering. Our own reports still go to the real one.
-    fn sender(self, sender: &str, in_header: bool) -> Option<String> {
+    fn ascii_sender(self, sender: &str, in_header: bool) -> Option<String> {
         let ascii = ascii_address(sender).map(Cow::into_owned);
         if self == Self::Store {
             ascii.or(Some(String::new()))
@@ -92,7 +92,7 @@ impl Support {
     }
 
     /// Returns a recipient in ASCII. A store finds the mailbox without the subaddress (RFC 5233).
-    fn recipient(self, address: &str) -> Option<String> {
+    fn ascii_recipient(self, address: &str) -> Option<String> {
         if let Some(ascii) = ascii_address(address) {
             return Some(ascii.into_owned());
         }
@@ -104,20 +104,20 @@ impl Support {
 }
 
 /// Sender and recipients in a form that one server can accept.
-pub(super) struct Fitted<'a> {
+pub(super) struct FittedEnvelope<'a> {
     pub(super) mail: Cow<'a, Mail>,
     pub(super) recipients: Cow<'a, [Rcpt]>,
     /// Indexes of these recipients, if not all can be sent there.
-    pub(super) able: Option<Vec<usize>>,
+    pub(super) sendable_recipients: Option<Vec<usize>>,
 }
 
-impl<'a> Fitted<'a> {
+impl<'a> FittedEnvelope<'a> {
     /// `in_header`: the header is not all ASCII.
     pub(super) fn new(
         mail: &'a Mail,
         recipients: &'a [Rcpt],
         in_header: bool,
-        support: Support,
+        support: Utf8Support,
     ) -> Self {
         let is_ascii = |to: &Rcpt| to.address.is_ascii() && to.original.is_ascii();
         let needed = in_header || !mail.sender.is_ascii() || !recipients.iter().all(is_ascii);
@@ -126,57 +126,61 @@ impl<'a> Fitted<'a> {
         } else {
             Cow::Owned(Mail { smtputf8: needed, ..mail.clone() })
         };
-        if !needed || support == Support::Offered {
-            return Self { mail, recipients: Cow::Borrowed(recipients), able: None };
+        if !needed || support == Utf8Support::Offered {
+            return Self { mail, recipients: Cow::Borrowed(recipients), sendable_recipients: None };
         }
-        let Some(sender) = support.sender(&mail.sender, in_header) else {
-            return Self { mail, recipients: Cow::Borrowed(&[]), able: Some(Vec::new()) };
+        let Some(sender) = support.ascii_sender(&mail.sender, in_header) else {
+            return Self {
+                mail,
+                recipients: Cow::Borrowed(&[]),
+                sendable_recipients: Some(Vec::new()),
+            };
         };
         let mail = Cow::Owned(Mail { smtputf8: false, sender, ..mail.into_owned() });
         let able = recipients.iter().enumerate().filter_map(|(number, to)| {
-            let address = support.recipient(&to.address)?;
+            let address = support.ascii_recipient(&to.address)?;
             let original = ascii_original(&to.original);
             Some((number, Rcpt { address, original, notify: to.notify.clone() }))
         });
         let (able, recipients): (Vec<usize>, Vec<Rcpt>) = able.unzip();
-        Self { mail, recipients: Cow::Owned(recipients), able: Some(able) }
+        Self { mail, recipients: Cow::Owned(recipients), sendable_recipients: Some(able) }
     }
 }
 
 /// A message whose beginning can be read before it is sent.
-pub(super) struct Peeked<'a> {
+pub(super) struct PeekableBody<'a> {
     body: &'a mut dyn BodySource,
     /// Chunks that were read in advance.
-    ahead: VecDeque<Bytes>,
+    buffered_chunks: VecDeque<Bytes>,
 }
 
-impl<'a> Peeked<'a> {
+impl<'a> PeekableBody<'a> {
     pub(super) fn new(body: &'a mut dyn BodySource) -> Self {
-        Self { body, ahead: VecDeque::new() }
+        Self { body, buffered_chunks: VecDeque::new() }
     }
 
     /// Whether a field of the message's header contains characters that are not ASCII. Headers of
     /// MIME parts do not count, because servers have always accepted them.
     pub(super) async fn has_utf8_header(&mut self) -> Result<bool, LogError> {
-        let mut at = At::LineStart;
+        let mut at = HeaderPosition::LineStart;
         let mut looked_through = 0;
         while looked_through < LOOKED_THROUGH_MAX {
             let Some(chunk) = self.body.next().await? else { break };
             looked_through += chunk.len();
-            at = at.behind(&chunk);
-            self.ahead.push_back(chunk);
-            if matches!(at, At::Body | At::Utf8) {
+            at = at.advance(&chunk);
+            self.buffered_chunks.push_back(chunk);
+            if matches!(at, HeaderPosition::Body | HeaderPosition::Utf8) {
                 break;
             }
         }
-        Ok(at == At::Utf8)
+        Ok(at == HeaderPosition::Utf8)
     }
 }
 
 #[async_trait]
-impl BodySource for Peeked<'_> {
+impl BodySource for PeekableBody<'_> {
     async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
-        match self.ahead.pop_front() {
+        match self.buffered_chunks.pop_front() {
             Some(chunk) => Ok(Some(chunk)),
             None => self.body.next().await,
         }
@@ -185,7 +189,7 @@ impl BodySource for Peeked<'_> {
 
 /// Position in a header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum At {
+enum HeaderPosition {
     LineStart,
     /// In a possible field name.
     Name,
@@ -196,8 +200,8 @@ enum At {
     Utf8,
 }
 
-impl At {
-    fn behind(mut self, text: &[u8]) -> Self {
+impl HeaderPosition {
+    fn advance(mut self, text: &[u8]) -> Self {
         for byte in text {
             self = match (self, byte) {
                 (Self::Body | Self::Utf8, _) => return self,
@@ -231,19 +235,23 @@ mod tests {
     #[test]
     fn only_values_of_the_header_count() {
         for (text, expected) in [
-            ("A: b\r\nSubject: é\r\n", At::Utf8),
-            ("A: b\r\n é\r\n", At::Utf8),
-            ("A: b\r\n\r\né: é", At::Body),
-            ("A: b\n\né: é", At::Body),
-            ("A: b\r\nno field é\r\n", At::Body),
-            ("A: b\r\nno field\r\nB: é\r\n", At::Body),
-            ("\r\nA: é", At::Body),
-            ("A: b\r\nB", At::Name),
+            ("A: b\r\nSubject: é\r\n", HeaderPosition::Utf8),
+            ("A: b\r\n é\r\n", HeaderPosition::Utf8),
+            ("A: b\r\n\r\né: é", HeaderPosition::Body),
+            ("A: b\n\né: é", HeaderPosition::Body),
+            ("A: b\r\nno field é\r\n", HeaderPosition::Body),
+            ("A: b\r\nno field\r\nB: é\r\n", HeaderPosition::Body),
+            ("\r\nA: é", HeaderPosition::Body),
+            ("A: b\r\nB", HeaderPosition::Name),
         ] {
             // As one piece, and byte by byte.
-            assert_eq!(At::LineStart.behind(text.as_bytes()), expected, "{text:?}");
+            assert_eq!(HeaderPosition::LineStart.advance(text.as_bytes()), expected, "{text:?}");
             let bytes = text.as_bytes().chunks(1);
-            assert_eq!(bytes.fold(At::LineStart, At::behind), expected, "{text:?}");
+            assert_eq!(
+                bytes.fold(HeaderPosition::LineStart, HeaderPosition::advance),
+                expected,
+                "{text:?}"
+            );
         }
     }
 }

@@ -12,7 +12,7 @@ use ppsw_control::{Lenders, Plane};
 use rustls::sign::SingleCertAndKey;
 use tokio::sync::watch;
 
-use crate::client::connect::{Connector, Dialler, Exit, Stream, TcpConnector};
+use crate::client::connect::{Connector, Dialler, ExitNode, Stream, TcpConnector};
 
 /// Finds the certificate that this node has for a name.
 type FindCertificate = Box<dyn Fn(&str) -> Option<Arc<SingleCertAndKey>> + Send + Sync>;
@@ -69,7 +69,7 @@ impl Connector for ClusterConnector {
 
     async fn connect_from(
         &self,
-        exit: &Exit,
+        exit: &ExitNode,
         to: SocketAddr,
     ) -> io::Result<(Box<dyn Stream>, String)> {
         let (stream, name) = self.plane.connect_from(exit.node, exit.egress.clone(), to).await?;

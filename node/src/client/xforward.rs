@@ -11,9 +11,9 @@ const VALUE_BYTES_MAX: usize = 255;
 
 /// The attributes that a server accepts, in the order of [`ATTRIBUTES`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Offer([bool; ATTRIBUTES.len()]);
+pub(crate) struct XforwardAttributes([bool; ATTRIBUTES.len()]);
 
-impl Offer {
+impl XforwardAttributes {
     /// Reads a line of the reply to EHLO.
     pub(super) fn parse(line: &str) -> Self {
         Self(ATTRIBUTES.map(|name| line.split(' ').any(|word| word.eq_ignore_ascii_case(name))))
@@ -43,7 +43,7 @@ impl Xforward {
     }
 
     /// Returns a command for each attribute, so that none exceeds the length of a line.
-    pub(super) fn commands(&self, offer: Offer) -> Vec<String> {
+    pub(super) fn commands(&self, offer: XforwardAttributes) -> Vec<String> {
         let all = ATTRIBUTES.iter().zip(&self.0).zip(offer.0);
         let offered = all.filter(|(_, is_offered)| *is_offered);
         offered.map(|((name, value), _)| format!("XFORWARD {name}={}\r\n", xtext(value))).collect()
@@ -74,7 +74,7 @@ mod tests {
             helo: "pc SOURCE=LOCAL".to_owned(),
             ..Origin::default()
         };
-        let offer = Offer::parse("XFORWARD name ADDR HELO SOURCE");
+        let offer = XforwardAttributes::parse("XFORWARD name ADDR HELO SOURCE");
         assert_eq!(
             Xforward::new(&origin, "id".to_owned(), false).commands(offer),
             [

@@ -24,10 +24,10 @@ use super::{
         grace::Outages,
         loops::LoopGuard,
         plan::Address,
-        result::{Attempted, Result},
+        result::{AddressResult, AttemptContext},
     },
     reports::{
-        dsn::{NoId, Original, return_limit},
+        dsn::{NoMessageId, ReturnedMessage, return_limit},
         tls::TlsSessions,
     },
     scheduling::destinations::DestinationQueues,
@@ -99,25 +99,25 @@ pub struct Programs {
     /// Name of this node.
     pub host: String,
     /// Directory for the unnamed files in which programs get their messages.
-    pub dir: std::path::PathBuf,
+    pub input_dir: std::path::PathBuf,
     /// Address at which programs can submit mail.
-    pub smtp: Option<std::net::SocketAddr>,
+    pub local_smtp: Option<std::net::SocketAddr>,
     /// The node belongs to a demo, whose sandbox a program could leave.
     pub is_confined: bool,
 }
 
 /// State that all attempts of a node share.
 pub(crate) struct DeliveryContext {
-    pub(crate) parts: DeliveryDeps,
+    pub(crate) deps: DeliveryDeps,
     pub(crate) transmitter: Transmitter,
     pub(crate) destinations: Arc<DestinationQueues>,
     /// Numbers of the standing rules that keep mail waiting here.
-    pub(crate) suspended_by: Mutex<BTreeSet<u64>>,
+    pub(crate) suspending_rules: Mutex<BTreeSet<u64>>,
     /// Locked users, as the password table has them.
-    pub(crate) locked: Mutex<BTreeSet<String>>,
+    pub(crate) locked_users: Mutex<BTreeSet<String>>,
     /// This node is stopping: it sends no final dot any more.
-    pub(crate) stopped: AtomicBool,
-    pub(crate) logged: LoggedDeliveries,
+    pub(crate) is_stopping: AtomicBool,
+    pub(crate) logged_deliveries: LoggedDeliveries,
     pub(crate) outages: Outages,
     /// Counts the changes of routes and suspensions, after which waiting mail is routed again.
     pub(crate) route_generation: AtomicU64,
@@ -134,36 +134,36 @@ impl DeliveryContext {
 
     /// Whether attempts may begin in a partition. With a wrong clock, they would plan their successors for the wrong time.
     pub(crate) fn may_deliver(&self, replica: &Replica) -> bool {
-        replica.may_deliver() && (self.parts.may_use_clock)()
+        replica.may_deliver() && (self.deps.may_use_clock)()
     }
 
-    pub(crate) fn attempted<'a>(
+    pub(crate) fn attempt_context<'a>(
         &'a self,
         message: &'a QueuedMessage,
         routing: &'a dyn Routing,
-    ) -> Attempted<'a> {
-        let now = self.parts.clock.now();
-        let name = self.parts.name.as_str();
-        let knows_age = (self.parts.confirmed_clock)().is_some();
-        Attempted {
+    ) -> AttemptContext<'a> {
+        let now = self.deps.clock.now();
+        let name = self.deps.name.as_str();
+        let knows_age = (self.deps.confirmed_clock)().is_some();
+        AttemptContext {
             message,
             routing,
             now,
             knows_age,
             outage_end: self.outages.last_end(),
-            active_rules: &*self.parts.active_rules,
-            stands_in_for: &*self.parts.stands_in_for,
+            active_rules: &*self.deps.active_rules,
+            stands_in_for: &*self.deps.stands_in_for,
             name,
         }
     }
 
     /// Logs one line for each address.
-    pub(crate) fn log(&self, attempted: &Attempted<'_>, results: &[Result]) {
+    pub(crate) fn log(&self, attempted: &AttemptContext<'_>, results: &[AddressResult]) {
         let message = attempted.message;
-        let log = &self.parts.log;
+        let log = &self.deps.log;
         let mut logged = HashSet::new();
         for result in results {
-            if self.logged.take(message.id, &result.address) {
+            if self.logged_deliveries.take(message.id, &result.address) {
                 continue;
             }
             let peer = result.host.as_ref().map(|h| (h.name.as_str(), h.address.to_string()));
@@ -181,8 +181,10 @@ impl DeliveryContext {
                 text: &result.text,
                 discarded: result.is_discarded,
             };
-            for (host, text) in
-                result.others.iter().filter(|(host, text)| logged.insert((host.address, text)))
+            for (host, text) in result
+                .other_host_replies
+                .iter()
+                .filter(|(host, text)| logged.insert((host.address, text)))
             {
                 let address = host.address.to_string();
                 log.host_answer(&AddressEvent {
@@ -196,10 +198,10 @@ impl DeliveryContext {
             match result.verdict {
                 Verdict::Delivered => log.delivered(
                     &event,
-                    result.further,
+                    result.shares_transaction,
                     message.size,
                     attempted.age(),
-                    result.time,
+                    result.duration,
                 ),
                 Verdict::Failed => {
                     log.failed(&event);
@@ -213,16 +215,16 @@ impl DeliveryContext {
     }
 
     /// Gives a delivery to the collector of traces.
-    pub(crate) fn trace(&self, message: &QueuedMessage, results: &[Result]) {
+    pub(crate) fn trace(&self, message: &QueuedMessage, results: &[AddressResult]) {
         // A fenced delivery has no results.
         let Some(first) = results.first() else { return };
         let failed = results.iter().find(|result| result.verdict != Verdict::Delivered);
         let host = results.iter().find_map(|result| result.host.as_ref());
         let to = first.address.rcpt.address.as_str();
-        self.parts.log.spans().delivery(&otlp::Delivery {
+        self.deps.log.spans().delivery(&otlp::Delivery {
             id: message.id,
-            at: self.parts.clock.now(),
-            elapsed: results.iter().map(|result| result.time).max().unwrap_or_default(),
+            at: self.deps.clock.now(),
+            elapsed: results.iter().map(|result| result.duration).max().unwrap_or_default(),
             domain: AddrSpec::new(to).domain(),
             recipients: results.len(),
             router: &first.router,
@@ -236,16 +238,16 @@ impl DeliveryContext {
     pub(crate) async fn add_reports(
         &self,
         replica: &Arc<Replica>,
-        attempted: &Attempted<'_>,
-        results: &[Result],
+        attempted: &AttemptContext<'_>,
+        results: &[AddressResult],
         outcome: &mut Outcome,
-    ) -> std::result::Result<(), NoId> {
+    ) -> Result<(), NoMessageId> {
         let wanted = attempted.reports(results);
         if wanted.is_empty() {
             return Ok(());
         }
-        let original = self.original(replica, attempted.message, attempted.routing).await;
-        attempted.attach(outcome, wanted, &original, &|| self.parts.queues.new_id())
+        let original = self.read_for_report(replica, attempted.message, attempted.routing).await;
+        attempted.attach_reports(outcome, wanted, &original, &|| self.deps.queues.new_id())
     }
 
     /// Logs the arrival of each message that was made from another one.
@@ -259,7 +261,7 @@ impl DeliveryContext {
             {
                 counter!("ppsw_bounces_total").increment(1);
             }
-            self.parts.log.arrival(&ArrivalEvent {
+            self.deps.log.arrival(&ArrivalEvent {
                 id,
                 envelope,
                 size,
@@ -274,7 +276,7 @@ impl DeliveryContext {
                 let verb = "held";
                 let by = "list";
                 let reason = quarantine.reason.as_str();
-                self.parts.log.operated(&OperatorEvent {
+                self.deps.log.operated(&OperatorEvent {
                     id,
                     verb,
                     by,
@@ -288,27 +290,27 @@ impl DeliveryContext {
 
     /// Reads as much of a message as a report can return. If that fails, the report goes without it,
     /// which is better than no report.
-    async fn original(
+    async fn read_for_report(
         &self,
         replica: &Arc<Replica>,
         message: &QueuedMessage,
         routing: &dyn Routing,
-    ) -> Original {
+    ) -> ReturnedMessage {
         let path = routing.return_path(&message.envelope).await;
         let limit = return_limit(routing.options());
-        let mut original = Original { start: Vec::new(), is_whole: false, path };
+        let mut original = ReturnedMessage { beginning: Vec::new(), is_whole: false, path };
         let mut body = BodyReader::new(Arc::clone(replica), message);
         let mut header = HeaderScan::default();
         loop {
-            let read = original.start.len();
+            let read = original.beginning.len();
             let has_header =
-                header.end(&original.start).is_some() || read > RETURNED_HEADER_BYTES_MAX;
+                header.end(&original.beginning).is_some() || read > RETURNED_HEADER_BYTES_MAX;
             if has_header && read > limit {
                 return original;
             }
             match body.next().await {
-                Ok(Some(chunk)) => original.start.extend_from_slice(&chunk),
-                Ok(None) => return Original { is_whole: true, ..original },
+                Ok(Some(chunk)) => original.beginning.extend_from_slice(&chunk),
+                Ok(None) => return ReturnedMessage { is_whole: true, ..original },
                 Err(error) => {
                     warn!(id = %message.id, "cannot read the original message, so the DSN omits it: {error}");
                     return original;
@@ -318,30 +320,30 @@ impl DeliveryContext {
     }
 
     /// Returns why mail of this user waits, and until when, if the user is locked.
-    pub(crate) fn lock_of(&self, user: &str) -> Option<(String, Option<UnixMs>)> {
-        let active_rules = (self.parts.active_rules)();
+    pub(crate) fn user_lock(&self, user: &str) -> Option<(String, Option<UnixMs>)> {
+        let active_rules = (self.deps.active_rules)();
         let synonyms = || {
-            let configuration = self.parts.router.current().configuration();
+            let configuration = self.deps.router.current().configuration();
             configuration.map(|it| it.synonyms(user)).unwrap_or_default()
         };
-        let lock = active_rules.locks.of_person(user, synonyms, self.parts.clock.now())?;
+        let lock = active_rules.locks.of_person(user, synonyms, self.deps.clock.now())?;
         Some((lock_text(lock), (lock.until_ms > 0).then_some(UnixMs(lock.until_ms))))
     }
 
     /// Locks the numbers of the standing rules that keep mail waiting here.
-    pub(crate) fn suspended_by(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.suspended_by.locked()
+    pub(crate) fn suspending_rules(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.suspending_rules.locked()
     }
 
     /// Locks the names of the users whose locks keep mail waiting here.
-    pub(crate) fn locked(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.locked.locked()
+    pub(crate) fn locked_users(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.locked_users.locked()
     }
 }
 
 /// How an attempt ended, as far as the scheduler must know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ended {
+pub(crate) enum AttemptEnd {
     /// Recorded, or nothing to record.
     Done,
     /// Something went wrong that an immediate repetition would not cure.

@@ -11,6 +11,7 @@ use std::{
 
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 use ppsw_base::{MessageId, PartitionId};
+use ppsw_proto::control::SchedulerState;
 use ppsw_spool::queue::Replica;
 use tokio::sync::watch;
 
@@ -18,7 +19,12 @@ use super::{
     attempt::grace::Outages,
     context::{DeliveryContext, DeliveryDeps, LoggedDeliveries},
     operations::standing_rules,
-    scheduling::{destinations::DestinationQueues, dispatch::Dispatcher, wakeups},
+    scheduling::{
+        destinations::DestinationQueues,
+        dispatch::Dispatcher,
+        scheduler::{Event, State},
+        wakeups,
+    },
     transports::smtp::Transmitter,
 };
 use crate::sys::contain::Suspects;
@@ -45,7 +51,7 @@ impl Deliverer {
     pub(crate) async fn run_all(&self) {
         tokio::select! {
             () = self.dispatcher.run() => {}
-            () = wakeups::follow(&self.dispatcher) => {}
+            () = wakeups::run(&self.dispatcher) => {}
             () = standing_rules::follow_suspensions(&self.dispatcher.context) => {}
         }
         self.has_ended.send_replace(true);
@@ -53,27 +59,27 @@ impl Deliverer {
 
     /// Creates a deliverer that does nothing until it runs.
     #[must_use]
-    pub fn new(parts: DeliveryDeps, suspects: Suspects) -> Self {
+    pub fn new(deps: DeliveryDeps, suspects: Suspects) -> Self {
         let transmitter = Transmitter::new(
-            Arc::clone(&parts.connector),
-            Arc::clone(&parts.clock),
-            parts.name.clone(),
-            parts.sources.clone(),
+            Arc::clone(&deps.connector),
+            Arc::clone(&deps.clock),
+            deps.name.clone(),
+            deps.sources.clone(),
         )
-        .counted(parts.tls_sessions.clone())
-        .with_tokens(parts.tokens.clone())
-        .avoiding(parts.loops.greeting_tag())
-        .watched(parts.tracer.clone());
+        .with_tls_counters(deps.tls_sessions.clone())
+        .with_tokens(deps.tokens.clone())
+        .with_own_greeting_tag(deps.loops.greeting_tag())
+        .with_tracer(deps.tracer.clone());
         describe_metrics();
         let context = DeliveryContext {
-            outages: Outages::new(parts.clock.now()),
-            destinations: Arc::new(DestinationQueues::new(Arc::clone(&parts.clock))),
-            parts,
+            outages: Outages::new(deps.clock.now()),
+            destinations: Arc::new(DestinationQueues::new(Arc::clone(&deps.clock))),
+            deps,
             transmitter,
-            suspended_by: Mutex::default(),
-            locked: Mutex::default(),
-            stopped: AtomicBool::new(false),
-            logged: LoggedDeliveries::default(),
+            suspending_rules: Mutex::default(),
+            locked_users: Mutex::default(),
+            is_stopping: AtomicBool::new(false),
+            logged_deliveries: LoggedDeliveries::default(),
             route_generation: AtomicU64::new(0),
         };
         Self {
@@ -84,7 +90,7 @@ impl Deliverer {
 
     /// Takes no more messages, and gives up transactions that have not reached their final dot.
     pub fn stop(&self) {
-        self.dispatcher.context.stopped.store(true, Ordering::Release);
+        self.dispatcher.context.is_stopping.store(true, Ordering::Release);
         self.dispatcher.claims.wakeup.notify_one();
     }
 
@@ -119,6 +125,18 @@ impl Deliverer {
 
     pub(crate) fn destinations(&self) -> &Arc<DestinationQueues> {
         &self.dispatcher.context.destinations
+    }
+
+    pub(crate) fn scheduler_state(&self, partition: PartitionId, id: MessageId) -> SchedulerState {
+        match self.dispatcher.claims.scheduler().state((partition, id)) {
+            None => SchedulerState::Unspecified,
+            Some(State::Ready) => SchedulerState::Ready,
+            Some(State::Running) => SchedulerState::Running,
+            Some(State::Waiting(Event::Slot { .. })) => SchedulerState::WaitingForSlot,
+            Some(State::Waiting(Event::Backoff { .. })) => SchedulerState::WaitingAfterError,
+            Some(State::Waiting(Event::Operator)) => SchedulerState::WaitingForOperator,
+            Some(State::Waiting(Event::Trial)) => SchedulerState::WaitingForTrial,
+        }
     }
 
     /// Number of a partition's attempts that have begun and are not recorded yet. A drain waits

@@ -34,11 +34,11 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{attempt::grace::Spared, reports::tls::TlsSessions};
+use super::{attempt::grace::ProtectedAddresses, reports::tls::TlsSessions};
 use crate::{
     auth::provenance,
     client::{
-        envelope::RecipientResult, secured::Publications, sts::StsPolicies, traits::BodySource,
+        envelope::RecipientResult, secured::TlsPolicySources, sts::StsPolicies, traits::BodySource,
     },
     shared::{
         batv::BatvSenders,
@@ -78,7 +78,11 @@ pub trait Routing: Send + Sync + 'static {
         None
     }
     /// Finds the final addresses of these recipients that the grace period protects.
-    async fn spared(&self, _message: &QueuedMessage, _numbers: &[u32]) -> Option<Spared> {
+    async fn protected_addresses(
+        &self,
+        _message: &QueuedMessage,
+        _numbers: &[u32],
+    ) -> Option<ProtectedAddresses> {
         None
     }
     fn options(&self) -> &Options;
@@ -105,7 +109,7 @@ pub trait Routing: Send + Sync + 'static {
         None
     }
     /// See [`Configuration::knows_domain`].
-    fn hosts(&self, _domain: &str) -> bool {
+    fn is_own_domain(&self, _domain: &str) -> bool {
         false
     }
     /// Whether mail of authors in this domain is signed, if there is a key for it.
@@ -127,7 +131,7 @@ pub(crate) trait ListProgram: Send + Sync + 'static {
         replica: &Arc<Replica>,
         message: &QueuedMessage,
         address: &str,
-    ) -> Processed;
+    ) -> ListResult;
     /// Writes the notice for the author of a post that is rejected or has expired. `None`: this is
     /// another verb, or no list holds the message. Empty: the author is not told.
     ///
@@ -146,15 +150,15 @@ pub(crate) trait ListProgram: Send + Sync + 'static {
 
 /// Result of the list program.
 #[derive(Clone, Debug)]
-pub(crate) struct Processed {
+pub(crate) struct ListResult {
     pub(crate) answer: RecipientResult,
     /// Messages that enter the queue when the result is recorded.
-    pub(crate) made: Vec<Created>,
+    pub(crate) new_messages: Vec<Created>,
 }
 
-impl From<RecipientResult> for Processed {
+impl From<RecipientResult> for ListResult {
     fn from(answer: RecipientResult) -> Self {
-        Self { answer, made: Vec::new() }
+        Self { answer, new_messages: Vec::new() }
     }
 }
 
@@ -238,26 +242,26 @@ impl Forward for ppsw_control::Plane {
 pub struct ConfiguredRouter {
     configuration: watch::Receiver<Arc<Configuration>>,
     dns: Arc<dyn Dns>,
-    rules: Arc<Rules>,
+    rules: Arc<RetryRules>,
     sts: Option<(StsPolicies, TlsSessions)>,
-    tagged: BatvSenders,
+    batv_senders: BatvSenders,
     grace: CurrentGrace,
 }
 
-struct Rules {
+struct RetryRules {
     /// Rule for all addresses, whatever the policy says.
-    only: Option<RetryRule>,
+    for_all: Option<RetryRule>,
     /// Rule for our domains if the policy has none.
-    ours: RetryRule,
-    others: RetryRule,
+    for_own_domains: RetryRule,
+    for_other_domains: RetryRule,
 }
 
-struct Configured {
+struct ConfiguredRouting {
     configuration: Arc<Configuration>,
     dns: Arc<dyn Dns>,
-    rules: Arc<Rules>,
+    rules: Arc<RetryRules>,
     sts: Option<(StsPolicies, TlsSessions)>,
-    tagged: BatvSenders,
+    batv_senders: BatvSenders,
     grace: Option<Arc<Grace>>,
 }
 
@@ -267,14 +271,17 @@ impl ConfiguredRouter {
     #[allow(clippy::expect_used, reason = "two constant rules, which a test of retry.rs parses")]
     pub fn new(configuration: watch::Receiver<Arc<Configuration>>, dns: Arc<dyn Dns>) -> Self {
         let parse = |text: &str| text.parse::<RetryRule>().expect("a constant rule");
-        let rules =
-            Arc::new(Rules { only: None, ours: parse(RULE_OURS), others: parse(RULE_OTHERS) });
+        let rules = Arc::new(RetryRules {
+            for_all: None,
+            for_own_domains: parse(RULE_OURS),
+            for_other_domains: parse(RULE_OTHERS),
+        });
         Self {
             configuration,
             dns,
             rules,
             sts: None,
-            tagged: BatvSenders::default(),
+            batv_senders: BatvSenders::default(),
             grace: CurrentGrace::default(),
         }
     }
@@ -288,8 +295,8 @@ impl ConfiguredRouter {
 
     /// Records there which senders use tagged return paths.
     #[must_use]
-    pub fn with_tagged(self, tagged: BatvSenders) -> Self {
-        Self { tagged, ..self }
+    pub fn with_tagged(self, batv_senders: BatvSenders) -> Self {
+        Self { batv_senders, ..self }
     }
 
     /// Follows the grace periods after pushes.
@@ -301,10 +308,14 @@ impl ConfiguredRouter {
     #[must_use]
     pub fn with_retry(self, rule: Option<&RetryRule>) -> Self {
         let Some(rule) = rule else { return self };
-        let Rules { ours, others, .. } = &*self.rules;
-        let ours = ours.clone();
-        let others = others.clone();
-        let rules = Arc::new(Rules { only: Some(rule.clone()), ours, others });
+        let RetryRules { for_own_domains, for_other_domains, .. } = &*self.rules;
+        let for_own_domains = for_own_domains.clone();
+        let for_other_domains = for_other_domains.clone();
+        let rules = Arc::new(RetryRules {
+            for_all: Some(rule.clone()),
+            for_own_domains,
+            for_other_domains,
+        });
         Self { rules, ..self }
     }
 }
@@ -324,22 +335,22 @@ impl Router for ConfiguredRouter {
     fn current(&self) -> Arc<dyn Routing> {
         // While this is borrowed, no rollback can replace the version and end its grace period.
         let configuration = self.configuration.borrow();
-        Arc::new(Configured {
+        Arc::new(ConfiguredRouting {
             configuration: Arc::clone(&configuration),
             grace: self.grace.get(),
             dns: Arc::clone(&self.dns),
             rules: Arc::clone(&self.rules),
             sts: self.sts.clone(),
-            tagged: self.tagged.clone(),
+            batv_senders: self.batv_senders.clone(),
         })
     }
 }
 
-impl Configured {
+impl ConfiguredRouting {
     /// Returns where domains publish their demands for TLS, unless these do not apply to the message.
-    fn publications(&self, envelope: &Envelope) -> Option<Publications<'_>> {
+    fn publications(&self, envelope: &Envelope) -> Option<TlsPolicySources<'_>> {
         let (sts, _) = self.sts.as_ref().filter(|_| envelope.tls != TlsDemand::Optional)?;
-        Some(Publications { dns: &*self.dns, sts })
+        Some(TlsPolicySources { dns: &*self.dns, sts })
     }
 }
 
@@ -356,7 +367,7 @@ fn delivery_context(message: &QueuedMessage) -> MessageContext<'_> {
 }
 
 #[async_trait]
-impl Routing for Configured {
+impl Routing for ConfiguredRouting {
     async fn route(&self, message: &QueuedMessage, numbers: &[u32]) -> Vec<Vec<Target>> {
         let envelope = &message.envelope;
         let context = delivery_context(message);
@@ -366,7 +377,9 @@ impl Routing for Configured {
         if let Some((publications, (sts, sessions))) =
             self.publications(envelope).zip(self.sts.as_ref())
         {
-            for failure in publications.secure(&mut routed, requires_tls(envelope)).await {
+            for failure in
+                publications.apply_tls_policies(&mut routed, requires_tls(envelope)).await
+            {
                 sessions.count_policy_failure(&failure, sts.now());
             }
         }
@@ -396,14 +409,20 @@ impl Routing for Configured {
     fn grace_rule(&self) -> Option<u64> {
         self.grace.as_ref().map(|grace| grace.suspension.rule)
     }
-    async fn spared(&self, message: &QueuedMessage, numbers: &[u32]) -> Option<Spared> {
+    async fn protected_addresses(
+        &self,
+        message: &QueuedMessage,
+        numbers: &[u32],
+    ) -> Option<ProtectedAddresses> {
         let grace = self.grace.clone()?;
-        let Some(baseline) = &grace.baseline else { return Some(Spared { grace, keys: None }) };
+        let Some(baseline) = &grace.baseline else {
+            return Some(ProtectedAddresses { grace, keys: None });
+        };
         let context = context_of(message);
         let recipients = recipients_of(message, numbers);
         let changed = changed_targets(baseline, &self.configuration, &context, &recipients).await;
         let keys = Some(changed.iter().map(Target::key).collect());
-        (!changed.is_empty()).then_some(Spared { grace, keys })
+        (!changed.is_empty()).then_some(ProtectedAddresses { grace, keys })
     }
     fn configuration(&self) -> Option<Arc<Configuration>> {
         Some(Arc::clone(&self.configuration))
@@ -412,13 +431,13 @@ impl Routing for Configured {
         self.configuration.options()
     }
     fn retry(&self, address: &str, error: &DeliveryError) -> RetryRule {
-        let rule = self.rules.only.as_ref();
+        let rule = self.rules.for_all.as_ref();
         if let Some(rule) = rule.or_else(|| self.configuration.retry_rule(address, error)) {
             return rule.clone();
         }
         let domain = AddrSpec::new(address).domain();
         let ours = self.configuration.retries_longer(domain);
-        if ours { self.rules.ours.clone() } else { self.rules.others.clone() }
+        if ours { self.rules.for_own_domains.clone() } else { self.rules.for_other_domains.clone() }
     }
     fn tagged_sender(
         &self,
@@ -429,7 +448,7 @@ impl Routing for Configured {
     ) -> Option<String> {
         let marked = self.configuration.tagged_sender(sender, user, recipient, forwarded);
         let user = self.configuration.tagging_user(sender, user);
-        self.tagged.note(sender, user, marked.is_some(), SystemClock.now());
+        self.batv_senders.note(sender, user, marked.is_some(), SystemClock.now());
         marked
     }
     fn member_path(&self, return_path: &str, member: &str) -> Option<String> {
@@ -437,7 +456,7 @@ impl Routing for Configured {
         let (_, domain) = AddrSpec::new(return_path).parts()?;
         ppsw_lists::return_path(&List { name, domain }, member)
     }
-    fn hosts(&self, domain: &str) -> bool {
+    fn is_own_domain(&self, domain: &str) -> bool {
         self.configuration.knows_domain(domain)
     }
     fn signs_for(&self, domain: &str) -> bool {

@@ -44,11 +44,11 @@ use crate::{
         provenance::{is_verified_post, kind_of},
         sign,
     },
-    client::{diagnostic::Diagnostic, envelope::RecipientResult, traits::Whole},
+    client::{diagnostic::Diagnostic, envelope::RecipientResult, traits::InMemoryBody},
     deliver::{
         content::derived::derive,
         reports::own_mail::OwnMail,
-        traits::{ListProgram, Processed},
+        traits::{ListProgram, ListResult},
     },
 };
 use bounces::Bounces;
@@ -135,10 +135,10 @@ impl ListProgram for Lists {
         replica: &Arc<Replica>,
         message: &QueuedMessage,
         address: &str,
-    ) -> Processed {
+    ) -> ListResult {
         let Some(program) = self.0.get() else {
             let text = "this node is starting".to_owned();
-            return Processed::from(later(message, SystemClock.now(), text));
+            return ListResult::from(later(message, SystemClock.now(), text));
         };
         let configuration = program.parts.configuration.borrow().clone();
         let address = AddrSpec::new(address).meaning();
@@ -155,7 +155,7 @@ impl ListProgram for Lists {
                 ppsw_base::Status::UNKNOWN_USER,
                 &format!("there is no list {local}"),
             );
-            return Processed::from(RecipientResult::Failed(why));
+            return ListResult::from(RecipientResult::Failed(why));
         };
         let name = name.to_ascii_lowercase();
         let list = List { name: &name, domain };
@@ -166,12 +166,12 @@ impl ListProgram for Lists {
             let settings = Settings::of(configuration.tables(), &list);
             let verdict = judge_envelope(&list, &settings, &message.envelope.sender, message.size);
             if let Some(answer) = verdict.as_ref().and_then(post::refusal) {
-                return Processed::from(answer);
+                return ListResult::from(answer);
             }
         }
         let head = match Head::read(replica, message).await {
             Ok(head) => head,
-            Err(error) => return Processed::from(RecipientResult::Unread(error.to_string())),
+            Err(error) => return ListResult::from(RecipientResult::Unread(error.to_string())),
         };
         let mut received = head.received().await;
         let filters = message.envelope.provenance.as_ref().map(|known| known.filters);
@@ -191,9 +191,9 @@ impl ListProgram for Lists {
             Purpose::Bounces(member) => job.bounced(member).await,
         };
         match answer {
-            Ok(answer) => Processed { answer, made: job.made },
+            Ok(answer) => ListResult { answer, new_messages: job.made },
             // What was made so far would be made again.
-            Err(why) => Processed::from(later(message, program.parts.clock.now(), why)),
+            Err(why) => ListResult::from(later(message, program.parts.clock.now(), why)),
         }
     }
 
@@ -258,7 +258,7 @@ impl ListDeps {
         let id = self.new_id()?;
         let (mut envelope, content) = self.message(list, notice, id, self.clock.now());
         about.envelope.address_to_sender(&mut envelope);
-        derive(replica, id, envelope, &mut Whole(Some(content))).await
+        derive(replica, id, envelope, &mut InMemoryBody(Some(content))).await
     }
 
     fn message(
@@ -279,7 +279,7 @@ impl ListDeps {
 fn later(message: &QueuedMessage, now: UnixMs, text: String) -> RecipientResult {
     let age = now.since(message.envelope.received);
     if age > SOON_MAX {
-        return RecipientResult::later(text);
+        return RecipientResult::deferred(text);
     }
     let wait = (age / 4).clamp(RETRY_MIN, RETRY_MAX);
     RecipientResult::Suspended { text, rule: None, until: now.plus(wait) }
@@ -318,7 +318,9 @@ impl Job<'_> {
         let id = self.parts().new_id()?;
         let content =
             HeaderBuilder::default().field("From", from).text("Subject", subject).body("");
-        self.made.push(derive(self.replica, id, envelope, &mut Whole(Some(content.into()))).await?);
+        self.made.push(
+            derive(self.replica, id, envelope, &mut InMemoryBody(Some(content.into()))).await?,
+        );
         Ok(id)
     }
 
@@ -372,7 +374,7 @@ impl Job<'_> {
     /// Refuses a command. The bounce is an automatic reply, too.
     async fn refuse(&self, text: &str) -> RecipientResult {
         match self.may_reply_to(&AddrSpec::new(&self.message.envelope.sender).key()).await {
-            true => RecipientResult::Failed(Diagnostic::coded(text)),
+            true => RecipientResult::Failed(Diagnostic::from_coded_text(text)),
             false => discarded(TOO_MANY_REPLIES),
         }
     }

@@ -24,7 +24,7 @@ use crate::{
 /// Returns the answer for a post that reaches neither members nor moderators.
 pub(super) fn refusal(verdict: &Verdict) -> Option<RecipientResult> {
     match verdict {
-        Verdict::Refuse(why) => Some(RecipientResult::Failed(Diagnostic::coded(why))),
+        Verdict::Refuse(why) => Some(RecipientResult::Failed(Diagnostic::from_coded_text(why))),
         Verdict::Discard(why) => Some(discarded(why)),
         Verdict::Distribute | Verdict::Moderate(_) | Verdict::Confirm(_) => None,
     }

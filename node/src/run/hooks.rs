@@ -25,7 +25,7 @@ use super::{
     live::{self, Live},
 };
 use crate::{
-    client::{callout::Caller, sts::StsPolicies},
+    client::{callout::CalloutClient, sts::StsPolicies},
     deliver::{Deliverer, Programs, reports::tls::TlsSessions},
     lists::Lists,
     manage::{dns::DnsChecker, domains::Domains},
@@ -52,7 +52,7 @@ pub(super) struct Hooks {
     explainer: OnceLock<Explainer>,
     domains: OnceLock<Domains>,
     pub(super) sts: OnceLock<StsPolicies>,
-    pub(super) callouts: OnceLock<Arc<Caller>>,
+    pub(super) callouts: OnceLock<Arc<CalloutClient>>,
     pub(super) dns_checker: OnceLock<DnsChecker>,
     pub(super) broadcast: OnceLock<Arc<Broadcast>>,
     pub(super) suspects: Suspects,
@@ -85,7 +85,7 @@ impl Hooks {
         let draining = self.draining.load(Ordering::Acquire);
         front.activity.drain(draining);
         let explainer = Explainer::new(front.clone(), configuration, self.sts.get().cloned());
-        let local_smtp = self.programs.get().and_then(|programs| programs.smtp);
+        let local_smtp = self.programs.get().and_then(|programs| programs.local_smtp);
         let _ = self.explainer.set(explainer.with_local_smtp(local_smtp));
         let _ = self.domains.set(domains);
         // Called once, from `node`.
@@ -143,7 +143,10 @@ impl StatusHooks for Hooks {
     }
 
     fn slowed(&self) -> Vec<pb::SlowedDestination> {
-        self.parts.get().map(|(_, deliverer)| deliverer.destinations().slowed()).unwrap_or_default()
+        self.parts
+            .get()
+            .map(|(_, deliverer)| deliverer.destinations().slowed_destinations())
+            .unwrap_or_default()
     }
 
     fn delivered(&self) -> pb::Totals {
@@ -204,6 +207,13 @@ impl SharedStateHooks for Hooks {
 impl QueueHooks for Hooks {
     fn expiry(&self, message: &QueuedMessage) -> Option<UnixMs> {
         self.parts.get().and_then(|(_, deliverer)| deliverer.expiry(message))
+    }
+
+    fn scheduler_state(&self, partition: PartitionId, message: MessageId) -> pb::SchedulerState {
+        match self.parts.get() {
+            Some((_, deliverer)) => deliverer.scheduler_state(partition, message),
+            None => pb::SchedulerState::Unspecified,
+        }
     }
 
     fn why_waiting(&self) -> Box<dyn Fn(MessageId) -> Option<String> + Send + Sync> {

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     auth::{secrets, sign},
     client::{
-        callout::Caller,
+        callout::CalloutClient,
         connect::{Connector, Dialler, TcpConnector},
         https::HttpsFetcher,
         sandbox::Sandbox,
@@ -123,7 +123,7 @@ struct Outgoing {
     web: HttpsFetcher,
     tokens: Tokens,
     sts: StsPolicies,
-    callouts: Arc<Caller>,
+    callouts: Arc<CalloutClient>,
 }
 
 /// Returns the dialler for all connections that leave the cluster.
@@ -211,7 +211,7 @@ impl Node<'_> {
         let direct: Arc<dyn Dialler> = self.dialler.clone();
         self.hooks.dialler.get_or_init(|| direct.clone());
         let web = HttpsFetcher::new(self.dns.clone(), direct, sts::FETCH)?
-            .through(https::proxy(self.config)?)
+            .with_proxy(https::proxy(self.config)?)
             .also_trusting(https::roots(self.config)?)?;
         let no_redirects = Arc::new(web.clone().for_policies());
         let ca_file = self.config.sts_ca_file.clone();
@@ -231,15 +231,15 @@ impl Node<'_> {
         };
         let tokens =
             Tokens::new(no_redirects, Arc::new(self.plane.grants()), Arc::new(SystemClock));
-        let callouts = Caller::new(connector.clone(), Arc::new(SystemClock), self.name())
+        let callouts = CalloutClient::new(connector.clone(), Arc::new(SystemClock), self.name())
             .with_sts(self.dns.clone(), sts.clone())
             .with_tokens(tokens.clone())
-            .watched(self.hooks.tracer.clone());
+            .with_tracer(self.hooks.tracer.clone());
         callouts.take_file(&self.config.data.join(CALLOUTS_FILE));
         let callouts = Arc::new(callouts);
         let _ = self.hooks.callouts.set(Arc::clone(&callouts));
         let cached = Arc::clone(&callouts);
-        tasks.spawn(async move { cached.upkeep().await });
+        tasks.spawn(async move { cached.close_idle_sessions().await });
         Ok(Outgoing { connector, web, tokens, sts, callouts })
     }
 
@@ -259,9 +259,10 @@ impl Node<'_> {
             .with_grace(hooks.grace.clone())
             .with_sts(outgoing.sts.clone(), hooks.tls_sessions.clone())
             .with_tagged(hooks.tagged.clone());
-        let dir = config.data.join(PROGRAMS_DIR);
+        let input_dir = config.data.join(PROGRAMS_DIR);
         let is_confined = self.dialler.is_confined();
-        let programs = Programs { host: self.name(), dir, smtp: config.local_smtp, is_confined };
+        let programs =
+            Programs { host: self.name(), input_dir, local_smtp: config.local_smtp, is_confined };
         let _ = hooks.programs.set(programs.clone());
         let parts = DeliveryDeps {
             name: self.name(),
@@ -464,7 +465,7 @@ impl Node<'_> {
     ) -> StateCache {
         let (hooks, clients) = (self.hooks, &front.eval_context.clients);
         let plane = self.plane.clone();
-        let pacing = crate::deliver::Pacing {
+        let pacing = crate::deliver::RateSharing {
             queues: Arc::clone(deliverer.destinations()),
             node: plane.node(),
             public_addresses: self.config.sources().public_addresses(),
@@ -545,7 +546,7 @@ impl Node<'_> {
             configuration: self.configuration.clone(),
             dns: self.dns.clone(),
             sts: outgoing.sts.clone(),
-            web: Reporter::web(&outgoing.web),
+            web: Reporter::https_client(&outgoing.web),
             mail: self.own_mail(),
             clock: Arc::new(SystemClock),
         };

@@ -437,7 +437,7 @@ mod tests {
         ] {
             let server = all.acceptor("mx.example", None).unwrap().config;
             let mut server = ServerConnection::new(server).unwrap();
-            let client = crate::client::tls::anybody();
+            let client = crate::client::tls::unverified_config();
             let name = asked.to_owned().try_into().unwrap();
             let mut client = rustls::ClientConnection::new(client, name).unwrap();
             while client.is_handshaking() {

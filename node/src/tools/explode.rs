@@ -21,7 +21,7 @@ use crate::{
         connect::TcpConnector,
         diagnostic::Diagnostic,
         envelope::{Mail, Rcpt, RecipientResult},
-        session::{ConnectionKey, Remote, Session},
+        session::{ConnectionKey, RemoteServer, Session},
         traits::{BodySource, NoFence},
         transaction,
     },
@@ -116,7 +116,8 @@ impl Posting {
         let connector = TcpConnector::from(smtp.ip());
         let line = ConnectionKey::anonymous(smtp, Tls::Never);
         let tracer = Tracer::default();
-        let remote = Remote { line: &line, name: "localhost", token: None, tracer: &tracer };
+        let remote =
+            RemoteServer { connection: &line, name: "localhost", token: None, tracer: &tracer };
         let opened = Session::open(&connector, remote, "localhost", CONNECT_TIMEOUT).await;
         let mut session = match opened {
             Ok(session) => session,

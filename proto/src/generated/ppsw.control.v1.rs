@@ -3232,6 +3232,9 @@ pub struct QueueItem {
     /// The author's domain may sign the message.
     #[prost(bool, tag = "75")]
     pub signs: bool,
+    /// What the scheduler of the leader does with it. Older nodes do not tell.
+    #[prost(enumeration = "SchedulerState", tag = "76")]
+    pub scheduler_state: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueRecipient {
@@ -4975,6 +4978,48 @@ impl FaultKind {
             "FAULT_KIND_SCANNER" => Some(Self::Scanner),
             "FAULT_KIND_DISK" => Some(Self::Disk),
             "FAULT_KIND_LINKS" => Some(Self::Links),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SchedulerState {
+    /// It is held, is not due yet, or the node has had no room for it so far.
+    Unspecified = 0,
+    Ready = 1,
+    Running = 2,
+    WaitingForSlot = 3,
+    WaitingAfterError = 4,
+    WaitingForOperator = 5,
+    WaitingForTrial = 6,
+}
+impl SchedulerState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SCHEDULER_STATE_UNSPECIFIED",
+            Self::Ready => "SCHEDULER_STATE_READY",
+            Self::Running => "SCHEDULER_STATE_RUNNING",
+            Self::WaitingForSlot => "SCHEDULER_STATE_WAITING_FOR_SLOT",
+            Self::WaitingAfterError => "SCHEDULER_STATE_WAITING_AFTER_ERROR",
+            Self::WaitingForOperator => "SCHEDULER_STATE_WAITING_FOR_OPERATOR",
+            Self::WaitingForTrial => "SCHEDULER_STATE_WAITING_FOR_TRIAL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SCHEDULER_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "SCHEDULER_STATE_READY" => Some(Self::Ready),
+            "SCHEDULER_STATE_RUNNING" => Some(Self::Running),
+            "SCHEDULER_STATE_WAITING_FOR_SLOT" => Some(Self::WaitingForSlot),
+            "SCHEDULER_STATE_WAITING_AFTER_ERROR" => Some(Self::WaitingAfterError),
+            "SCHEDULER_STATE_WAITING_FOR_OPERATOR" => Some(Self::WaitingForOperator),
+            "SCHEDULER_STATE_WAITING_FOR_TRIAL" => Some(Self::WaitingForTrial),
             _ => None,
         }
     }

@@ -50,7 +50,7 @@ impl Part {
         match self {
             Self::Forwarding => {
                 record.forwarding = None;
-                record.pending = None;
+                record.unconfirmed_forwarding = None;
                 record.deputy = None;
             }
             Self::Spam => {

@@ -4,7 +4,7 @@ use axum::{extract::State, response::Response};
 use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     AddressPlace,
-    accounts::{Forwarding, Pending, Record, UserPage, secret_hash},
+    accounts::{Forwarding, Record, UnconfirmedForwarding, UserPage, secret_hash},
 };
 
 use super::{
@@ -42,7 +42,7 @@ pub(crate) async fn change(
         "stop" => return switch(&me, None).await,
         "cancel" => {
             let cancel = |record: &mut Record| {
-                record.pending = None;
+                record.unconfirmed_forwarding = None;
                 Ok(())
             };
             me.change("withdrew the request for a forwarding", cancel).await?;
@@ -99,7 +99,7 @@ async fn ask_address(me: &Me<'_>, forwarding: Forwarding) -> Result<Response, Pa
     me.count("question", &QUESTIONS).await?;
     let (key, to) = (random(), forwarding.address.clone());
     let until_ms = me.site.cluster.now_ms() + LINK_DAYS * 24 * 3_600 * 1_000;
-    let pending = Pending { forwarding, hash: secret_hash(key.as_bytes()), until_ms };
+    let pending = UnconfirmedForwarding { forwarding, hash: secret_hash(key.as_bytes()), until_ms };
     let (own, url) = (me.addresses.join(" and "), &me.site.settings.url);
     let text = format!(
         "The owner of {own}\nwants their mail to be forwarded to this address.\n\n\
@@ -116,7 +116,7 @@ async fn ask_address(me: &Me<'_>, forwarding: Forwarding) -> Result<Response, Pa
     // In this order, the page never shows a request whose mail was not sent.
     me.site.cluster.notify(&notice).await?;
     let ask = |record: &mut Record| {
-        record.pending = Some(pending.clone());
+        record.unconfirmed_forwarding = Some(pending.clone());
         Ok(())
     };
     me.change(&format!("asked {to} to confirm a forwarding"), ask).await?;
@@ -126,10 +126,10 @@ async fn ask_address(me: &Me<'_>, forwarding: Forwarding) -> Result<Response, Pa
 /// Returns the forwarding that a link confirms. It is valid only in the session of the user who has asked for it, so
 /// the owner of a mistyped address cannot take their mail.
 fn requested(me: &Me<'_>, link: &str) -> Result<Forwarding, PageError> {
-    let is_valid = |pending: &Pending| {
+    let is_valid = |pending: &UnconfirmedForwarding| {
         pending.hash == secret_hash(link.as_bytes()) && me.site.cluster.now_ms() <= pending.until_ms
     };
-    me.record().pending.filter(is_valid).map(|pending| pending.forwarding).ok_or_else(|| {
+    me.record().unconfirmed_forwarding.filter(is_valid).map(|pending| pending.forwarding).ok_or_else(|| {
         let text = "This link has been used, has expired, or belongs to another user. Ask for a new one on your page.";
         PageError::Form(text.to_owned())
     })
@@ -174,7 +174,7 @@ async fn switch(me: &Me<'_>, new: Option<Forwarding>) -> Result<Response, PageEr
     let switch = |record: &mut Record| {
         record.forwarding.clone_from(&new);
         record.deputy = new.as_ref().and_then(|it| me.configuration.deputy_at(&it.address));
-        record.pending = None;
+        record.unconfirmed_forwarding = None;
         record.deputy = new.as_ref().and_then(|it| me.configuration.deputy_at(&it.address));
         Ok(())
     };

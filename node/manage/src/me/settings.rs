@@ -60,7 +60,7 @@ pub(super) async fn show(
     done: Option<&str>,
 ) -> Response {
     let (configuration, mut record) = (&me.configuration, me.record());
-    record.pending.take_if(|pending| pending.until_ms < me.site.cluster.now_ms());
+    record.unconfirmed_forwarding.take_if(|pending| pending.until_ms < me.site.cluster.now_ms());
     let address = me.addresses.first().map_or("", String::as_str);
     let page = SettingsPage {
         record: &record,

@@ -91,7 +91,7 @@ fn forwarding(
             h2 { "Forwarding" }
             (describe(delivery))
             (difference(delivery, current))
-            @if let Some(pending) = &record.pending {
+            @if let Some(pending) = &record.unconfirmed_forwarding {
                 form.notice.warn method="post" action="/manage/me/forwarding" {
                     (frame.visitor.key_field())
                     p { bdi { (pending.forwarding.address) } " is waiting for your confirmation until " (time(pending.until_ms)) "." }

@@ -105,7 +105,7 @@ impl Known<'_> {
         let tokens = self.named.tokens();
         let spam = spam_choices(&record);
         let cluster = &self.site.cluster;
-        let has_forwarding = record.forwarding.is_some() || record.pending.is_some();
+        let has_forwarding = record.forwarding.is_some() || record.unconfirmed_forwarding.is_some();
         let has_secrets = !record.passwords.is_empty() || !tokens.is_empty();
         let button = |action: &str, label: &str| {
             self.form(
@@ -119,7 +119,7 @@ impl Known<'_> {
                 h3 { "Forwarding" }
                 (delivery::describe(&self.delivery))
                 @if let Some(forwarding) = &record.forwarding { p { "The user has chosen the address " bdi { (forwarding.address) } "." } }
-                @if let Some(pending) = &record.pending { p { bdi { (pending.forwarding.address) } " has been asked to confirm a forwarding." } }
+                @if let Some(pending) = &record.unconfirmed_forwarding { p { bdi { (pending.forwarding.address) } " has been asked to confirm a forwarding." } }
                 @if has_forwarding { (button("reset-forwarding", "Remove the forwarding")) }
                 h3 { "Spam" }
                 @for sentence in &spam { p { (sentence) } }

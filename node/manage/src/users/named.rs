@@ -120,7 +120,7 @@ impl Named {
     /// Returns the grants that name the person, but were meant for an earlier owner of the name.
     pub(super) fn void_grants(&self) -> Vec<String> {
         let last = self.account.as_ref().and_then(|it| self.configuration.periods_of(it).pop());
-        last.map(|period| period.void).unwrap_or_default()
+        last.map(|period| period.void_grants).unwrap_or_default()
     }
 
     /// Whether a text may contain a name of the person. This rules out most lines of a table cheaply.

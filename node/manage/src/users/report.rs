@@ -119,7 +119,7 @@ fn choices(record: &Record, wants_digest: bool) -> Value {
         "refused_senders": record.spam.refused,
         "refuses_forged_bounces": record.tags_sender,
         "reject_above": record.spam.reject,
-        "unconfirmed_forwarding": record.pending.as_ref().map(|it| forwarding(&it.forwarding)),
+        "unconfirmed_forwarding": record.unconfirmed_forwarding.as_ref().map(|it| forwarding(&it.forwarding)),
     })
 }
 

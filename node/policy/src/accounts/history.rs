@@ -22,15 +22,15 @@ const KEPT_MAX: usize = 32;
 
 /// The ways in which the tables know a person. Whoever loses one of them has left.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct AccountPresence {
     pub(crate) has_login: bool,
     pub(crate) has_address: bool,
     pub(crate) has_mailbox: bool,
 }
 
-impl Standing {
+impl AccountPresence {
     /// Whether somebody is still here. With a login, the mailbox may be replaced by a redirection.
-    pub(crate) const fn keeps(self, before: Self) -> bool {
+    pub(crate) const fn is_still_present(self, before: Self) -> bool {
         (self.has_login || !before.has_login)
             && (self.has_address || !before.has_address)
             && (self.has_mailbox || !before.has_mailbox || before.has_login)
@@ -47,12 +47,12 @@ pub struct Period {
     /// 0 until the person leaves.
     pub until_ms: u64,
     /// The grants that name the address, but were meant for somebody else.
-    pub void: Vec<String>,
+    pub void_grants: Vec<String>,
     /// The grants that the person had at the end.
-    pub(crate) held: Vec<String>,
-    pub(crate) standing: Standing,
+    pub(crate) held_grants: Vec<String>,
+    pub(crate) presence: AccountPresence,
     /// A digest of their last entry in `users/passwd`, or empty.
-    pub(crate) password: String,
+    pub(crate) password_digest: String,
     /// It did not begin with a version, so no rollback undoes it.
     pub(crate) is_firm: bool,
     /// A rollback is replacing one owner by another, and meanwhile neither counts.
@@ -83,7 +83,7 @@ pub struct PriorUse {
 }
 
 impl Period {
-    /// Whether [`History::begin`] has made the id for this period.
+    /// Whether [`History::begin_period`] has made the id for this period.
     pub(crate) fn is_of_new_person(&self) -> bool {
         self.id.ends_with(&format!("/{}", self.since_ms))
     }
@@ -149,7 +149,7 @@ impl History {
 
     /// Returns the period that a rename has ended, if nobody has been given the address since. While
     /// the routers still accept the address, the rename leaves a period of a nominal owner after it.
-    pub(crate) fn vacated(&self, tables: &Tables) -> Option<&Period> {
+    pub(crate) fn period_ended_by_rename(&self, tables: &Tables) -> Option<&Period> {
         let (last, earlier) = self.periods.split_last()?;
         if last.moved_to.is_some() {
             return Some(last);
@@ -163,7 +163,7 @@ impl History {
     }
 
     /// Ends the last period, and adds one. Without an id, it is that of a new person.
-    pub(crate) fn begin(&mut self, address: &str, mut period: Period) {
+    pub(crate) fn begin_period(&mut self, address: &str, mut period: Period) {
         if let Some(last) = self.periods.last_mut() {
             period.since_ms = period.since_ms.max(last.since_ms.saturating_add(1));
             if last.until_ms == 0 {
@@ -208,7 +208,7 @@ impl History {
                 let id = values.next()?;
                 let since_ms = values.next()?.parse().ok()?;
                 let until_ms = values.next()?.parse().ok()?;
-                let password = values.next()?;
+                let password_digest = values.next()?;
                 let flags: Vec<String> = values.collect();
                 let [has_login, has_address, has_mailbox, is_firm, is_pending] =
                     FLAGS.map(|flag| flags.iter().any(|it| it == flag));
@@ -216,15 +216,15 @@ impl History {
                     id,
                     since_ms,
                     until_ms,
-                    standing: Standing { has_login, has_address, has_mailbox },
-                    password,
+                    presence: AccountPresence { has_login, has_address, has_mailbox },
+                    password_digest,
                     is_firm,
                     is_pending,
                     ..Period::default()
                 });
             }
-            "void" => self.periods.last_mut()?.void.extend(values),
-            "held" => self.periods.last_mut()?.held.extend(values),
+            "void" => self.periods.last_mut()?.void_grants.extend(values),
+            "held" => self.periods.last_mut()?.held_grants.extend(values),
             "moved" => self.periods.last_mut()?.moved_to = Some(values.next()?),
             "renamed" => {
                 let from = values.next()?;
@@ -245,26 +245,26 @@ impl History {
     }
 
     /// Returns the line for the table.
-    pub(crate) fn entry(&self, address: &str) -> Entry {
+    pub(crate) fn table_line(&self, address: &str) -> Entry {
         let mut words = Vec::new();
         let mut add = |name: &str, values: &[String]| {
             let values: Vec<String> = values.iter().map(|value| escaped(value)).collect();
             words.extend((!values.is_empty()).then(|| format!("{name}={}", values.join(","))));
         };
         for period in &self.periods {
-            let Standing { has_login, has_address, has_mailbox } = period.standing;
+            let AccountPresence { has_login, has_address, has_mailbox } = period.presence;
             let flags = [has_login, has_address, has_mailbox, period.is_firm, period.is_pending];
             let flags = FLAGS.into_iter().zip(flags).filter(|(_, is_set)| *is_set);
             let mut values = vec![
                 period.id.clone(),
                 period.since_ms.to_string(),
                 period.until_ms.to_string(),
-                period.password.clone(),
+                period.password_digest.clone(),
             ];
             values.extend(flags.map(|(flag, _)| flag.to_owned()));
             add("owner", &values);
-            add("void", &period.void);
-            add("held", &period.held);
+            add("void", &period.void_grants);
+            add("held", &period.held_grants);
             add("moved", period.moved_to.as_slice());
             if let Some(Rename { from, displaced, prior_use }) = &period.rename {
                 let state = if prior_use.is_in_use { IN_USE } else { "unused" };
@@ -297,7 +297,7 @@ mod tests {
                      renamed=al@a.example,al,used,lists%2fa%2fmembers \
                      owner=kim@a.example%2f9,9,0,,mailbox,firm void=users%2fhelpdesk alias=lee,8";
         let history = History::read(value);
-        assert_eq!(history.entry("kim@a.example").value.unwrap(), value);
+        assert_eq!(history.table_line("kim@a.example").value.unwrap(), value);
         let owners = [4, 6, 8, 9].map(|at_ms| history.id_at(at_ms));
         assert_eq!(owners, [Some("kim"), Some("lee"), None, Some("kim@a.example/9")]);
     }

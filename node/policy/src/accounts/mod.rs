@@ -16,9 +16,9 @@ use sha2::{Digest as _, Sha256};
 
 pub use history::{Period, PriorUse};
 pub use password::ApplicationPassword;
-pub use record::{Forwarding, Pending, Record};
+pub use record::{Forwarding, Record, UnconfirmedForwarding};
 pub use spam::SpamChoices;
-pub use validity::{Expiry, Upkeep, Validity};
+pub use validity::{Expiry, Validity, ValidityUpdate};
 
 use crate::tables::Tables;
 

@@ -13,7 +13,7 @@ pub struct Record {
     pub forwarding: Option<Forwarding>,
     /// The id of the colleague to whom mail is forwarded, unless they were the first at that address.
     pub deputy: Option<String>,
-    pub pending: Option<Pending>,
+    pub unconfirmed_forwarding: Option<UnconfirmedForwarding>,
     pub spam: SpamChoices,
     /// Whether the user gets a daily list of the new mail in their quarantine. `None`: the option
     /// `quarantine_digest` decides.
@@ -22,7 +22,7 @@ pub struct Record {
     pub tags_sender: Option<bool>,
     pub passwords: Vec<ApplicationPassword>,
     /// Words of a later version, which a change must not remove.
-    unknown: Vec<String>,
+    unknown_words: Vec<String>,
 }
 
 /// Where a user's mail goes.
@@ -35,7 +35,7 @@ pub struct Forwarding {
 
 /// A forwarding whose address has not been confirmed yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pending {
+pub struct UnconfirmedForwarding {
     pub forwarding: Forwarding,
     /// The hash of the key in the link.
     pub hash: String,
@@ -49,7 +49,7 @@ impl Record {
         let mut record = Self::default();
         for word in value.split_whitespace() {
             if record.add(word).is_none() {
-                record.unknown.push(word.to_owned());
+                record.unknown_words.push(word.to_owned());
             }
         }
         record
@@ -67,7 +67,8 @@ impl Record {
                 let forwarding = Forwarding { address: next()?, keeps_copy: next()? == YES };
                 let hash = next()?;
                 let until_ms = next()?.parse().ok()?;
-                self.pending = Some(Pending { forwarding, hash, until_ms });
+                self.unconfirmed_forwarding =
+                    Some(UnconfirmedForwarding { forwarding, hash, until_ms });
             }
             "deputy" => self.deputy = Some(next()?),
             "junk" => self.spam.junk = Some(next()?.parse().ok()?),
@@ -106,7 +107,9 @@ impl Record {
             add("forward", &[address.clone(), flag(*keeps_copy)]);
             add("deputy", self.deputy.as_slice());
         }
-        if let Some(Pending { forwarding, hash, until_ms }) = &self.pending {
+        if let Some(UnconfirmedForwarding { forwarding, hash, until_ms }) =
+            &self.unconfirmed_forwarding
+        {
             let address = forwarding.address.clone();
             let keeps_copy = flag(forwarding.keeps_copy);
             add("pending", &[address, keeps_copy, hash.clone(), until_ms.to_string()]);
@@ -130,7 +133,7 @@ impl Record {
             let name = if limits.is_some() { LIMITED_PASSWORD } else { "password" };
             add(name, &[limits.as_slice(), &fixed, &password.senders].concat());
         }
-        words.extend(self.unknown.iter().cloned());
+        words.extend(self.unknown_words.iter().cloned());
         words.join(" ")
     }
 }
@@ -158,10 +161,10 @@ mod tests {
                      password=ff00,Printer%20%232,5,100,yes,anna@a.example later=1,2";
         let record = Record::read(value);
         assert_eq!(record.to_value(), value);
-        assert_eq!(record.pending.unwrap().forwarding.address, "c=d@e.example");
+        assert_eq!(record.unconfirmed_forwarding.unwrap().forwarding.address, "c=d@e.example");
         assert_eq!(record.passwords[0].name, "Printer #2");
         assert_eq!((record.spam.hold, record.spam.reject), (None, Some(15)));
-        assert_eq!(record.unknown, ["later=1,2"]);
+        assert_eq!(record.unknown_words, ["later=1,2"]);
     }
 
     proptest::proptest! {

@@ -21,7 +21,7 @@ impl SpamChoices {
     }
 
     /// Returns choices that treat these senders as before, and name no others.
-    pub(crate) fn about(&self, senders: &[&str]) -> Self {
+    pub(crate) fn restricted_to(&self, senders: &[&str]) -> Self {
         let those = |test: fn(&Self, &str) -> bool| -> Vec<String> {
             let matching = senders.iter().filter(|sender| test(self, sender));
             matching.map(|sender| AddrSpec::new(sender).key()).collect()

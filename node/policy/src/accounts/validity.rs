@@ -40,10 +40,10 @@ impl Expiry {
 
 /// A change that the passage of time or a new maximum lifetime requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Upkeep {
+pub struct ValidityUpdate {
     pub validity: Validity,
     /// The time of an expiry about which the owner must be told first.
-    pub announces: Option<u64>,
+    pub expiry_to_announce: Option<u64>,
 }
 
 impl Validity {
@@ -59,7 +59,7 @@ impl Validity {
 
     /// Whether a client may use the secret now.
     #[must_use]
-    pub fn admits(&self, client: IpAddr, now_ms: u64) -> bool {
+    pub fn allows_client(&self, client: IpAddr, now_ms: u64) -> bool {
         let is_inside = self.networks.iter().any(|it| it.contains(&client.to_canonical()));
         (is_inside || self.networks.is_empty()) && !self.has_expired(now_ms)
     }
@@ -72,20 +72,20 @@ impl Validity {
 
     /// Returns the change that is due, if there is one.
     #[must_use]
-    pub fn upkeep(&self, longest: Option<Duration>, now_ms: u64) -> Option<Upkeep> {
+    pub fn due_update(&self, longest: Option<Duration>, now_ms: u64) -> Option<ValidityUpdate> {
         let with = |expiry| Self { expiry: Some(expiry), ..self.clone() };
         // A secret that predates the maximum must not stop working before its owner can react.
         if let Some(longest) = longest.map(|it| it.max(Duration::from_millis(NOTICE_MS))) {
             let latest = Expiry::after(longest, now_ms);
             if self.expiry.is_none_or(|own| own.lifetime() > longest && own.at_ms > latest.at_ms) {
-                return Some(Upkeep { validity: with(latest), announces: None });
+                return Some(ValidityUpdate { validity: with(latest), expiry_to_announce: None });
             }
         }
         let expiry = self.expiry.filter(|expiry| !expiry.is_announced)?;
         let is_near = expiry.at_ms.saturating_sub(now_ms) <= NOTICE_MS.min(expiry.lifetime_ms / 2);
-        is_near.then(|| Upkeep {
+        is_near.then(|| ValidityUpdate {
             validity: with(Expiry { is_announced: true, ..expiry }),
-            announces: Some(expiry.at_ms),
+            expiry_to_announce: Some(expiry.at_ms),
         })
     }
 
@@ -132,7 +132,7 @@ mod tests {
         let text = "expiry=50/20/false from=192.0.2.0/24 from=2001:db8::/32";
         let validity = Validity::read(text).unwrap();
         assert_eq!(validity.to_string(), text);
-        let admits = |client: &str, now_ms| validity.admits(client.parse().unwrap(), now_ms);
+        let admits = |client: &str, now_ms| validity.allows_client(client.parse().unwrap(), now_ms);
         assert!(admits("::ffff:192.0.2.7", 49) && admits("2001:db8::1", 49));
         assert!(!admits("192.0.3.7", 49) && !admits("192.0.2.7", 50));
         assert_eq!(Validity::read("from=192.0.2.0/24 hours=9-17"), None);
@@ -144,8 +144,8 @@ mod tests {
         let mut validity = Validity::default();
         let mut steps = Vec::new();
         for day in 100..130 {
-            if let Some(upkeep) = validity.upkeep(longest, day * DAY_MS) {
-                steps.push((day, upkeep.announces));
+            if let Some(upkeep) = validity.due_update(longest, day * DAY_MS) {
+                steps.push((day, upkeep.expiry_to_announce));
                 validity = upkeep.validity;
             }
         }

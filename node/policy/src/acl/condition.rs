@@ -18,7 +18,7 @@ use super::{
     decision::Stage,
     dns_list::{self, DnsList},
     filter,
-    rule::{Test, opposite, words},
+    rule::{Test, split_negation, words},
 };
 use crate::{
     clients::Reputation,
@@ -39,7 +39,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) enum Condition {
     /// The list contains this member of the session.
-    InList(Member, List),
+    InList(ListSubject, List),
     Service(Vec<Service>),
     /// There is one `From` field, and the authenticated user may use every address in it.
     AuthorIsUser,
@@ -113,7 +113,7 @@ pub(crate) enum ScoreLimit {
 
 /// The part of a session that a list is searched for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Member {
+pub(crate) enum ListSubject {
     /// The address and the verified name of the client.
     Client,
     Helo,
@@ -130,7 +130,7 @@ pub(crate) enum Member {
     Author,
 }
 
-impl Member {
+impl ListSubject {
     pub(crate) const fn kind(self) -> Kind {
         match self {
             Self::Client => Kind::Hosts,
@@ -157,15 +157,15 @@ impl Member {
 #[derive(Debug)]
 pub(crate) struct Declaration<'a> {
     /// The facts that it reads by itself. It works in the stages that know all of them.
-    pub(crate) reads: FactSet,
+    pub(crate) direct_facts: FactSet,
     /// Its templates, which read further facts and variables.
-    pub(crate) texts: Vec<&'a Template>,
-    pub(crate) nature: Nature,
+    pub(crate) templates: Vec<&'a Template>,
+    pub(crate) nature: ResultSource,
 }
 
 /// The way in which a condition gets its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Nature {
+pub(crate) enum ResultSource {
     /// It follows from the facts and the tables at once. Nobody is asked, and nothing is counted.
     Plain,
     /// It asks or counts something. A stranger who chooses one of its facts can get any result, and
@@ -180,7 +180,7 @@ pub(crate) enum Nature {
 impl Declaration<'_> {
     /// Returns the facts of the condition together with those of its templates.
     pub(crate) fn facts(&self) -> FactSet {
-        self.texts.iter().fold(self.reads, |facts, text| facts.union(text.facts()))
+        self.templates.iter().fold(self.direct_facts, |facts, text| facts.union(text.facts()))
     }
 }
 
@@ -191,17 +191,17 @@ impl Condition {
             Certificate, Client, Content, DnsList, Helo, History, Recipient, RecipientCount,
             ReverseDns, Sender, Server, Size, Tls, User,
         };
-        use Nature::{Asks, Combines, NeedsLogin, Plain};
-        let declare = |nature, reads: &[Fact], texts| Declaration {
-            reads: FactSet::of(reads),
-            texts,
+        use ResultSource::{Asks, Combines, NeedsLogin, Plain};
+        let declare = |nature, reads: &[Fact], templates| Declaration {
+            direct_facts: FactSet::of(reads),
+            templates,
             nature,
         };
         match self {
             Self::InList(member, list) => {
                 let items = list.all_items(named).into_iter();
-                let texts = items.filter_map(|item| item.matcher.template()).collect();
-                Declaration { reads: member.facts(), texts, nature: Plain }
+                let templates = items.filter_map(|item| item.matcher.template()).collect();
+                Declaration { direct_facts: member.facts(), templates, nature: Plain }
             }
             Self::Matches(text, _) | Self::Lookup(text) | Self::HasLines(text) => {
                 declare(Plain, &[], vec![text])
@@ -232,9 +232,9 @@ impl Condition {
                     match &list.subject {
                         dns_list::Subject::Client => {}
                         dns_list::Subject::ReverseName => {
-                            declaration.reads = FactSet::of(&[DnsList, ReverseDns]);
+                            declaration.direct_facts = FactSet::of(&[DnsList, ReverseDns]);
                         }
-                        dns_list::Subject::Text(text) => declaration.texts.push(text),
+                        dns_list::Subject::Text(text) => declaration.templates.push(text),
                     }
                 }
                 declaration
@@ -255,7 +255,7 @@ impl Condition {
 
 impl Test {
     /// The enhanced status code for a limit that is exceeded.
-    pub(crate) fn fault(&self) -> Option<Enhanced> {
+    pub(crate) fn limit_status(&self) -> Option<Enhanced> {
         match &self.condition {
             // The message is too large (X.3.4).
             Condition::SizeOver(_) => Some(Enhanced::new("5.3.4")),
@@ -264,7 +264,7 @@ impl Test {
             // The system accepts no messages at the moment (X.3.2).
             Condition::QueueOver(_) | Condition::LoadOver(_) => Some(Enhanced::new("5.3.2")),
             Condition::Any(tests) | Condition::All(tests) if !self.negated => {
-                tests.iter().find_map(Self::fault)
+                tests.iter().find_map(Self::limit_status)
             }
             _ => None,
         }
@@ -291,50 +291,50 @@ type Compile = fn(&Setting<'_>, &mut Compiler<'_>) -> Option<Test>;
 
 /// The keywords of conditions, with the options that they take.
 const KEYWORDS: &[(&str, &[&str], Compile)] = &[
-    ("hosts", &[], |s, c| in_list(Member::Client, s, c)),
-    ("senders", &[], |s, c| in_list(Member::Sender, s, c)),
-    ("sender-domains", &[], |s, c| in_list(Member::SenderDomain, s, c)),
-    ("domains", &[], |s, c| in_list(Member::Domain, s, c)),
-    ("local-parts", &[], |s, c| in_list(Member::LocalPart, s, c)),
-    ("authors", &[], |s, c| in_list(Member::Author, s, c)),
-    ("certificate", &[], |s, c| in_list(Member::Certificate, s, c)),
-    ("helo-domains", &[], |s, c| in_list(Member::Helo, s, c)),
-    ("authenticated", &[], authenticated),
-    ("matches", &[], content::matches),
-    ("helo-matches", &[], helo_matches),
-    ("lookup", &[], lookup),
-    ("has-lines", &[], has_lines),
-    ("helo-equals", &[], helo_equals),
-    ("var", &[], variable),
-    ("bare-recipient", &[], |s, c| boolean(Condition::BareRecipient, s, c)),
-    ("author-is-user", &[], |s, c| boolean(Condition::AuthorIsUser, s, c)),
-    ("sender-is-user", &[], |s, c| boolean(Condition::SenderIsUser, s, c)),
-    ("encrypted", &[], |s, c| boolean(Condition::Encrypted, s, c)),
-    ("deferral-pending", &[], |s, c| boolean(Condition::DeferralPending, s, c)),
-    ("helo-is-address", &[], |s, c| boolean(Condition::HeloIsAddress, s, c)),
-    ("client-param", &[], |s, c| parameter(Condition::ClientParameter, s, c)),
-    ("server-param", &[], |s, c| parameter(Condition::ServerParameter, s, c)),
-    ("service", &[], services),
-    ("acl", &[], call),
-    ("verify", &["callout"], verify),
-    ("dnslists", &["threshold"], dns_lists),
-    ("queue-over", &[], |s, c| count(Condition::QueueOver, s, c)),
-    ("recipients-over", &[], |s, c| count(Condition::RecipientsOver, s, c)),
-    ("load-over", &[], load_over),
-    ("size-over", &[], size_over),
-    ("rate-over", &["per"], rate_over),
-    ("reputation", &[], reputation),
-    ("greylist", &[], greylist),
-    ("spf", &[], |s, c| checked(Check::Spf, s, c)),
-    ("dkim", &[], |s, c| checked(Check::Dkim, s, c)),
-    ("dmarc", &[], |s, c| checked(Check::Dmarc, s, c)),
+    ("hosts", &[], |s, c| compile_in_list(ListSubject::Client, s, c)),
+    ("senders", &[], |s, c| compile_in_list(ListSubject::Sender, s, c)),
+    ("sender-domains", &[], |s, c| compile_in_list(ListSubject::SenderDomain, s, c)),
+    ("domains", &[], |s, c| compile_in_list(ListSubject::Domain, s, c)),
+    ("local-parts", &[], |s, c| compile_in_list(ListSubject::LocalPart, s, c)),
+    ("authors", &[], |s, c| compile_in_list(ListSubject::Author, s, c)),
+    ("certificate", &[], |s, c| compile_in_list(ListSubject::Certificate, s, c)),
+    ("helo-domains", &[], |s, c| compile_in_list(ListSubject::Helo, s, c)),
+    ("authenticated", &[], compile_authenticated),
+    ("matches", &[], content::compile_matches),
+    ("helo-matches", &[], compile_helo_matches),
+    ("lookup", &[], compile_lookup),
+    ("has-lines", &[], compile_has_lines),
+    ("helo-equals", &[], compile_helo_equals),
+    ("var", &[], compile_variable),
+    ("bare-recipient", &[], |s, c| compile_boolean(Condition::BareRecipient, s, c)),
+    ("author-is-user", &[], |s, c| compile_boolean(Condition::AuthorIsUser, s, c)),
+    ("sender-is-user", &[], |s, c| compile_boolean(Condition::SenderIsUser, s, c)),
+    ("encrypted", &[], |s, c| compile_boolean(Condition::Encrypted, s, c)),
+    ("deferral-pending", &[], |s, c| compile_boolean(Condition::DeferralPending, s, c)),
+    ("helo-is-address", &[], |s, c| compile_boolean(Condition::HeloIsAddress, s, c)),
+    ("client-param", &[], |s, c| compile_parameter(Condition::ClientParameter, s, c)),
+    ("server-param", &[], |s, c| compile_parameter(Condition::ServerParameter, s, c)),
+    ("service", &[], compile_services),
+    ("acl", &[], compile_acl_call),
+    ("verify", &["callout"], compile_verify),
+    ("dnslists", &["threshold"], compile_dns_lists),
+    ("queue-over", &[], |s, c| compile_count(Condition::QueueOver, s, c)),
+    ("recipients-over", &[], |s, c| compile_count(Condition::RecipientsOver, s, c)),
+    ("load-over", &[], compile_load_over),
+    ("size-over", &[], compile_size_over),
+    ("rate-over", &["per"], compile_rate_over),
+    ("reputation", &[], compile_reputation),
+    ("greylist", &[], compile_greylist),
+    ("spf", &[], |s, c| compile_check_results(Check::Spf, s, c)),
+    ("dkim", &[], |s, c| compile_check_results(Check::Dkim, s, c)),
+    ("dmarc", &[], |s, c| compile_check_results(Check::Dmarc, s, c)),
     ("header", &[], content::compile),
     ("single-header", &[], content::compile),
     ("attachments", &[], content::compile),
     ("broken-mime", &[], content::compile),
-    ("passes", &[], passes),
-    ("malware", &[], malware),
-    ("score-over", &[], score_over),
+    ("passes", &[], compile_passes),
+    ("malware", &[], compile_malware),
+    ("score-over", &[], compile_score_over),
 ];
 
 /// The keywords that take a block of conditions.
@@ -368,7 +368,7 @@ pub(crate) fn compile(
             setting.only(options, &mut compiler.errors);
             compile(setting, compiler)?
         }
-        None if GROUPS.contains(&setting.name) => group(setting, stage, depth, compiler)?,
+        None if GROUPS.contains(&setting.name) => compile_group(setting, stage, depth, compiler)?,
         None => {
             let known = words().chain(access::source::WORDS);
             compiler.errors.unknown(setting.span, "condition or modifier", setting.name, known);
@@ -387,11 +387,11 @@ pub(crate) fn compile(
 /// Returns a fact of the envelope or the message that a condition reads and a stage lacks. Other
 /// missing facts only cause [warnings](super::stage_check), because released versions accepted them.
 fn missing_fact(condition: &Condition, stage: Stage) -> Option<Fact> {
-    let reads = condition.declaration(&[]).reads;
+    let reads = condition.declaration(&[]).direct_facts;
     reads.iter().find(|fact| *fact.stages().start() >= Stage::Mail && !fact.is_known_in(stage))
 }
 
-fn group(
+fn compile_group(
     setting: &Setting<'_>,
     stage: Option<Stage>,
     depth: usize,
@@ -414,12 +414,16 @@ fn group(
     })
 }
 
-fn in_list(member: Member, setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
-    compiler.is_list_of_logins = member == Member::User;
+fn compile_in_list(
+    member: ListSubject,
+    setting: &Setting<'_>,
+    compiler: &mut Compiler<'_>,
+) -> Option<Test> {
+    compiler.is_list_of_logins = member == ListSubject::User;
     let list = compiler.list_of(member.kind(), setting);
     compiler.is_list_of_logins = false;
     // A named list of local parts may also serve as one of logins, which can have domains.
-    for item in list.items.iter().filter(|_| member == Member::LocalPart) {
+    for item in list.items.iter().filter(|_| member == ListSubject::LocalPart) {
         let is_address = item.text.contains("*@") || item.text.contains("@*");
         if is_address
             && matches!(item.matcher, Matcher::Glob(_))
@@ -432,7 +436,7 @@ fn in_list(member: Member, setting: &Setting<'_>, compiler: &mut Compiler<'_>) -
     Some(Test::new(false, Condition::InList(member, list)))
 }
 
-fn boolean(
+fn compile_boolean(
     condition: Condition,
     setting: &Setting<'_>,
     compiler: &mut Compiler<'_>,
@@ -441,52 +445,55 @@ fn boolean(
 }
 
 /// Returns the text of a setting, and whether a `!` negates it.
-fn negatable<'a>(setting: &Setting<'a>, compiler: &mut Compiler<'_>) -> Option<(bool, &'a str)> {
-    setting.text("a text", &mut compiler.errors).map(opposite)
+fn negatable_text<'a>(
+    setting: &Setting<'a>,
+    compiler: &mut Compiler<'_>,
+) -> Option<(bool, &'a str)> {
+    setting.text("a text", &mut compiler.errors).map(split_negation)
 }
 
 /// Compiles a negatable template, and warns if `fault` finds something wrong with it.
-fn template(
+fn compile_template(
     setting: &Setting<'_>,
     compiler: &mut Compiler<'_>,
     fault: impl FnOnce(&Template) -> Option<String>,
 ) -> Option<(bool, Template)> {
-    let (negated, text) = negatable(setting, compiler)?;
+    let (negated, text) = negatable_text(setting, compiler)?;
     let template = compiler.template(setting.span, text, Scope::Rule)?;
     compiler.warn(setting.span, text, fault(&template));
     Some((negated, template))
 }
 
-fn lookup(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
-    let (negated, text) = template(setting, compiler, text_syntax::constant_lookup)?;
+fn compile_lookup(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let (negated, text) = compile_template(setting, compiler, text_syntax::constant_lookup)?;
     Some(Test::new(negated, Condition::Lookup(text)))
 }
 
-fn has_lines(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+fn compile_has_lines(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let tables = compiler.tables;
     let fault = |name: &Template| {
         let name = name.literal().filter(|name| tables.lines(name).is_none())?;
         Some(format!("there is no list table {name}; expected a name like lists/NAME/members"))
     };
-    let (negated, name) = template(setting, compiler, fault)?;
+    let (negated, name) = compile_template(setting, compiler, fault)?;
     Some(Test::new(negated, Condition::HasLines(name)))
 }
 
-fn helo_equals(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
-    let (negated, name) = template(setting, compiler, text_syntax::literal_star)?;
+fn compile_helo_equals(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let (negated, name) = compile_template(setting, compiler, text_syntax::literal_star)?;
     Some(Test::new(negated, Condition::HeloEquals(name)))
 }
 
-fn parameter(
+fn compile_parameter(
     condition: fn(Box<str>) -> Condition,
     setting: &Setting<'_>,
     compiler: &mut Compiler<'_>,
 ) -> Option<Test> {
-    let (negated, name) = negatable(setting, compiler)?;
+    let (negated, name) = negatable_text(setting, compiler)?;
     Some(Test::new(negated, condition(name.into())))
 }
 
-fn count(
+fn compile_count(
     condition: fn(u64) -> Condition,
     setting: &Setting<'_>,
     compiler: &mut Compiler<'_>,
@@ -496,14 +503,14 @@ fn count(
     Some(Test::new(false, condition(limit)))
 }
 
-fn helo_matches(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+fn compile_helo_matches(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let pattern = setting.text("a text", &mut compiler.errors)?;
-    let regex = content::regex(setting.span, pattern, compiler)?;
+    let regex = content::compile_regex(setting.span, pattern, compiler)?;
     Some(Test::new(false, Condition::Matches(Placeholder::Helo.into(), regex)))
 }
 
-fn call(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
-    let (negated, name) = negatable(setting, compiler)?;
+fn compile_acl_call(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let (negated, name) = negatable_text(setting, compiler)?;
     let Some(index) = compiler.acl_names.get(name) else {
         let known: Vec<&str> = compiler.acl_names.keys().map(String::as_str).collect();
         compiler.errors.unknown(setting.span, "acl", name, known);
@@ -512,24 +519,24 @@ fn call(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     Some(Test::new(negated, Condition::Acl(*index)))
 }
 
-fn dns_lists(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+fn compile_dns_lists(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let (lists, threshold) = dns_list::compile(setting, compiler)?;
     Some(Test::new(false, Condition::DnsLists(lists, threshold)))
 }
 
-fn load_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+fn compile_load_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let entry = setting.value("a load average", &mut compiler.errors)?;
     let limit = load(entry, &mut compiler.errors)?;
     Some(Test::new(false, Condition::LoadOver(limit)))
 }
 
-fn size_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+fn compile_size_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let entry = setting.value("a size", &mut compiler.errors)?;
     let limit = size(entry, &mut compiler.errors)?;
     Some(Test::new(false, Condition::SizeOver(limit)))
 }
 
-fn greylist(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+fn compile_greylist(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let entry = setting.value("a time like \"5m\"", &mut compiler.errors)?;
     let time = duration(entry, &mut compiler.errors)?;
     if time.is_zero() || time > GREYLIST_TIME_MAX {
@@ -538,19 +545,19 @@ fn greylist(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> 
     Some(Test::new(false, Condition::Greylist(time)))
 }
 
-fn passes(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
-    let (negated, names) = negatable(setting, compiler)?;
-    let filters = filter::named(setting, names, compiler)?;
+fn compile_passes(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let (negated, names) = negatable_text(setting, compiler)?;
+    let filters = filter::filters_named(setting, names, compiler)?;
     Some(Test::new(negated, Condition::Passes(filters)))
 }
 
-fn malware(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+fn compile_malware(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let negated = !setting.flag(&mut compiler.errors);
     let filters = filter::of_kind(setting, true, compiler)?;
     Some(Test::new(negated, Condition::Malware(filters)))
 }
 
-fn score_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+fn compile_score_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let entry = setting.value("a score", &mut compiler.errors)?;
     let limit = match entry.value().as_string().filter(|text| text.contains('{')) {
         Some(text) => ScoreLimit::Text(compiler.template(entry.span(), text, Scope::Rule)?),
@@ -562,7 +569,7 @@ fn score_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test
 
 /// Compiles `rate-over="100/1h" per="{user}"`. Without `per`, the rate applies to each client
 /// address.
-fn rate_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+fn compile_rate_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let text = setting.text("a rate like \"100/1h\"", &mut compiler.errors)?;
     let Some(rate) = Rate::parse(text, parse_exim_time) else {
         compiler.errors.at(setting.span, "expected a rate like \"100/1h\"");
@@ -578,9 +585,9 @@ fn rate_over(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test>
     Some(Test::new(false, Condition::RateOver(rate, key)))
 }
 
-fn verify(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+fn compile_verify(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let word = setting.text("what to verify", &mut compiler.errors)?;
-    let (negated, word) = opposite(word);
+    let (negated, word) = split_negation(word);
     let Some((_, verify)) = VERIFY.iter().find(|(name, _)| *name == word) else {
         compiler.errors.unknown(setting.span, "verification", word, VERIFY.map(|(n, _)| n));
         return None;
@@ -595,7 +602,7 @@ fn verify(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     Some(Test::new(negated, Condition::Verify(*verify, options)))
 }
 
-fn authenticated(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+fn compile_authenticated(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     if let [entry] = setting.values.as_slice()
         && entry.value().is_bool()
     {
@@ -606,17 +613,17 @@ fn authenticated(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<T
         // Compile this as a negated condition. A list with the item `!*` would be empty and never
         // match.
         "!*" => Some(Test::new(true, any_user())),
-        _ => in_list(Member::User, setting, compiler),
+        _ => compile_in_list(ListSubject::User, setting, compiler),
     }
 }
 
 fn any_user() -> Condition {
     let anybody = Item::new("*", Matcher::Glob(NamePattern::new("*")));
-    Condition::InList(Member::User, List { items: vec![anybody] })
+    Condition::InList(ListSubject::User, List { items: vec![anybody] })
 }
 
-fn services(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
-    let (negated, words) = negatable(setting, compiler)?;
+fn compile_services(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let (negated, words) = negatable_text(setting, compiler)?;
     let mut found = Vec::new();
     for word in words.split_whitespace() {
         let Some((_, service)) = Service::WORDS.iter().find(|(name, _)| *name == word) else {
@@ -628,20 +635,24 @@ fn services(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> 
     Some(Test::new(negated, Condition::Service(found)))
 }
 
-fn reputation(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
-    let (negated, words) = negatable(setting, compiler)?;
-    let wanted = results(setting, words, &Reputation::WORDS, compiler)?;
+fn compile_reputation(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+    let (negated, words) = negatable_text(setting, compiler)?;
+    let wanted = compile_results(setting, words, &Reputation::WORDS, compiler)?;
     Some(Test::new(negated, Condition::Reputation(wanted)))
 }
 
 /// Compiles results such as `dmarc="reject quarantine"`.
-fn checked(check: Check, setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
-    let (negated, words) = negatable(setting, compiler)?;
-    let wanted = results(setting, words, check.words(), compiler)?;
+fn compile_check_results(
+    check: Check,
+    setting: &Setting<'_>,
+    compiler: &mut Compiler<'_>,
+) -> Option<Test> {
+    let (negated, words) = negatable_text(setting, compiler)?;
+    let wanted = compile_results(setting, words, check.words(), compiler)?;
     Some(Test::new(negated, Condition::Checked(check, wanted)))
 }
 
-fn results(
+fn compile_results(
     setting: &Setting<'_>,
     words: &str,
     all: &[&'static str],
@@ -664,7 +675,7 @@ fn results(
     Some(found)
 }
 
-fn variable(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+fn compile_variable(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let (name, value) = match setting.values.as_slice() {
         [name] => (name, None),
         [name, value] => (name, Some(value)),
@@ -673,7 +684,7 @@ fn variable(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> 
             return None;
         }
     };
-    let (negated, name) = opposite(text(name, "a variable's name", &mut compiler.errors)?);
+    let (negated, name) = split_negation(text(name, "a variable's name", &mut compiler.errors)?);
     if !is_name(name) {
         compiler.errors.at(setting.span, format!("{name:?} is not a valid variable name"));
     }
@@ -697,12 +708,12 @@ pub(crate) fn verify_words() -> impl Iterator<Item = &'static str> {
 }
 
 /// Collects the indexes of the ACLs that a condition calls.
-pub(crate) fn calls(test: &Test, found: &mut Vec<usize>) {
+pub(crate) fn collect_called_acls(test: &Test, found: &mut Vec<usize>) {
     match &test.condition {
         Condition::Acl(index) => found.push(*index),
         Condition::Any(tests) | Condition::All(tests) => {
             for test in tests {
-                calls(test, found);
+                collect_called_acls(test, found);
             }
         }
         _ => {}

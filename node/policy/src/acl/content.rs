@@ -3,7 +3,7 @@
 use ppsw_mail::message::Parts;
 use regex::Regex;
 
-use super::rule::{Test, opposite};
+use super::rule::{Test, split_negation};
 use crate::{
     acl::condition::Condition,
     language::{
@@ -35,11 +35,11 @@ impl Content {
 
 pub(crate) fn compile(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     match setting.name {
-        "header" | "single-header" => header(setting, compiler),
+        "header" | "single-header" => compile_header(setting, compiler),
         "attachments" => {
             let errors = &mut compiler.errors;
             let words = setting.text("names or types such as \"*.exe\"", errors)?;
-            let (negated, words) = opposite(words);
+            let (negated, words) = split_negation(words);
             let globs: Vec<NamePattern> = words.split_whitespace().map(NamePattern::new).collect();
             for word in words.split_whitespace() {
                 if word.contains([':', ',', ';'])
@@ -61,7 +61,7 @@ pub(crate) fn compile(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Opt
     }
 }
 
-fn header(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+fn compile_header(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let (name, pattern) = match setting.values.as_slice() {
         [name] => (name, None),
         [name, pattern] => (name, Some(pattern)),
@@ -71,14 +71,14 @@ fn header(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
             return None;
         }
     };
-    let (negated, name) = opposite(text(name, "a field's name", &mut compiler.errors)?);
+    let (negated, name) = split_negation(text(name, "a field's name", &mut compiler.errors)?);
     if name.is_empty() || !name.bytes().all(|byte| matches!(byte, b'!'..=b'~') && byte != b':') {
         compiler.errors.at(setting.span, format!("{name:?} is not a valid header name"));
     }
     let text = match pattern {
         Some(entry) => {
             let pattern = text(entry, "a regular expression", &mut compiler.errors)?;
-            Some(regex(entry.span(), pattern, compiler)?)
+            Some(compile_regex(entry.span(), pattern, compiler)?)
         }
         None => None,
     };
@@ -88,7 +88,7 @@ fn header(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
 }
 
 /// Compiles `matches "TEXT" "REGEX"`.
-pub(super) fn matches(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
+pub(super) fn compile_matches(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let [subject, pattern] = setting.values.as_slice() else {
         compiler.errors.at(setting.span, "expected a line: matches \"TEXT\" \"REGEX\"");
         return None;
@@ -96,10 +96,13 @@ pub(super) fn matches(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Opt
     let written = text(subject, "a text like \"{sender}\"", &mut compiler.errors)?;
     let template = compiler.template(subject.span(), written, Scope::Rule)?;
     let written = text(pattern, "a regular expression", &mut compiler.errors)?;
-    Some(Test::new(false, Condition::Matches(template, regex(pattern.span(), written, compiler)?)))
+    Some(Test::new(
+        false,
+        Condition::Matches(template, compile_regex(pattern.span(), written, compiler)?),
+    ))
 }
 
-pub(super) fn regex(
+pub(super) fn compile_regex(
     span: miette::SourceSpan,
     pattern: &str,
     compiler: &mut Compiler<'_>,
@@ -114,7 +117,7 @@ pub(super) fn regex(
 }
 
 /// Returns the first file or type that matches, for people.
-pub(crate) fn attachment(parts: &Parts, globs: &[NamePattern]) -> Option<String> {
+pub(crate) fn matching_attachment(parts: &Parts, globs: &[NamePattern]) -> Option<String> {
     let matches = |text: &str| globs.iter().any(|glob| glob.matches(text));
     parts.list.iter().chain(&parts.containers).find_map(|part| {
         let name = part.names.iter().find(|name| matches(name));

@@ -13,11 +13,12 @@ pub(crate) fn refuse_cycles(acls: &[Acl], errors: &mut Errors) {
     for (start, acl) in acls.iter().enumerate() {
         // The caller of each ACL on a path from `start`.
         let mut callers: Vec<Option<usize>> = vec![None; acls.len()];
-        let mut waiting: Vec<(usize, usize)> = calls(acl).into_iter().map(|i| (start, i)).collect();
+        let mut waiting: Vec<(usize, usize)> =
+            called_acls(acl).into_iter().map(|i| (start, i)).collect();
         while let Some((caller, index)) = waiting.pop() {
             if index == start {
                 if !reported[start] {
-                    let cycle = way(caller, start, &callers);
+                    let cycle = call_path(caller, start, &callers);
                     let names = cycle.iter().chain([&start]).map(|i| acls[*i].name.as_str());
                     let names = names.collect::<Vec<_>>().join(" → ");
                     let help = format!("remove one of these calls: {names}");
@@ -37,14 +38,14 @@ pub(crate) fn refuse_cycles(acls: &[Acl], errors: &mut Errors) {
                     );
                     errors.at(acl.span, what);
                 }
-                waiting.extend(calls(called).into_iter().map(|i| (index, i)));
+                waiting.extend(called_acls(called).into_iter().map(|i| (index, i)));
             }
         }
     }
 }
 
 /// Returns the path from `start` to `last`, without duplicates.
-fn way(last: usize, start: usize, callers: &[Option<usize>]) -> Vec<usize> {
+fn call_path(last: usize, start: usize, callers: &[Option<usize>]) -> Vec<usize> {
     let mut way = vec![last];
     let mut at = last;
     while at != start {
@@ -56,7 +57,7 @@ fn way(last: usize, start: usize, callers: &[Option<usize>]) -> Vec<usize> {
     way
 }
 
-fn calls(acl: &Acl) -> Vec<usize> {
+fn called_acls(acl: &Acl) -> Vec<usize> {
     let rules = acl.rules();
     let tests = rules.iter().flat_map(|rule| &rule.steps).filter_map(|step| match step {
         Step::Test(test) => Some(test),
@@ -64,12 +65,12 @@ fn calls(acl: &Acl) -> Vec<usize> {
     });
     let mut found = Vec::new();
     for test in tests {
-        condition::calls(test, &mut found);
+        condition::collect_called_acls(test, &mut found);
     }
     // An ACL may search a table that names it, for another key than the one that led to it.
     let checks = rules.iter().filter_map(|rule| rule.check.as_deref());
     for check in checks.filter(|check| matches!(check.source, Source::Action(_))) {
-        found.extend(&check.classes);
+        found.extend(&check.called_acls);
     }
     found
 }

@@ -24,7 +24,7 @@ pub(crate) struct DnsList {
     pub(crate) zone: Box<str>,
     pub(crate) subject: Subject,
     /// Selects the answers that count.
-    pub(crate) filter: Filter,
+    pub(crate) filter: AnswerFilter,
     /// Counts towards the threshold.
     pub(crate) weight: i32,
 }
@@ -50,11 +50,11 @@ impl DnsList {
             IpAddr::V4(v4) => Some(*v4),
             IpAddr::V6(_) => None,
         });
-        if answers.clone().any(|answer| self.filter.counts(answer)) {
+        if answers.clone().any(|answer| self.filter.accepts_answer(answer)) {
             return true;
         }
         if let Some(refusal) = answers.clone().find(|answer| refusals::is_refusal(*answer)) {
-            refusals::note(&self.zone, refusal);
+            refusals::report_refusal(&self.zone, refusal);
         }
         false
     }
@@ -64,7 +64,7 @@ impl DnsList {
 /// 127.0.0.0/8. Other answers come from the wildcard of somebody who took over the domain (RFC 5782
 /// §2.1), and 127.255.255.0/24 means that the list refuses to answer.
 #[derive(Debug)]
-pub(crate) enum Filter {
+pub(crate) enum AnswerFilter {
     All,
     /// `=`: the answer is one of these.
     Are(Vec<Ipv4Addr>),
@@ -76,7 +76,7 @@ pub(crate) enum Filter {
     Pattern([Vec<RangeInclusive<u8>>; 4]),
 }
 
-impl Filter {
+impl AnswerFilter {
     /// Parses Postfix's notation for answers, such as `127.0.[0..255].[2;4..7]`.
     pub(crate) fn of_pattern(text: &str) -> Option<Self> {
         let range = |text: &str| {
@@ -92,7 +92,7 @@ impl Filter {
         parts.try_into().ok().map(Self::Pattern)
     }
 
-    fn counts(&self, answer: Ipv4Addr) -> bool {
+    fn accepts_answer(&self, answer: Ipv4Addr) -> bool {
         let is_listing = answer.is_loopback() && !refusals::is_refusal(answer);
         match self {
             Self::All => is_listing,
@@ -150,7 +150,7 @@ pub(crate) fn compile(
                 let what = "expected the zone of a DNS list; separate zones by spaces only";
                 compiler.warn(entry.span(), word, Some(what.to_owned()));
             }
-            let filter = filter_of(filter, entry.span(), compiler);
+            let filter = compile_filter(filter, entry.span(), compiler);
             found.push(DnsList { zone: zone.into(), subject, filter, weight });
         }
     }
@@ -161,22 +161,26 @@ pub(crate) fn compile(
     Some((found, threshold))
 }
 
-type MakeFilter = fn(Vec<Ipv4Addr>) -> Filter;
+type MakeFilter = fn(Vec<Ipv4Addr>) -> AnswerFilter;
 
-fn filter_of(text: &str, span: miette::SourceSpan, compiler: &mut Compiler<'_>) -> Filter {
+fn compile_filter(
+    text: &str,
+    span: miette::SourceSpan,
+    compiler: &mut Compiler<'_>,
+) -> AnswerFilter {
     const KINDS: [(&str, MakeFilter); 3] =
-        [("!=", Filter::AreNot), ("=", Filter::Are), ("&", Filter::Bits)];
+        [("!=", AnswerFilter::AreNot), ("=", AnswerFilter::Are), ("&", AnswerFilter::Bits)];
     if text.is_empty() {
-        return Filter::All;
+        return AnswerFilter::All;
     }
     let pattern = text.strip_prefix('=').filter(|pattern| pattern.contains('['));
-    if let Some(filter) = pattern.and_then(Filter::of_pattern) {
+    if let Some(filter) = pattern.and_then(AnswerFilter::of_pattern) {
         return filter;
     }
     let known = KINDS.iter().find_map(|(sign, kind)| Some((text.strip_prefix(sign)?, kind)));
     let Some((addresses, kind)) = known else {
         compiler.errors.at(span, format!("{text:?}: expected =, != or &, and IPv4 addresses"));
-        return Filter::All;
+        return AnswerFilter::All;
     };
     let mut named = Vec::new();
     for address in addresses.split(',') {

@@ -23,7 +23,9 @@ mod why;
 
 pub(crate) use expect::expect_rates;
 pub use inspect::{ContentNeeds, PartReader};
-pub(crate) use inspect::{host_lists, inspects_content, knows_settings, rules, switches_dkim};
+pub(crate) use inspect::{
+    host_lists, inspects_content, knows_settings, reachable_rules, switches_dkim,
+};
 pub(crate) use milters::session_milters;
 
 use std::{borrow::Cow, net::IpAddr, time::Duration};
@@ -78,7 +80,7 @@ impl Truth {
         if truth { Self::Yes } else { Self::No }
     }
 
-    fn opposite(self) -> Self {
+    fn negated(self) -> Self {
         match self {
             Self::Yes => Self::No,
             Self::No => Self::Yes,
@@ -114,7 +116,7 @@ pub(super) struct Evaluation<'a> {
     /// The codes that belong to `reason`. After a refusal, the codes of the reply.
     codes: Codes,
     /// The DNS list that matched, and its TXT record.
-    listed: Option<(String, String)>,
+    dns_list_hit: Option<(String, String)>,
     /// Opinions of the filters of the last condition, for explanations.
     filter_results: String,
     /// The highest spam score that a filter has given, in hundredths of a point.
@@ -126,7 +128,7 @@ pub(super) struct Evaluation<'a> {
     /// The current rule is a `warn` rule, or is called by one, so it cannot defer.
     is_in_warn_rule: bool,
     depth: usize,
-    checking: calls::Checking,
+    check_state: calls::CheckState,
     /// Notes for an explanation, if one was requested.
     notes: Option<Notes>,
 }
@@ -169,7 +171,7 @@ async fn decide(
     let rules = match acls.get(&personality.acl).map(|acl| &acl.body) {
         Some(Body::Stages(stages)) => stages.get(&stage),
         // Loading the policy refuses such personalities. If one gets here, nothing is accepted.
-        Some(Body::Rules(_)) | None => return (refused(), notes),
+        Some(Body::Rules(_)) | None => return (default_refusal(), notes),
     };
     let is_personal = accounts::may_apply(acls, personality, stage, connection, transaction);
     let owes_login =
@@ -182,17 +184,17 @@ async fn decide(
         notes,
         ..Evaluation::new(acls, personality, stage, connection, transaction, context)
     };
-    evaluation.resume();
+    evaluation.resume_pending_actions();
     // Boxed, so that other mail does not pay for the size of these futures.
     if is_personal && stage == Stage::Data {
         evaluation.is_accepted_sender = Box::pin(evaluation.accepts_sender()).await;
     }
     let verdict = match rules {
         _ if owes_login => Some(evaluation.defer_for_name()),
-        Some(rules) => evaluation.rules(rules).await,
+        Some(rules) => evaluation.evaluate_rules(rules).await,
         None => (stage != Stage::Rcpt).then_some(Verdict::Accept),
     };
-    let mut verdict = evaluation.conclude(verdict);
+    let mut verdict = evaluation.stage_verdict(verdict);
     if is_personal && verdict == Verdict::Accept && !context.is_simulation {
         verdict = Box::pin(evaluation.personal_verdict()).await;
     }
@@ -200,7 +202,7 @@ async fn decide(
     decision.score = evaluation.score;
     decision.suspects_virus = evaluation.suspects_virus;
     if let Some(earlier) = &transaction.earlier {
-        decision.delay = earlier.remaining(decision.delay);
+        decision.delay = earlier.remaining_delay(decision.delay);
     }
     if !matches!(verdict, Verdict::Accept | Verdict::Discard) {
         decision.codes = evaluation.codes;
@@ -209,7 +211,7 @@ async fn decide(
     (decision, evaluation.notes)
 }
 
-fn refused() -> Decision {
+fn default_refusal() -> Decision {
     Decision { verdict: Verdict::Deny(refusal::PROHIBITED.to_owned()), ..Decision::default() }
 }
 
@@ -232,14 +234,14 @@ impl<'a> Evaluation<'a> {
             decision: Decision::default(),
             reason: None,
             codes: Codes::default(),
-            listed: None,
+            dns_list_hit: None,
             filter_results: String::new(),
             score: None,
             suspects_virus: false,
             is_accepted_sender: false,
             is_in_warn_rule: false,
             depth: 0,
-            checking: calls::Checking::default(),
+            check_state: calls::CheckState::default(),
             notes: None,
         }
     }
@@ -247,7 +249,7 @@ impl<'a> Evaluation<'a> {
 
 impl Evaluation<'_> {
     /// Returns the verdict of a list of rules. `None`: no rule decides.
-    fn rules<'b>(&'b mut self, rules: &'b [Rule]) -> BoxFuture<'b, Option<Verdict>> {
+    fn evaluate_rules<'b>(&'b mut self, rules: &'b [Rule]) -> BoxFuture<'b, Option<Verdict>> {
         async move {
             for rule in rules {
                 let noted = self.begin_note();
@@ -256,7 +258,7 @@ impl Evaluation<'_> {
                 let verdict = match self.lacks_name() {
                     // Boxed, so that other clients do not pay for the size of this future.
                     true => Box::pin(self.rule_without_name(rule)).await,
-                    false => self.rule(rule).await,
+                    false => self.evaluate_rule(rule).await,
                 };
                 self.is_in_warn_rule = was_in_warn_rule;
                 self.end_rule(rule);
@@ -272,8 +274,8 @@ impl Evaluation<'_> {
     }
 
     /// Returns the verdict of one rule, or `None` if the next rule must run.
-    async fn rule(&mut self, rule: &Rule) -> Option<Verdict> {
-        (self.reason, self.codes, self.checking.hangs_up) = (None, Codes::default(), false);
+    async fn evaluate_rule(&mut self, rule: &Rule) -> Option<Verdict> {
+        (self.reason, self.codes, self.check_state.hangs_up) = (None, Codes::default(), false);
         let mut endpass = false;
         let mut needs_name = false;
         let mut truth = Truth::Yes;
@@ -287,15 +289,16 @@ impl Evaluation<'_> {
                         && test.is_plain
                         && self.guessed_fact(test).is_none() =>
                 {
-                    truth = Truth::of(self.plain(&test.condition) != test.negated);
+                    truth =
+                        Truth::of(self.evaluate_simple_condition(&test.condition) != test.negated);
                 }
-                Step::Test(test) => truth = self.test(test).await,
+                Step::Test(test) => truth = self.evaluate_test(test).await,
                 _ if needs_name => break,
                 Step::Endpass => endpass = true,
-                step => self.modify(rule, step),
+                step => self.apply_modifier(rule, step),
             }
             needs_name |= truth == Truth::NeedsName;
-            if matches!(truth, Truth::No | Truth::Later) || self.checking.discards {
+            if matches!(truth, Truth::No | Truth::Later) || self.check_state.discards {
                 break;
             }
         }
@@ -303,12 +306,12 @@ impl Evaluation<'_> {
             truth = Truth::NeedsName;
         }
         match (rule.verb, truth) {
-            _ if self.checking.discards => Some(Verdict::Discard),
+            _ if self.check_state.discards => Some(Verdict::Discard),
             // Boxed, so that other rules do not pay for the size of this future.
-            (Verb::Check, Truth::Yes) => Box::pin(self.check(rule)).await,
+            (Verb::Check, Truth::Yes) => Box::pin(self.evaluate_check_rule(rule)).await,
             (Verb::Warn, _) | (Verb::Require, Truth::Yes) => None,
-            (_, Truth::NeedsName) => Box::pin(self.undecided(rule)).await,
-            (_, Truth::Later) => Some(Verdict::Defer(self.refuse(None, Class::Later))),
+            (_, Truth::NeedsName) => Box::pin(self.verdict_without_name(rule)).await,
+            (_, Truth::Later) => Some(Verdict::Defer(self.refusal_text(None, Class::Later))),
             (Verb::Accept, Truth::Yes) => {
                 if self.stage == Stage::Connect && self.depth == 0 {
                     self.decision.banner = rule.message.as_ref().map(|text| text.fill_reply(self));
@@ -317,20 +320,22 @@ impl Evaluation<'_> {
             }
             (Verb::Discard, Truth::Yes) => Some(self.discard()),
             (Verb::Accept | Verb::Discard, Truth::No) if endpass => {
-                Some(Verdict::Deny(self.refuse(Some(rule), Class::Never)))
+                Some(Verdict::Deny(self.refusal_text(Some(rule), Class::Never)))
             }
             (Verb::Deny, Truth::Yes) | (Verb::Require, Truth::No) => {
-                Some(Verdict::Deny(self.refuse(Some(rule), Class::Never)))
+                Some(Verdict::Deny(self.refusal_text(Some(rule), Class::Never)))
             }
-            (Verb::Drop, Truth::Yes) => Some(Verdict::Drop(self.refuse(Some(rule), Class::Never))),
+            (Verb::Drop, Truth::Yes) => {
+                Some(Verdict::Drop(self.refusal_text(Some(rule), Class::Never)))
+            }
             (Verb::Defer, Truth::Yes) => {
-                Some(Verdict::Defer(self.refuse(Some(rule), Class::Later)))
+                Some(Verdict::Defer(self.refusal_text(Some(rule), Class::Later)))
             }
             (_, Truth::No) => None,
         }
     }
 
-    fn modify(&mut self, rule: &Rule, step: &Step) {
+    fn apply_modifier(&mut self, rule: &Rule, step: &Step) {
         self.note_effect(step);
         match step {
             Step::Test(_) | Step::Endpass => {}
@@ -346,7 +351,7 @@ impl Evaluation<'_> {
                 }
             }
             // With the name, this rule might not have matched.
-            Step::LockUser(_) if self.checking.waiver.is_used => {}
+            Step::LockUser(_) if self.check_state.waiver.is_used => {}
             Step::LockUser(reason) => self.decision.lock_user = Some(reason.fill_reply(self)),
             Step::Delay(delay) => {
                 let text = delay.fill_reply(self);
@@ -357,33 +362,33 @@ impl Evaluation<'_> {
             Step::AddHeader(name, value) => {
                 let name = name.to_string();
                 let value = value.fill_reply(self);
-                self.edit(Edit::AddField { name, value });
+                self.add_edit(Edit::AddField { name, value });
             }
             Step::RemoveHeader(name) => {
-                self.edit(Edit::RemoveFields { name: name.to_string() });
+                self.add_edit(Edit::RemoveFields { name: name.to_string() });
             }
             Step::ChangeHeader(pattern) => {
-                self.edit(Edit::ChangeFields(FieldChange::Matching(pattern.clone())));
+                self.add_edit(Edit::ChangeFields(FieldChange::Matching(pattern.clone())));
             }
             Step::PrefixSubject(tag) => {
-                self.edit(Edit::ChangeFields(FieldChange::PrefixSubject(tag.fill_reply(self))));
+                self.add_edit(Edit::ChangeFields(FieldChange::PrefixSubject(tag.fill_reply(self))));
             }
             Step::Hold(reason) => {
                 let reason = reason.fill_reply(self);
                 let score = self.score;
                 let is_spam = self.is_about_spam(rule);
-                self.edit(Edit::Hold { reason, score, recheck: None, is_spam });
+                self.add_edit(Edit::Hold { reason, score, recheck: None, is_spam });
             }
             Step::Redirect(address) => {
                 let address = address.fill_reply(self);
-                self.edit(Edit::Redirect(address));
+                self.add_edit(Edit::Redirect(address));
             }
             Step::Settings(text) => {
                 self.decision.settings = Settings::parse(&text.fill_reply(self));
                 self.note_stored();
             }
             Step::Control(Control::AuthenticationResults) => {
-                self.edit(Edit::AuthenticationResults);
+                self.add_edit(Edit::AuthenticationResults);
             }
             Step::Control(Control::Dkim(on)) => self.switch_dkim(rule, step, *on),
             Step::Control(Control::Rewrite(set)) => self.decision.rewriting = set.clone(),
@@ -403,31 +408,31 @@ impl Evaluation<'_> {
         }
     }
 
-    fn test<'b>(&'b mut self, test: &'b Test) -> BoxFuture<'b, Truth> {
+    fn evaluate_test<'b>(&'b mut self, test: &'b Test) -> BoxFuture<'b, Truth> {
         async move {
             let noted = self.begin_note();
             let truth = match self.guessed_fact(test) {
                 Some(fact) => Box::pin(self.guess(&test.condition, fact)).await,
-                None => self.condition(&test.condition).await,
+                None => self.evaluate_condition(&test.condition).await,
             };
-            let truth = if test.negated { truth.opposite() } else { truth };
+            let truth = if test.negated { truth.negated() } else { truth };
             self.note_condition(noted, test, truth);
             truth
         }
         .boxed()
     }
 
-    fn host(&self) -> Subject<'_> {
+    fn client_subject(&self) -> Subject<'_> {
         let connection = &*self.connection;
         let name = connection.client_name.as_deref();
         Subject::Host(connection.client.ip(), name, Some(connection.server.ip()))
     }
 
-    fn holds(&self, list: &List, subject: Subject<'_>) -> bool {
-        list.holds(subject, &self.world())
+    fn is_in_list(&self, list: &List, subject: Subject<'_>) -> bool {
+        list.holds(subject, &self.template_context())
     }
 
-    fn world(&self) -> World<'_> {
+    fn template_context(&self) -> World<'_> {
         self.acls.definitions.world(self)
     }
 
@@ -477,8 +482,8 @@ impl Facts for Evaluation<'_> {
             }
             Placeholder::Name => (&*self.personality.name).into(),
             Placeholder::Reason => self.reason.as_deref().unwrap_or("").into(),
-            Placeholder::DnsList => self.listed.as_ref().map_or("", |(zone, _)| zone).into(),
-            Placeholder::DnsText => self.listed.as_ref().map_or("", |(_, text)| text).into(),
+            Placeholder::DnsList => self.dns_list_hit.as_ref().map_or("", |(zone, _)| zone).into(),
+            Placeholder::DnsText => self.dns_list_hit.as_ref().map_or("", |(_, text)| text).into(),
         }
     }
 

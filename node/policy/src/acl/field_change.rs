@@ -53,7 +53,7 @@ impl FieldChange {
     pub fn apply(&self, header: &mut Header) {
         match self {
             Self::Exact(new) => header.edit(|field| new.get(field.bytes).cloned()),
-            Self::Matching(pattern) => header.edit(|field| pattern.changed(field)),
+            Self::Matching(pattern) => header.edit(|field| pattern.changed_field(field)),
             Self::PrefixSubject(tag) if field_texts(header.as_bytes(), "Subject").is_empty() => {
                 header.add(&tagged_subject(tag, b""));
             }
@@ -109,25 +109,25 @@ impl FieldPattern {
     }
 
     /// Returns the bytes that take the place of a field, or `None` if it stays.
-    fn changed(&self, field: &RawField<'_>) -> Option<Vec<u8>> {
+    fn changed_field(&self, field: &RawField<'_>) -> Option<Vec<u8>> {
         let value = field.value_of(&self.name)?;
         let decoded = || field_texts(field.bytes, &self.name).concat();
         let Some(replacement) = &self.replacement else {
             return self.pattern.is_match(decoded().as_bytes()).then(Vec::new);
         };
         if self.name.eq_ignore_ascii_case("Subject") {
-            let new = self.replaced(decoded().as_bytes(), replacement)?;
+            let new = self.replace_matches(decoded().as_bytes(), replacement)?;
             let text = String::from_utf8_lossy(&new);
             return Some(HeaderBuilder::default().text(&self.name, text.trim()).finish().into());
         }
         // Other fields may have a syntax, in which a decoded name could pass for an address.
         let unfolded: Vec<u8> = value.iter().copied().filter(|b| !b"\r\n".contains(b)).collect();
-        let new = self.replaced(&unfolded, replacement)?;
+        let new = self.replace_matches(&unfolded, replacement)?;
         Some(verbatim_field(&self.name, &[b" ", new.trim_ascii()].concat()))
     }
 
     /// Replaces all matches. `None`: there is none.
-    fn replaced(&self, text: &[u8], replacement: &str) -> Option<Vec<u8>> {
+    fn replace_matches(&self, text: &[u8], replacement: &str) -> Option<Vec<u8>> {
         let count = (VALUE_BYTES_MAX / replacement.len().max(1)).max(1);
         let replace = || self.pattern.replacen(text, count, replacement.as_bytes()).into_owned();
         self.pattern.is_match(text).then(replace)

@@ -42,7 +42,7 @@ pub(crate) fn compile(block: Option<&KdlNode>, compiler: &mut Compiler<'_>) -> V
     let nodes = block.and_then(KdlNode::children).map_or(&[][..], KdlDocument::nodes);
     let mut filters: Vec<Arc<Filter>> = Vec::new();
     for node in nodes {
-        let Some(filter) = filter(node, compiler) else { continue };
+        let Some(filter) = compile_filter(node, compiler) else { continue };
         if filters.iter().any(|known| known.name == filter.name) {
             let what = format!("filter {:?} is defined twice", filter.name);
             compiler.errors.at(node.span_of_name(), what);
@@ -52,7 +52,7 @@ pub(crate) fn compile(block: Option<&KdlNode>, compiler: &mut Compiler<'_>) -> V
     filters
 }
 
-fn filter(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Filter> {
+fn compile_filter(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Filter> {
     let word = node.name().value();
     let span = node.name().span();
     let Some((_, protocol)) = PROTOCOLS.into_iter().find(|(name, _)| *name == word) else {
@@ -66,7 +66,7 @@ fn filter(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Filter> {
     let mut filter = Filter::new(name, protocol, Vec::new());
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
-        self::setting(&setting, &mut filter, compiler);
+        compile_setting(&setting, &mut filter, compiler);
     }
     if filter.servers.is_empty() {
         let help = "add server=\"HOST:PORT\" or server=\"/PATH/OF/SOCKET\"";
@@ -75,7 +75,11 @@ fn filter(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Filter> {
     Some(filter)
 }
 
-fn setting(setting: &Setting<'_>, filter: &mut Filter, compiler: &mut Compiler<'_>) -> Option<()> {
+fn compile_setting(
+    setting: &Setting<'_>,
+    filter: &mut Filter,
+    compiler: &mut Compiler<'_>,
+) -> Option<()> {
     let errors = &mut compiler.errors;
     match setting.name {
         "server" => {
@@ -122,14 +126,14 @@ fn setting(setting: &Setting<'_>, filter: &mut Filter, compiler: &mut Compiler<'
                 filter.macros.push((name, value.map(str::to_owned)));
             }
         }
-        "unavailable" => filter.unavailable = fallback(setting, compiler)?,
-        "too-large" => filter.too_large = fallback(setting, compiler)?,
+        "unavailable" => filter.unavailable = compile_fallback(setting, compiler)?,
+        "too-large" => filter.too_large = compile_fallback(setting, compiler)?,
         other => errors.unknown(setting.span, "setting of a filter", other, SETTINGS),
     }
     Some(())
 }
 
-fn fallback(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Fallback> {
+fn compile_fallback(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Fallback> {
     let word = setting.text("accept, defer or hold", &mut compiler.errors)?;
     let found = FALLBACKS.into_iter().find(|(name, _)| *name == word);
     if found.is_none() {
@@ -140,7 +144,7 @@ fn fallback(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Fallba
 }
 
 /// Returns the filters with these names, for `passes`.
-pub(crate) fn named(
+pub(crate) fn filters_named(
     setting: &Setting<'_>,
     names: &str,
     compiler: &mut Compiler<'_>,

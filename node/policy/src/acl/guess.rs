@@ -72,9 +72,9 @@ pub struct Guesses(Mutex<Search>);
 struct Search {
     unknown: Unknowns,
     /// The questions of this evaluation in their order, each with a number for its subject.
-    asked: Vec<(Unknown, usize)>,
+    questions: Vec<(Unknown, usize)>,
     /// Which of them do not get the default.
-    changed: Vec<bool>,
+    non_default: Vec<bool>,
 }
 
 impl Guesses {
@@ -87,11 +87,13 @@ impl Guesses {
     /// first, because it is closest to the rule that has decided.
     pub fn advance(&self) -> bool {
         let mut search = self.0.locked();
-        let asked = std::mem::take(&mut search.asked).len();
-        search.changed.resize(asked, false);
-        let Some(last) = search.changed.iter().rposition(|changed| !changed) else { return false };
-        search.changed.truncate(last);
-        search.changed.push(true);
+        let asked = std::mem::take(&mut search.questions).len();
+        search.non_default.resize(asked, false);
+        let Some(last) = search.non_default.iter().rposition(|changed| !changed) else {
+            return false;
+        };
+        search.non_default.truncate(last);
+        search.non_default.push(true);
         true
     }
 
@@ -99,7 +101,7 @@ impl Guesses {
     #[must_use]
     pub fn changed(&self) -> Vec<Unknown> {
         let search = self.0.locked();
-        let all = search.asked.iter().zip(&search.changed);
+        let all = search.questions.iter().zip(&search.non_default);
         all.filter(|(_, changed)| **changed).map(|((fact, _), _)| *fact).collect()
     }
 
@@ -107,8 +109,10 @@ impl Guesses {
     #[must_use]
     pub fn facts_asked(&self) -> u32 {
         let search = self.0.locked();
-        let all =
-            search.asked.iter().fold(Unknowns::default(), |all, (fact, _)| all.with(*fact, true));
+        let all = search
+            .questions
+            .iter()
+            .fold(Unknowns::default(), |all, (fact, _)| all.with(*fact, true));
         all.0.count_ones()
     }
 
@@ -118,17 +122,17 @@ impl Guesses {
 
     /// Whether the opposite of the default holds. The same subject gets the same answer throughout
     /// an evaluation.
-    pub(crate) fn differs(&self, fact: Unknown, subject: usize) -> bool {
+    pub(crate) fn guesses_opposite(&self, fact: Unknown, subject: usize) -> bool {
         let mut search = self.0.locked();
-        let known = search.asked.iter().position(|asked| *asked == (fact, subject));
-        let at = known.unwrap_or(search.asked.len());
+        let known = search.questions.iter().position(|asked| *asked == (fact, subject));
+        let at = known.unwrap_or(search.questions.len());
         if !search.unknown.has(fact) || at >= GUESSES_MAX {
             return false;
         }
         if known.is_none() {
-            search.asked.push((fact, subject));
+            search.questions.push((fact, subject));
         }
-        search.changed.get(at) == Some(&true)
+        search.non_default.get(at) == Some(&true)
     }
 
     /// Chooses one of several possibilities. The first is the default.
@@ -139,7 +143,11 @@ impl Guesses {
         all: &'a [T],
     ) -> Option<&'a T> {
         let subject = |number: usize| subject.wrapping_mul(GUESSES_MAX).wrapping_add(number);
-        all.get((1..all.len()).take_while(|number| self.differs(fact, subject(*number))).count())
+        all.get(
+            (1..all.len())
+                .take_while(|number| self.guesses_opposite(fact, subject(*number)))
+                .count(),
+        )
     }
 }
 
@@ -153,9 +161,9 @@ mod tests {
         guesses.begin(Unknowns::of(&[Unknown::Helo, Unknown::Server]));
         let mut paths = Vec::new();
         loop {
-            assert!(!guesses.differs(Unknown::Tls, 0), "known facts have no alternative");
-            let helo = guesses.differs(Unknown::Helo, 7);
-            assert_eq!(guesses.differs(Unknown::Helo, 7), helo);
+            assert!(!guesses.guesses_opposite(Unknown::Tls, 0), "known facts have no alternative");
+            let helo = guesses.guesses_opposite(Unknown::Helo, 7);
+            assert_eq!(guesses.guesses_opposite(Unknown::Helo, 7), helo);
             // The second question is asked only on one branch.
             paths.push(if helo {
                 'x'

@@ -1,7 +1,7 @@
 //! Recognises an ACL that accepts mail only from the machine itself.
 
 use super::{
-    condition::{Condition, Member},
+    condition::{Condition, ListSubject},
     decision::Stage,
     rule::{Acl, Body, Rule, Step, Verb},
 };
@@ -14,7 +14,7 @@ pub(crate) fn machine_only<'a>(acl: &'a Acl, named: &[List]) -> Option<Vec<&'a L
     let mut admitted = Vec::new();
     for rule in stages.get(&Stage::Rcpt)? {
         let is_machine = |list: &&List| list.items.iter().all(|item| is_machine(item, named));
-        match (rule.verb, hosts(rule).find(is_machine)) {
+        match (rule.verb, required_host_lists(rule).find(is_machine)) {
             (Verb::Require, Some(list)) => {
                 admitted.push(list);
                 break;
@@ -30,10 +30,10 @@ pub(crate) fn machine_only<'a>(acl: &'a Acl, named: &[List]) -> Option<Vec<&'a L
 }
 
 /// The lists in which a client must be for a rule to hold.
-fn hosts(rule: &Rule) -> impl Iterator<Item = &List> {
+fn required_host_lists(rule: &Rule) -> impl Iterator<Item = &List> {
     rule.steps.iter().filter_map(|step| match step {
         Step::Test(test) if !test.negated => match &test.condition {
-            Condition::InList(Member::Client, list) => Some(list),
+            Condition::InList(ListSubject::Client, list) => Some(list),
             _ => None,
         },
         _ => None,

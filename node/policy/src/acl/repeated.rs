@@ -16,7 +16,7 @@ pub struct EarlierRuns {
 
 impl EarlierRuns {
     /// Returns whether a rate was exceeded, if the message has been counted for it.
-    pub(crate) fn outcome(&self, rate: Rate, key: &str) -> Option<Outcome> {
+    pub(crate) fn rate_outcome(&self, rate: Rate, key: &str) -> Option<Outcome> {
         self.outcomes.locked().get(&(rate, key.to_owned())).copied()
     }
 
@@ -25,7 +25,7 @@ impl EarlierRuns {
     }
 
     /// Returns the part of a delay that the client has not had yet.
-    pub(crate) fn remaining(&self, wanted: Duration) -> Duration {
+    pub(crate) fn remaining_delay(&self, wanted: Duration) -> Duration {
         let mut waited = self.delay.locked();
         let rest = wanted.saturating_sub(*waited);
         *waited += rest;

@@ -12,7 +12,7 @@ use ppsw_mail::{
 
 use super::{
     access::source::{self, Check},
-    condition::{self, Condition, Nature},
+    condition::{self, Condition, ResultSource},
     decision::{STAGES, Stage},
     field_change::FieldPattern,
     tolerance::Tolerance,
@@ -109,13 +109,13 @@ pub(crate) struct Test {
     pub(crate) text: Box<str>,
     pub(crate) negated: bool,
     pub(crate) condition: Condition,
-    /// The condition is [`Nature::Plain`]. Every evaluation asks for this.
+    /// The condition is [`ResultSource::Plain`]. Every evaluation asks for this.
     pub(crate) is_plain: bool,
 }
 
 impl Test {
     pub(crate) fn new(negated: bool, condition: Condition) -> Self {
-        let is_plain = condition.declaration(&[]).nature == Nature::Plain;
+        let is_plain = condition.declaration(&[]).nature == ResultSource::Plain;
         Self { text: Box::default(), negated, condition, is_plain }
     }
 }
@@ -149,7 +149,7 @@ impl Acl {
 
 impl Verb {
     /// The class of the verb's refusals. `accept` and `discard` refuse only after `endpass`.
-    fn refusal(self) -> Option<Class> {
+    fn refusal_class(self) -> Option<Class> {
         match self {
             Self::Defer => Some(Class::Later),
             Self::Warn | Self::Check => None,
@@ -178,9 +178,9 @@ impl Rule {
     }
 
     /// The default codes for a refusal, derived from the conditions.
-    pub(crate) fn fault(&self) -> Codes {
+    pub(crate) fn default_codes(&self) -> Codes {
         let fault = self.steps.iter().find_map(|step| match step {
-            Step::Test(test) => test.fault(),
+            Step::Test(test) => test.limit_status(),
             _ => None,
         });
         fault.map(Codes::of).unwrap_or_default()
@@ -246,9 +246,9 @@ pub(crate) fn compile_acl(node: &KdlNode, compiler: &mut Compiler<'_>) -> Acl {
     }
     let name = setting.values.first().and_then(|entry| entry.value().as_string());
     let children = setting.children.map_or(&[][..], KdlDocument::nodes);
-    let is_stage = |node: &KdlNode| stage(node.name().value()).is_some();
+    let is_stage = |node: &KdlNode| parse_stage(node.name().value()).is_some();
     let body = if children.iter().any(is_stage) {
-        Body::Stages(stages(children, compiler))
+        Body::Stages(compile_stages(children, compiler))
     } else {
         Body::Rules(rules(children, None, compiler))
     };
@@ -259,16 +259,16 @@ pub(crate) fn compile_acl(node: &KdlNode, compiler: &mut Compiler<'_>) -> Acl {
     Acl { name: name.unwrap_or_default().to_owned(), body, span, rates: OnceLock::new() }
 }
 
-fn stage(word: &str) -> Option<Stage> {
+fn parse_stage(word: &str) -> Option<Stage> {
     STAGES.iter().find(|(name, _)| *name == word).map(|(_, stage)| *stage)
 }
 
-fn stages(children: &[KdlNode], compiler: &mut Compiler<'_>) -> BTreeMap<Stage, Vec<Rule>> {
+fn compile_stages(children: &[KdlNode], compiler: &mut Compiler<'_>) -> BTreeMap<Stage, Vec<Rule>> {
     let mut found = BTreeMap::new();
     for child in children {
         let word = child.name().value();
         let span = child.name().span();
-        let Some(stage) = stage(word) else {
+        let Some(stage) = parse_stage(word) else {
             compiler.errors.unknown(span, "stage", word, STAGES.map(|(name, _)| name));
             continue;
         };
@@ -295,7 +295,7 @@ fn rules(nodes: &[KdlNode], stage: Option<Stage>, compiler: &mut Compiler<'_>) -
             said = true;
         }
         let errors = compiler.errors.len();
-        let Some(rule) = rule(node, stage, compiler) else { continue };
+        let Some(rule) = compile_rule(node, stage, compiler) else { continue };
         // A condition with an error is missing in the compiled rule, which then seems to have none.
         decided |= compiler.errors.len() == errors && rule.always_decides();
         found.push(rule);
@@ -303,7 +303,7 @@ fn rules(nodes: &[KdlNode], stage: Option<Stage>, compiler: &mut Compiler<'_>) -
     found
 }
 
-fn rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Option<Rule> {
+fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Option<Rule> {
     let word = node.name().value();
     let span = node.name().span();
     let Some((_, verb)) = VERBS.iter().find(|(name, _)| *name == word) else {
@@ -338,9 +338,9 @@ fn rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Op
             if code.replace(setting.span).is_some() {
                 compiler.errors.at(setting.span, "a rule can have only one code");
             }
-            rule.codes = codes_of(&setting, *verb, compiler).unwrap_or_default();
+            rule.codes = compile_codes(&setting, *verb, compiler).unwrap_or_default();
         } else if MODIFIERS.contains(&setting.name) {
-            rule.steps.extend(modifier(&setting, stage, rule.verb, compiler));
+            rule.steps.extend(compile_modifier(&setting, stage, rule.verb, compiler));
         } else {
             let test = condition::compile(&setting, stage, 0, compiler);
             rule.steps.extend(test.map(Step::Test));
@@ -357,7 +357,7 @@ fn rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Op
 }
 
 /// Compiles `code="550 5.1.1"`, `code="5.1.1"` or `code=554`.
-fn codes_of(setting: &Setting<'_>, verb: Verb, compiler: &mut Compiler<'_>) -> Option<Codes> {
+fn compile_codes(setting: &Setting<'_>, verb: Verb, compiler: &mut Compiler<'_>) -> Option<Codes> {
     const EXPECTED: &str = "a code like \"550 5.1.1\", \"5.1.1\" or 550";
     setting.only(&[], &mut compiler.errors);
     let value = setting.value(EXPECTED, &mut compiler.errors)?.value();
@@ -387,7 +387,7 @@ fn doubt_codes(setting: &Setting<'_>, text: &str, verb: Verb, compiler: &mut Com
 
 /// Returns an error text if the verb cannot use these codes.
 fn wrong_class(codes: Codes, text: &str, verb: Verb) -> Option<String> {
-    let class = verb.refusal()?;
+    let class = verb.refusal_class()?;
     if codes.class() == Some(class) {
         return None;
     }
@@ -396,7 +396,7 @@ fn wrong_class(codes: Codes, text: &str, verb: Verb) -> Option<String> {
     Some(format!("codes of {word} begin with {digit}, unlike {text:?}"))
 }
 
-fn modifier(
+fn compile_modifier(
     setting: &Setting<'_>,
     stage: Option<Stage>,
     verb: Verb,
@@ -492,7 +492,7 @@ fn modifier(
             compiler.warn(setting.span, address, text_syntax::address_fault(&template));
             Some(Step::Redirect(template))
         }
-        _ => control(setting, stage, compiler).map(Step::Control),
+        _ => compile_control(setting, stage, compiler).map(Step::Control),
     }
 }
 
@@ -506,7 +506,7 @@ fn field_name(name: &str, setting: &Setting<'_>, compiler: &mut Compiler<'_>) ->
     Some(name.into())
 }
 
-fn control(
+fn compile_control(
     setting: &Setting<'_>,
     stage: Option<Stage>,
     compiler: &mut Compiler<'_>,
@@ -540,7 +540,7 @@ fn control(
             };
             RuleSet::compile(entry, compiler).map(Control::Rewrite)
         }
-        "strict" => strict(setting, compiler),
+        "strict" => compile_strict(setting, compiler),
         "enforce-sync off" => Some(Control::EnforceSyncOff),
         "pipelining off" => Some(Control::PipeliningOff),
         "authentication-results" => {
@@ -566,7 +566,7 @@ fn control(
 }
 
 /// Compiles `control="strict" about="helo sync"`.
-fn strict(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Control> {
+fn compile_strict(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Control> {
     let errors = &mut compiler.errors;
     setting.only(&["about"], errors);
     let Some(entry) = setting.option("about") else {
@@ -585,7 +585,7 @@ fn strict(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Control>
 }
 
 /// Splits off the `!` of a negated value.
-pub(crate) fn opposite(word: &str) -> (bool, &str) {
+pub(crate) fn split_negation(word: &str) -> (bool, &str) {
     negation(word)
 }
 

@@ -44,7 +44,7 @@ impl Settings {
     /// Drops the entries of the sender lists that concern none of these senders, so that users
     /// whose lists make no difference to a message have equal settings.
     pub(crate) fn narrow(&mut self, senders: &[&str]) {
-        let narrowed = self.choices.take().map(|choices| choices.about(senders));
+        let narrowed = self.choices.take().map(|choices| choices.restricted_to(senders));
         self.choices = narrowed.filter(|it| *it != SpamChoices::default()).map(Arc::new);
     }
 

@@ -24,13 +24,13 @@ pub(crate) fn warnings(acls: Acls<'_>) -> Vec<TableError> {
         let Some(stages) = stages.get(&std::ptr::from_ref(rule)) else { continue };
         let mut faults = Vec::new();
         for test in rule.all_tests() {
-            faults.extend(fault_of(test, stages, &variables, acls));
+            faults.extend(stage_problem(test, stages, &variables, acls));
         }
         for step in &rule.steps {
             if let Step::Set(name, value) = step
                 && let Some(fact) = value.facts().iter().find(|fact| is_missing(*fact, stages))
             {
-                faults.push(missing(&format!("set {name:?}"), fact));
+                faults.push(missing_fact_warning(&format!("set {name:?}"), fact));
             }
         }
         let line = rule.place.line as usize;
@@ -48,7 +48,7 @@ fn stages_of_rules(acls: Acls<'_>) -> HashMap<*const Rule, Vec<Stage>> {
     let mut stages: HashMap<*const Rule, Vec<Stage>> = HashMap::new();
     for acl in acls.list {
         for (_, stage) in STAGES {
-            for rule in evaluate::rules(acls, &acl.name, stage) {
+            for rule in evaluate::reachable_rules(acls, &acl.name, stage) {
                 stages.entry(rule).or_default().push(stage);
             }
         }
@@ -56,7 +56,7 @@ fn stages_of_rules(acls: Acls<'_>) -> HashMap<*const Rule, Vec<Stage>> {
     stages
 }
 
-fn fault_of(
+fn stage_problem(
     test: &Test,
     stages: &[Stage],
     variables: &BTreeSet<&str>,
@@ -64,9 +64,9 @@ fn fault_of(
 ) -> Option<String> {
     let declaration = test.condition.declaration(&acls.definitions.lists);
     if let Some(fact) = declaration.facts().iter().find(|fact| is_missing(*fact, stages)) {
-        return Some(missing(&test.text, fact));
+        return Some(missing_fact_warning(&test.text, fact));
     }
-    let mut read = declaration.texts.iter().flat_map(|text| text.variables());
+    let mut read = declaration.templates.iter().flat_map(|text| text.variables());
     let unset = read.find(|name| !variables.contains(name))?;
     Some(format!(
         "{} reads the variable {unset:?}, which is always empty; set it in an earlier rule, or correct its name",
@@ -79,7 +79,7 @@ fn is_missing(fact: Fact, stages: &[Stage]) -> bool {
     !stages.iter().any(|stage| fact.is_known_in(*stage))
 }
 
-fn missing(text: &str, fact: Fact) -> String {
+fn missing_fact_warning(text: &str, fact: Fact) -> String {
     format!(
         "{text} needs {}, which is not known where this rule runs; move it to the stage {}",
         fact.noun(),

@@ -6,7 +6,7 @@ use super::Configuration;
 use crate::{
     acl::{
         access::{
-            action::{Action, BadAction, Effect, names},
+            action::{Action, BadAction, Effect, item_names},
             header_action::HeaderAction,
             restriction::Restriction,
             source::{Source, lone_code},
@@ -115,7 +115,9 @@ impl Configuration {
                 Ok(Action::Restrictions(list)) => {
                     let is_known =
                         |name: &str| has_groups && name.contains('$') || self.is_class(name);
-                    Err(BadAction::Unknown(names(list).find(|name| !is_known(name))?.to_owned()))
+                    Err(BadAction::Unknown(
+                        item_names(list).find(|name| !is_known(name))?.to_owned(),
+                    ))
                 }
                 other => Err(other.err()?),
             },

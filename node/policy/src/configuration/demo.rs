@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     acl::{
-        condition::{Condition, Member},
+        condition::{Condition, ListSubject},
         connection::{Connection, Service},
     },
     language::{list::Matcher, personality::Role},
@@ -97,7 +97,7 @@ impl Configuration {
     /// Returns an address from each network in the lists and tables. Loopback addresses come last.
     fn named_clients(&self) -> Vec<IpAddr> {
         let of_rules = self.all_conditions().into_iter().filter_map(|condition| match condition {
-            Condition::InList(Member::Client, list) => Some(list),
+            Condition::InList(ListSubject::Client, list) => Some(list),
             _ => None,
         });
         let choices = self.definitions.server.choices.iter();

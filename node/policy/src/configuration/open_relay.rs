@@ -11,11 +11,11 @@ use super::{
 };
 use crate::{
     acl::{
-        condition::{Condition, Member},
+        condition::{Condition, ListSubject},
         connection::{Connection, STRANGERS, unrelated_to},
         context::{Request, Verification, Verifier as _},
         decision::Stage,
-        relay::{self, Memory, Path, candidates},
+        relay::{self, Path, TableCache, candidates},
         rule::{Rule, Step},
     },
     offline::Session,
@@ -148,7 +148,7 @@ impl Configuration {
         let eval_context = everybody_is_good(ROUTING_STRANGER);
         let verifier = self.simulated_verifier();
         let context = eval_context.context(&verifier, None);
-        let mut memory = Memory::default();
+        let mut memory = TableCache::default();
         let mut path_near = |stranger: IpAddr| {
             // A policy may refuse the network of one stranger, as lists of bad networks do.
             let clients = [stranger, neighbour_of(stranger)].into_iter();
@@ -184,9 +184,9 @@ impl Configuration {
         }
         let tables = self.tables();
         let recipients =
-            candidates::addresses(Member::Domain, &of_domains, tables, ROUTED_RECIPIENTS_MAX);
+            candidates::addresses(ListSubject::Domain, &of_domains, tables, ROUTED_RECIPIENTS_MAX);
         let senders =
-            candidates::addresses(Member::Sender, &of_senders, tables, ROUTED_SENDERS_MAX);
+            candidates::addresses(ListSubject::Sender, &of_senders, tables, ROUTED_SENDERS_MAX);
         let verifier = self.simulated_verifier();
         for sender in &senders {
             for address in &recipients {
@@ -252,7 +252,9 @@ impl Configuration {
     fn named_domains(&self) -> Vec<String> {
         let mut domains = vec![self.options().qualify_domain.clone()];
         for condition in self.all_conditions() {
-            if let Condition::InList(Member::Domain | Member::SenderDomain, list) = condition {
+            if let Condition::InList(ListSubject::Domain | ListSubject::SenderDomain, list) =
+                condition
+            {
                 self.add_examples(list, &mut domains);
             }
         }

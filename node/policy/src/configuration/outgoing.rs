@@ -8,7 +8,7 @@ use super::Configuration;
 use crate::{
     acl::access::{
         action::Effect,
-        header_action::{HeaderAction, as_key, is_mime_field, quoted},
+        header_action::{HeaderAction, as_key, is_mime_field, key_for_log},
     },
     rewrite::{AddressPlace, Rewriting},
     route::Changes,
@@ -95,7 +95,7 @@ impl Configuration {
             let names = [place.to_string(), format!("resent-{place}")];
             let is_signed = names.iter().any(|name| signed.covers(name.as_bytes()));
             if is_signed {
-                new.note(format!("a DKIM signature keeps header {place}: {}", quoted(old)));
+                new.note(format!("a DKIM signature keeps header {place}: {}", key_for_log(old)));
             }
             !is_signed
         };
@@ -119,8 +119,9 @@ impl Configuration {
         for field in fields(header).map(|field| field.bytes) {
             let key = as_key(field);
             let hit = self.tables().search(search, &key).filter(|_| !is_mime_field(field));
-            let mut note =
-                |text: &str| new.note(format!("{} header {}", quoted(text), quoted(&key)));
+            let mut note = |text: &str| {
+                new.note(format!("{} header {}", key_for_log(text), key_for_log(&key)))
+            };
             let mut replacement = None;
             match hit.as_ref().map(|hit| HeaderAction::parse(&hit.found.value)) {
                 None | Some(Ok(HeaderAction::Dunno)) => {}

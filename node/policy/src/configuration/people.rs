@@ -112,7 +112,8 @@ impl Configuration {
         let mut renames = periods.filter(|it| it.id == old.id).filter_map(|it| it.rename);
         let rename = renames.rfind(|rename| rename.from == new.address)?;
         let first = routes.history(&new.address);
-        let is_untouched = first.vacated(self.tables()).is_some_and(|it| it.id == old.id);
+        let is_untouched =
+            first.period_ended_by_rename(self.tables()).is_some_and(|it| it.id == old.id);
         (rename.prior_use.is_in_use || is_untouched).then_some(rename.prior_use)
     }
 
@@ -151,8 +152,8 @@ impl Configuration {
             self.vacated(old, moment).map(|history| with_move(history, old, new))
         };
         relabel(&mut target, &new.id, &old.id);
-        let mut entries = vec![target.entry(&new.address)];
-        entries.extend(source.map(|history| history.entry(&old.address)));
+        let mut entries = vec![target.table_line(&new.address)];
+        entries.extend(source.map(|history| history.table_line(&old.address)));
         Ok(entries)
     }
 
@@ -178,7 +179,7 @@ impl Configuration {
                 period.rename = None;
             }
             if relabel(&mut history, &account.id, NOBODY) {
-                entries.push(history.entry(&address));
+                entries.push(history.table_line(&address));
             }
         }
         Ok(entries)
@@ -209,17 +210,17 @@ impl Configuration {
             relabel(&mut history, id, &earlier.id);
             entries.push(erased(&Account::of_record(id)));
         } else {
-            let standing = routes.standing(&mailbox);
+            let presence = routes.standing(&mailbox);
             let period =
-                Period { since_ms: moment.now_ms, until_ms: 0, standing, ..earlier.clone() };
+                Period { since_ms: moment.now_ms, until_ms: 0, presence, ..earlier.clone() };
             let period = Period { is_pending: false, is_firm: false, ..period };
-            history.begin(&address, Period { moved_to: None, rename: None, ..period });
+            history.begin_period(&address, Period { moved_to: None, rename: None, ..period });
         }
         if let Some(last) = history.periods.last_mut() {
             last.is_firm = false;
-            last.void.retain(|grant| !earlier.held.contains(grant));
+            last.void_grants.retain(|grant| !earlier.held_grants.contains(grant));
         }
-        entries.push(history.entry(&address));
+        entries.push(history.table_line(&address));
         Ok(entries)
     }
 
@@ -255,18 +256,18 @@ impl Configuration {
         let mut history = self.history_of(account);
         let last = history.periods.last_mut()?;
         // The password must not bring the person back to this name.
-        last.password.clear();
+        last.password_digest.clear();
         let mailbox = routes.own_mailbox(address).filter(|it| routes.holder(it).is_some());
         if let Some(mailbox) = mailbox.filter(|it| !routes.is_old_alias(it)) {
             let period = Period {
                 since_ms: moment.now_ms,
-                void: self.grants_of(account),
-                standing: routes.standing(&mailbox),
+                void_grants: self.grants_of(account),
+                presence: routes.standing(&mailbox),
                 is_firm: true,
                 ..Period::default()
             };
-            last.held.clone_from(&period.void);
-            history.begin(address, period);
+            last.held_grants.clone_from(&period.void_grants);
+            history.begin_period(address, period);
         } else if last.until_ms == 0 {
             last.until_ms = moment.now_ms;
         }
@@ -321,9 +322,9 @@ fn given_back(mut history: History, person: &str) -> History {
 fn return_to(history: &mut History, person: &str) {
     let Some(own) = history.periods.iter_mut().rfind(|it| it.id == person) else { return };
     own.moved_to = None;
-    let void = own.void.clone();
+    let void = own.void_grants.clone();
     if let Some(last) = history.periods.last_mut() {
-        last.void = void;
+        last.void_grants = void;
     }
 }
 

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     acl::{
         author::{Ownership, SEND_AS, User},
-        condition::{Condition, Member, Verify},
+        condition::{Condition, ListSubject, Verify},
         connection::{ClientCertificate, Connection, DkimSwitch, STRANGERS, Service, Transaction},
         decision::Stage,
         evaluate,
@@ -230,7 +230,9 @@ impl Configuration {
         let mut names = Vec::new();
         for condition in self.all_conditions() {
             match condition {
-                Condition::InList(Member::Certificate, list) => self.add_examples(list, &mut names),
+                Condition::InList(ListSubject::Certificate, list) => {
+                    self.add_examples(list, &mut names)
+                }
                 Condition::Verify(Verify::Certificate, _) => names.push(NAME.to_owned()),
                 _ => {}
             }

@@ -65,7 +65,7 @@ impl Configuration {
         }
         let world = everybody_is_good(connection.client.ip());
         let decision = self.simulate(Stage::Rcpt, &mut connection, SENDER, address, &world).await;
-        for rule in evaluate::rules(self.acls(), acl, Stage::Data) {
+        for rule in evaluate::reachable_rules(self.acls(), acl, Stage::Data) {
             if let Some(score) = threshold(rule, &decision.settings)
                 && let Some(limit) = limits.set_by(rule)
             {

@@ -56,7 +56,7 @@ impl Configuration {
             let old = History::of(self.tables(), address);
             let mut new = old.clone();
             turnover.update(address, &mut new, touched.contains(address));
-            (new != old).then(|| new.entry(address))
+            (new != old).then(|| new.table_line(address))
         });
         changes.collect()
     }
@@ -163,7 +163,7 @@ impl Turnover<'_> {
         let has_arrived = history.periods.last().map_or(is_touched, |last| {
             let is_new_store = new.is_listed() && !old.as_ref().is_some_and(Mailbox::is_listed);
             (is_touched || last.until_ms > 0 || last.is_pending)
-                && (is_new_store || after.still_has(&new, last.standing))
+                && (is_new_store || after.still_has(&new, last.presence))
         });
         if has_arrived {
             self.arrive(history, &new);
@@ -174,7 +174,7 @@ impl Turnover<'_> {
         if let Some(earlier) = self.holder_in_version(history).filter(|earlier| *earlier != id) {
             self.leave(history, old, id);
             let period = Period { is_pending: true, ..self.period(history, new, earlier) };
-            history.begin(&new.address, period);
+            history.begin_period(&new.address, period);
             return;
         }
         let revived = self.revived(history, &new.address, &id);
@@ -190,8 +190,8 @@ impl Turnover<'_> {
             last.until_ms = 0;
         }
         // An entry that was removed, and is added again, means the present owner.
-        last.void.retain(|grant| self.old_grants(&new.address).contains(grant));
-        last.void.extend(revived);
+        last.void_grants.retain(|grant| self.old_grants(&new.address).contains(grant));
+        last.void_grants.extend(revived);
     }
 
     fn leave(&self, history: &mut History, old: &Mailbox, id: String) {
@@ -212,11 +212,12 @@ impl Turnover<'_> {
                 return;
             }
         };
-        held.retain(|grant| !last.void.contains(grant));
-        last.held = held;
-        last.standing = standing;
+        held.retain(|grant| !last.void_grants.contains(grant));
+        last.held_grants = held;
+        last.presence = standing;
         last.until_ms = self.moment.now_ms;
-        last.password = routes.login_entry(&old.address).map(|it| digest(it.1)).unwrap_or_default();
+        last.password_digest =
+            routes.login_entry(&old.address).map(|it| digest(it.1)).unwrap_or_default();
         history.periods.push(last);
     }
 
@@ -230,8 +231,8 @@ impl Turnover<'_> {
         let moved = self.moved_here(new);
         if history.periods.is_empty() {
             if let Some(id) = moved {
-                let standing = self.after.routes().standing(new);
-                history.periods.push(Period { id, standing, ..Period::default() });
+                let presence = self.after.routes().standing(new);
+                history.periods.push(Period { id, presence, ..Period::default() });
                 return;
             }
             let id = self.after.routes().first_id(new);
@@ -244,23 +245,23 @@ impl Turnover<'_> {
         let known = self.holder_in_version(history).or(moved);
         let id = known.or_else(|| self.holder_of_password(history, new)).unwrap_or_default();
         let period = self.period(history, new, id);
-        history.begin(&new.address, period);
+        history.begin_period(&new.address, period);
     }
 
     /// Returns the period that begins for a person, who gets no grants but their own and new ones.
     fn period(&self, history: &History, new: &Mailbox, id: String) -> Period {
         let kept = || Grants::new(self.before.tables(), self.after.routes());
-        let mut void = self.kept_grants.get_or_init(kept).of(&new.address);
+        let mut void_grants = self.kept_grants.get_or_init(kept).of(&new.address);
         let own = history.periods.iter().rfind(|it| it.id == id && id != NOBODY);
-        let held = own.map(|own| own.held.clone()).unwrap_or_default();
-        void.retain(|grant| !held.contains(grant));
-        void.extend(self.revived(history, &new.address, &id));
+        let held_grants = own.map(|own| own.held_grants.clone()).unwrap_or_default();
+        void_grants.retain(|grant| !held_grants.contains(grant));
+        void_grants.extend(self.revived(history, &new.address, &id));
         Period {
             id,
             since_ms: self.moment.now_ms,
-            void,
-            held,
-            standing: self.after.routes().standing(new),
+            void_grants,
+            held_grants,
+            presence: self.after.routes().standing(new),
             is_firm: self.moment.cause == Cause::Change,
             ..Period::default()
         }
@@ -271,7 +272,7 @@ impl Turnover<'_> {
         let is_rollback = matches!(self.moment.cause, Cause::Rollback { .. });
         let others = history.periods.iter().filter(|it| it.id != id || id == NOBODY);
         let theirs: BTreeSet<&String> =
-            others.flat_map(|it| it.held.iter().chain(&it.void)).collect();
+            others.flat_map(|it| it.held_grants.iter().chain(&it.void_grants)).collect();
         if !is_rollback || theirs.is_empty() {
             return Vec::new();
         }
@@ -280,7 +281,7 @@ impl Turnover<'_> {
         let new = || Grants::new(self.after.tables(), self.after.routes());
         let mut grants = self.new_grants.get_or_init(new).of(address);
         grants.retain(|grant| theirs.contains(grant) && !old.contains(grant));
-        grants.retain(|grant| own.is_none_or(|own| !own.held.contains(grant)));
+        grants.retain(|grant| own.is_none_or(|own| !own.held_grants.contains(grant)));
         grants
     }
 
@@ -293,7 +294,7 @@ impl Turnover<'_> {
     fn holder_in_version(&self, history: &History) -> Option<String> {
         let Cause::Rollback { pushed_ms } = self.moment.cause else { return None };
         // A rollback that takes away the new name of a rename gives the person their old one back.
-        if let Some(renamed) = history.vacated(self.before.tables())
+        if let Some(renamed) = history.period_ended_by_rename(self.before.tables())
             && let Some(new) = &renamed.moved_to
             && renamed.contains(pushed_ms)
             && self.before.routes().present_address(&renamed.id, new).as_ref() == Some(new)
@@ -321,7 +322,7 @@ impl Turnover<'_> {
         });
         let is_personal = hash.starts_with(['$', '{']) && counts.get(hash) == Some(&1);
         let period =
-            history.periods.iter().rfind(|it| is_personal && it.password == digest(hash))?;
+            history.periods.iter().rfind(|it| is_personal && it.password_digest == digest(hash))?;
         Some(period.id.clone())
     }
 

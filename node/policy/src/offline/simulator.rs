@@ -212,7 +212,7 @@ impl Simulator {
             || client.user.is_some()
             || client.certificate.is_some()
             || service == Service::Submissions
-            || (guesses.is_unknown(Unknown::Tls) && !guesses.differs(Unknown::Tls, 0));
+            || (guesses.is_unknown(Unknown::Tls) && !guesses.guesses_opposite(Unknown::Tls, 0));
         let certificate = client.certificate.as_ref().map(|name| ClientCertificate {
             subject: format!("CN={name}"),
             names: vec![name.to_ascii_lowercase()],
@@ -316,7 +316,7 @@ impl Simulator {
             envelope.faulty_name.as_ref().map(|name| if name.is_empty() { own } else { name });
         *self.dns.faulty.locked() = faulty.cloned();
         let mut client = envelope.client.clone();
-        if client.user.is_none() && self.guesses().differs(Unknown::User, 0) {
+        if client.user.is_none() && self.guesses().guesses_opposite(Unknown::User, 0) {
             client.user = Some(envelope.sender.clone());
         }
         self.session(&client).await

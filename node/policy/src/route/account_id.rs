@@ -46,7 +46,7 @@ impl Routes<'_> {
     /// Returns the present mailbox of the person who has given up an address.
     fn after_rename(&self, address: &str) -> Option<Mailbox> {
         let history = self.history(address);
-        let period = history.vacated(&self.definitions.tables)?;
+        let period = history.period_ended_by_rename(&self.definitions.tables)?;
         let mut next = period.moved_to.clone()?;
         for _ in 0..RENAMES_MAX {
             if let Some(mailbox) = self.mailbox_of(&period.id, &next) {
@@ -85,7 +85,7 @@ impl Routes<'_> {
     /// Returns the renamed person whose old address has stayed in the tables for a while, and then
     /// became their alias. The mail that it got in between is theirs.
     fn heir(&self, history: &History, id: &AccountId) -> Option<String> {
-        let renamed = history.vacated(&self.definitions.tables)?;
+        let renamed = history.period_ended_by_rename(&self.definitions.tables)?;
         let is_later = renamed.until_ms <= id.since_ms;
         is_later.then(|| self.recipient_id(&id.address)).flatten().filter(|it| *it == renamed.id)
     }

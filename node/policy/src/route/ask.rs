@@ -168,9 +168,10 @@ impl AddressResolver<'_> {
                 let Some(route) = route.fill(view).filter(|route| !route.trim().is_empty()) else {
                     return declines("a table has no such entry");
                 };
-                let manner = RouteOptions { randomize: *randomize, not_found: *not_found };
+                let route_options = RouteOptions { randomize: *randomize, not_found: *not_found };
                 let search = self.search(view, *transport, ignore_hosts);
-                let found = self.shared(index, router, &route, search.manual(&route, manner)).await;
+                let found =
+                    self.shared(index, router, &route, search.manual(&route, route_options)).await;
                 self.found(router, Some(*transport), view, taken, found)
             }
             Action::Dns(options) => {
@@ -198,9 +199,11 @@ impl AddressResolver<'_> {
                 let none = List::default();
                 let index = *transport;
                 let transport = &self.routes.routing.transports[index];
-                let manner = RouteOptions { randomize: true, not_found: NotFound::Defer };
+                let route_options = RouteOptions { randomize: true, not_found: NotFound::Defer };
                 let found = match &transport.hosts {
-                    Some(hosts) => self.search(view, index, &none).manual(hosts, manner).await,
+                    Some(hosts) => {
+                        self.search(view, index, &none).manual(hosts, route_options).await
+                    }
                     None => Found::Hosts(Vec::new()),
                 };
                 self.found(router, Some(index), view, taken, found)

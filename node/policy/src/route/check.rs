@@ -285,9 +285,9 @@ impl Routes<'_> {
             transport: self.routing.transports.get(*transport)?,
             ignore_hosts,
         };
-        let manner = RouteOptions { randomize: false, not_found: NotFound::Ignore };
+        let route_options = RouteOptions { randomize: false, not_found: NotFound::Ignore };
         // The search waits only for the DNS, and `FixedDns` answers at once.
-        match search.manual(route, manner).now_or_never()? {
+        match search.manual(route, route_options).now_or_never()? {
             Found::Later(why) => {
                 let (_, why) = Status::split(&why);
                 Some(format!("{why}; write HOST, HOST:PORT, [IPv6]:PORT or DOMAIN/mx"))

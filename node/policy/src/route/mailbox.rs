@@ -10,7 +10,7 @@ use super::{
 };
 use crate::accounts::{
     Account, PASSWORDS,
-    history::{History, Standing},
+    history::{AccountPresence, History},
 };
 
 /// The main address of a person.
@@ -225,15 +225,15 @@ impl Routes<'_> {
         })
     }
 
-    pub(crate) fn standing(&self, mailbox: &Mailbox) -> Standing {
+    pub(crate) fn standing(&self, mailbox: &Mailbox) -> AccountPresence {
         let has_login = self.login_entry(&mailbox.address).is_some();
-        Standing { has_login, has_address: mailbox.is_routed, has_mailbox: mailbox.is_store }
+        AccountPresence { has_login, has_address: mailbox.is_routed, has_mailbox: mailbox.is_store }
     }
 
     /// Whether the tables know a person as well as before. A password may move to a login server.
-    pub(crate) fn still_has(&self, mailbox: &Mailbox, mut before: Standing) -> bool {
+    pub(crate) fn still_has(&self, mailbox: &Mailbox, mut before: AccountPresence) -> bool {
         let now = self.standing(mailbox);
         before.has_login &= now.has_login || !self.definitions.options.has_login_server();
-        now.keeps(before)
+        now.is_still_present(before)
     }
 }

@@ -42,7 +42,7 @@ impl Routes<'_> {
         let Some(last) = self.history(&mailbox.address).periods.pop() else {
             return Some(self.first_id(mailbox));
         };
-        let is_here = !last.is_pending && self.still_has(mailbox, last.standing);
+        let is_here = !last.is_pending && self.still_has(mailbox, last.presence);
         (is_here && !last.id.is_empty()).then_some(last.id)
     }
 
@@ -121,7 +121,8 @@ impl Routes<'_> {
             return true;
         }
         let period = self.mailbox(user).and_then(|it| self.history(&it.address).periods.pop());
-        !self.has_left(user) && period.is_none_or(|it| it.void.iter().all(|void| void != grant))
+        !self.has_left(user)
+            && period.is_none_or(|it| it.void_grants.iter().all(|void| void != grant))
     }
 
     /// Returns the id of the person who got the mail for an address at a time.

@@ -162,7 +162,7 @@ impl Wire {
     fn new(form: Form) -> Self {
         Self {
             folder: form.fold_long_lines.then(LineFolder::default),
-            stuffer: DotStuffer::undotted(form.strip_nul),
+            stuffer: DotStuffer::for_bdat(form.strip_nul),
             has_ended: false,
         }
     }

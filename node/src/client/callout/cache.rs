@@ -81,7 +81,7 @@ impl Key {
 }
 
 /// How long an answer is kept; `None`: not at all.
-fn time(said: &CalloutReply) -> Option<Duration> {
+fn lifetime_of(said: &CalloutReply) -> Option<Duration> {
     match said {
         CalloutReply::Yes => Some(CALLOUT_ADDRESS_YES_TIME),
         CalloutReply::No(_) => Some(CALLOUT_ADDRESS_NO_TIME),
@@ -105,8 +105,8 @@ impl Cache {
         })
     }
 
-    pub(super) fn learn(&self, key: &Key, said: &CalloutReply, now: UnixMs) {
-        let Some(time) = time(said) else { return };
+    pub(super) fn insert(&self, key: &Key, said: &CalloutReply, now: UnixMs) {
+        let Some(time) = lifetime_of(said) else { return };
         let mut said = said.clone();
         if let CalloutReply::No(text) | CalloutReply::NotFrom(text) = &mut said {
             text.truncate(text.floor_char_boundary(CALLOUT_TEXT_BYTES_MAX));
@@ -164,15 +164,15 @@ impl Cache {
         let known = lines.filter_map(|line| serde_json::from_str::<Line>(line).ok());
         let mut count = 0;
         for Line { key, entry } in known {
-            count += usize::from(self.add(key, entry, now));
+            count += usize::from(self.restore_entry(key, entry, now));
         }
         Ok(count)
     }
 
     /// Adds an answer from before a restart, if it is still valid.
-    fn add(&self, key: String, entry: Entry, now: UnixMs) -> bool {
+    fn restore_entry(&self, key: String, entry: Entry, now: UnixMs) -> bool {
         // A clock that was ahead when it was written must not keep an answer for ever.
-        let latest = time(&entry.said).map_or(0, |time| now.plus(time).0);
+        let latest = lifetime_of(&entry.said).map_or(0, |time| now.plus(time).0);
         let is_valid = entry.until > now.0 && entry.until <= latest;
         if is_valid {
             self.entries.insert(key, entry);
@@ -197,7 +197,7 @@ impl Cache {
         for (key, value) in records {
             let entry = serde_json::from_slice(&value);
             if let (Ok(key), Ok(entry)) = (String::from_utf8(key), entry) {
-                self.add(key, entry, now);
+                self.restore_entry(key, entry, now);
             }
         }
     }
@@ -212,8 +212,8 @@ mod tests {
         let cache = Cache::default();
         let later = UnixMs(0).plus(CALLOUT_ADDRESS_YES_TIME);
         let valid = Key::new("new@y.example", "");
-        cache.learn(&Key::new("old@y.example", ""), &CalloutReply::Yes, UnixMs(0));
-        cache.learn(&valid, &CalloutReply::Yes, later);
+        cache.insert(&Key::new("old@y.example", ""), &CalloutReply::Yes, UnixMs(0));
+        cache.insert(&valid, &CalloutReply::Yes, later);
         assert_eq!(cache.dump(later).len(), 1);
         assert_eq!(cache.entries.iter().count(), 1);
         assert!(cache.get(&valid, later).is_some());

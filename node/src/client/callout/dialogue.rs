@@ -36,9 +36,9 @@ pub(super) enum CalloutReply {
 pub(super) struct Envelope<'a> {
     pub(super) reverse_path: &'a str,
     pub(super) address: &'a str,
-    pub(super) random: bool,
+    pub(super) tries_random_address: bool,
     /// Time limit for each command.
-    pub(super) time: Duration,
+    pub(super) command_timeout: Duration,
 }
 
 /// Why a session gave no answer about the address.
@@ -68,7 +68,7 @@ impl From<SessionError> for CalloutError {
 ///
 /// # Errors
 /// The session gave no answer.
-pub(super) async fn ask(
+pub(super) async fn verify_address(
     session: &mut Session,
     envelope: &Envelope<'_>,
 ) -> Result<CalloutReply, CalloutError> {
@@ -83,8 +83,8 @@ pub(super) async fn ask(
             address = ascii_address(envelope.address).ok_or(CalloutError::Utf8)?;
         }
     }
-    session.transactions += 1;
-    let time = envelope.time;
+    session.transaction_count += 1;
+    let time = envelope.command_timeout;
     let line = format!("MAIL FROM:<{reverse_path}>{parameter}\r\n");
     let reply = command(session, "MAIL", &line, time).await?;
     if !reply.is_positive() {
@@ -95,7 +95,7 @@ pub(super) async fn ask(
             _ => Ok(CalloutReply::Later(whole)),
         };
     }
-    if envelope.random
+    if envelope.tries_random_address
         && let Some((_, domain)) = AddrSpec::new(&address).parts()
     {
         let nobody = format!("RCPT TO:<nobody-{:016x}@{domain}>\r\n", rand::random::<u64>());

@@ -31,12 +31,12 @@ use crate::{
         commands::is_sendable,
         connect::Connector,
         down::DownHosts,
-        hosts::{Candidate, Tries, candidates},
+        hosts::{AddressPicker, HostAddress, host_addresses},
         open::open,
-        pool::Pool,
-        race::{Raced, race},
-        secured::Publications,
-        session::{ConnectionKey, OpenLimits, Remote, Session, SessionError, quit_all},
+        pool::SessionPool,
+        race::{RacedConnector, race},
+        secured::TlsPolicySources,
+        session::{ConnectionKey, OpenLimits, RemoteServer, Session, SessionError, quit_all},
         sts::StsPolicies,
         tokens::Tokens,
     },
@@ -62,28 +62,28 @@ enum HostOutcome {
 }
 
 /// Makes callouts over SMTP.
-pub struct Caller {
+pub struct CalloutClient {
     connector: Arc<dyn Connector>,
     clock: Arc<dyn Clock>,
     /// Host name of this node, for EHLO.
     name: String,
     cache: Cache,
     permits: Permits,
-    pool: Pool,
-    down: DownHosts,
+    pool: SessionPool,
+    down_hosts: DownHosts,
     tracer: Tracer,
     sts: Option<(Arc<dyn Dns>, StsPolicies)>,
     tokens: Option<Tokens>,
     services: PolicyServices,
 }
 
-impl std::fmt::Debug for Caller {
+impl std::fmt::Debug for CalloutClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Caller").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
-impl Persistent for Caller {
+impl Persistent for CalloutClient {
     fn name(&self) -> &'static str {
         "callouts"
     }
@@ -98,7 +98,7 @@ impl Persistent for Caller {
 }
 
 #[async_trait]
-impl Callouts for Caller {
+impl Callouts for CalloutClient {
     async fn ask_service(&self, service: &PolicyService, request: &str) -> ServiceAnswer {
         self.services.ask(service, request).await
     }
@@ -115,7 +115,7 @@ impl Callouts for Caller {
             && let Some(said) = self.cache.get(&key, self.clock.now())
         {
             let answer = said.answer(question.address);
-            count(&answer, true);
+            count_callout(&answer, true);
             return answer;
         }
         let time = question.options.time;
@@ -125,7 +125,7 @@ impl Callouts for Caller {
             Ok(Ok(said)) => said,
             Ok(Err(host)) => {
                 let answer = without_smtputf8(&host, question.calls_back);
-                count(&answer, false);
+                count_callout(&answer, false);
                 return answer;
             }
             Err(_) => {
@@ -134,22 +134,22 @@ impl Callouts for Caller {
             }
         };
         if !question.options.no_cache {
-            self.cache.learn(&key, &said, self.clock.now());
+            self.cache.insert(&key, &said, self.clock.now());
         }
         let answer = said.answer(question.address);
-        count(&answer, false);
+        count_callout(&answer, false);
         answer
     }
 }
 
-impl Caller {
+impl CalloutClient {
     pub fn new(connector: Arc<dyn Connector>, clock: Arc<dyn Clock>, name: String) -> Self {
         Self {
             name,
             cache: Cache::default(),
             permits: Permits::new(Arc::clone(&clock)),
-            pool: Pool::new(Arc::clone(&clock)),
-            down: DownHosts::new(Arc::clone(&clock)),
+            pool: SessionPool::new(Arc::clone(&clock)),
+            down_hosts: DownHosts::new(Arc::clone(&clock)),
             services: PolicyServices::new(Arc::clone(&connector) as _),
             connector,
             clock,
@@ -174,7 +174,7 @@ impl Caller {
 
     /// Shows its sessions to the watchers of `tracer`.
     #[must_use]
-    pub fn watched(self, tracer: Tracer) -> Self {
+    pub fn with_tracer(self, tracer: Tracer) -> Self {
         Self { tracer, ..self }
     }
 
@@ -195,22 +195,22 @@ impl Caller {
     }
 
     /// Ends idle sessions. Never returns.
-    pub async fn upkeep(&self) {
+    pub async fn close_idle_sessions(&self) {
         loop {
             sleep(IDLE_CONNECTION_TIME).await;
-            quit_all(self.pool.expired()).await;
+            quit_all(self.pool.take_expired()).await;
         }
     }
 
     /// Returns the hosts that a delivery would use, or the reason why there are none.
-    async fn secured(&self, question: &Question<'_>) -> Result<Box<Destination>, String> {
+    async fn permitted_hosts(&self, question: &Question<'_>) -> Result<Box<Destination>, String> {
         let address = question.address.to_owned();
         let to = question.destination.clone();
         let Some((dns, sts)) = self.sts.clone() else { return Ok(Box::new(to)) };
         // The fetch of a policy must outlive a callout that gives up. Otherwise its result would
         // never be known, and a slow web server would make every callout time out.
         let secured = tokio::spawn(async move {
-            Publications { dns: &*dns, sts: &sts }.secure_one(address, to).await
+            TlsPolicySources { dns: &*dns, sts: &sts }.secure_one(address, to).await
         });
         secured.await.map_err(|error| error.to_string())?
     }
@@ -220,18 +220,18 @@ impl Caller {
     /// # Errors
     /// No host can be asked about UTF-8 addresses. The error is the name of the last one.
     async fn ask_hosts(&self, question: &Question<'_>) -> Result<CalloutReply, String> {
-        let destination = match self.secured(question).await {
+        let destination = match self.permitted_hosts(question).await {
             Ok(destination) => destination,
             Err(why) => return Ok(CalloutReply::Later(why)),
         };
         let question = &Question { destination: &destination, ..*question };
-        let up = |host: &Candidate| self.down.is_down(host.address).is_none();
-        let hosts = candidates(&destination.hosts, destination.client.ip_family);
-        let mut tries = Tries::new(hosts.clone());
+        let up = |host: &HostAddress| self.down_hosts.is_down(host.address).is_none();
+        let hosts = host_addresses(&destination.hosts, destination.client.ip_family);
+        let mut tries = AddressPicker::new(hosts.clone());
         let mut last = None;
         let mut without_utf8 = None;
         while let Some(first) = tries.next(up) {
-            let (host, raced, permit) = self.choose(question, first, &mut tries).await;
+            let (host, raced, permit) = self.choose_address(question, first, &mut tries).await;
             let connector = raced.as_ref().map_or(&*self.connector, |it| it as &dyn Connector);
             let outcome = match permit {
                 Ok(_permit) => self.ask_host(question, &host, connector).await,
@@ -259,21 +259,22 @@ impl Caller {
 
     /// Returns `first` or its rival of the other family, with its permit. If it has won a race, it
     /// comes with its connection.
-    async fn choose(
+    async fn choose_address(
         &self,
         question: &Question<'_>,
-        first: Candidate,
-        tries: &mut Tries,
-    ) -> (Candidate, Option<Raced>, Result<Permit, &'static str>) {
+        first: HostAddress,
+        tries: &mut AddressPicker,
+    ) -> (HostAddress, Option<RacedConnector>, Result<Permit, &'static str>) {
         let permit = self.permits.take(first.address.ip(), question.calls_back).await;
         let is_direct = question.destination.client.via.is_none();
-        let may_race = permit.is_ok() && is_direct && !self.pool.has(first.address);
-        let rival = tries.rival(&first, |host| self.down.is_down(host.address).is_none());
+        let may_race = permit.is_ok() && is_direct && !self.pool.has_idle_session(first.address);
+        let rival = tries
+            .other_family_address(&first, |host| self.down_hosts.is_down(host.address).is_none());
         let Some(rival) = rival.filter(|_| may_race) else { return (first, None, permit) };
         let limit = question.options.connect.unwrap_or(question.options.time);
         let ends = (None, first.address);
         let rival_ends = (None, rival.address);
-        let raced = match self.pool.has(rival.address) {
+        let raced = match self.pool.has_idle_session(rival.address) {
             true => None,
             false => Some(race(&self.connector, ends, rival_ends, limit).await),
         };
@@ -281,7 +282,7 @@ impl Caller {
             return (first, raced, permit);
         }
         drop(permit);
-        tries.exchange(first, &rival);
+        tries.swap_with(first, &rival);
         let permit = self.permits.take(rival.address.ip(), question.calls_back).await;
         (rival, raced, permit)
     }
@@ -289,7 +290,7 @@ impl Caller {
     async fn ask_host(
         &self,
         question: &Question<'_>,
-        host: &Candidate,
+        host: &HostAddress,
         connector: &dyn Connector,
     ) -> HostOutcome {
         let later =
@@ -297,20 +298,20 @@ impl Caller {
         let envelope = Envelope {
             reverse_path: question.reverse_path,
             address: question.address,
-            random: question.options.random,
-            time: question.options.time,
+            tries_random_address: question.options.random,
+            command_timeout: question.options.time,
         };
         let destination = question.destination;
         let sender = question.reverse_path;
-        let line = match ConnectionKey::new(connector, destination, host, None, sender) {
-            Ok(line) => line,
+        let connection = match ConnectionKey::new(connector, destination, host, None, sender) {
+            Ok(connection) => connection,
             Err(error) => return later(error.to_string()),
         };
         // Number of transactions that a session had carried when the host accepted no more over it.
         let mut limit = None;
-        if let Some(session) = self.pool.take(&line).await {
-            let carried = session.transactions;
-            match self.converse(session, &envelope).await {
+        if let Some(session) = self.pool.take(&connection).await {
+            let carried = session.transaction_count;
+            match self.run_dialogue(session, &envelope).await {
                 Ok(said) => return HostOutcome::Reply(said),
                 Err(CalloutError::Utf8) => return HostOutcome::WithoutUtf8,
                 Err(CalloutError::Spent(_)) => limit = Some(carried),
@@ -319,15 +320,20 @@ impl Caller {
             }
         }
         let connect = question.options.connect.unwrap_or(question.options.time);
-        let remote = Remote { line: &line, name: &host.name, token: None, tracer: &self.tracer };
+        let remote = RemoteServer {
+            connection: &connection,
+            name: &host.name,
+            token: None,
+            tracer: &self.tracer,
+        };
         let whole = connect + question.options.time;
         let limits = OpenLimits { connect, optional_tls: whole / 2 };
         let opening = open(connector, self.tokens.as_ref(), remote, &self.name, limits);
         let opened = timeout(whole, opening).await;
         match opened {
             Ok(Ok(session)) => {
-                self.down.mark_up(host.address);
-                match self.converse(session, &envelope).await {
+                self.down_hosts.mark_up(host.address);
+                match self.run_dialogue(session, &envelope).await {
                     Ok(said) => {
                         if let Some(limit) = limit {
                             self.pool.learn_limit(host.address, limit);
@@ -352,24 +358,24 @@ impl Caller {
                 HostOutcome::NoRoute(format!("{}: {error}", host.name))
             }
             Ok(Err(error)) => {
-                self.down.mark_down_for(host.address, error.cause(), CALLOUT_HOST_DOWN_TIME);
+                self.down_hosts.mark_down_for(host.address, error.cause(), CALLOUT_HOST_DOWN_TIME);
                 later(error.to_string())
             }
             Err(_) => {
-                self.down.mark_down_for(host.address, Cause::Timeout, CALLOUT_HOST_DOWN_TIME);
+                self.down_hosts.mark_down_for(host.address, Cause::Timeout, CALLOUT_HOST_DOWN_TIME);
                 later("no greeting in time".to_owned())
             }
         }
     }
 
-    async fn converse(
+    async fn run_dialogue(
         &self,
         mut session: Session,
         envelope: &Envelope<'_>,
     ) -> Result<CalloutReply, CalloutError> {
-        let said = dialogue::ask(&mut session, envelope).await;
+        let said = dialogue::verify_address(&mut session, envelope).await;
         let ended = match &said {
-            Ok(_) if !dialogue::reset(&mut session, envelope.time).await => None,
+            Ok(_) if !dialogue::reset(&mut session, envelope.command_timeout).await => None,
             Ok(_) | Err(CalloutError::Utf8) => self.pool.put(session, MESSAGES_PER_CONNECTION_MAX),
             // The host may accept only one connection at a time.
             Err(CalloutError::Spent(_) | CalloutError::Plaintext(_)) => Some(session),
@@ -391,7 +397,7 @@ fn without_smtputf8(host: &str, calls_back: bool) -> Answer {
     Answer::No(format!("The mail server {host} does not offer SMTPUTF8, which the addresses need"))
 }
 
-fn count(answer: &Answer, cached: bool) {
+fn count_callout(answer: &Answer, cached: bool) {
     let result = match answer {
         Answer::Yes => "yes",
         Answer::No(_) => "no",

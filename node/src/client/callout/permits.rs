@@ -29,14 +29,14 @@ const CALLOUT_HOSTS_MAX: usize = 10_000;
 
 pub(super) struct Permits {
     clock: Arc<dyn Clock>,
-    all: Arc<Semaphore>,
+    overall_limit: Arc<Semaphore>,
     hosts: Mutex<HashMap<IpAddr, Host>>,
 }
 
 struct Host {
     semaphore: Arc<Semaphore>,
     /// When `called_back` began to count.
-    since: Instant,
+    counting_since: Instant,
     called_back: u32,
 }
 
@@ -49,7 +49,11 @@ pub(super) struct Permit {
 
 impl Permits {
     pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { clock, all: Arc::new(Semaphore::new(CALLOUTS_MAX)), hosts: Mutex::default() }
+        Self {
+            clock,
+            overall_limit: Arc::new(Semaphore::new(CALLOUTS_MAX)),
+            hosts: Mutex::default(),
+        }
     }
 
     /// Waits for a permit. The caller limits the time.
@@ -66,13 +70,14 @@ impl Permits {
         // First the host's permit, then the node's, so that a callout that waits for a slow host
         // holds nothing that others need.
         let host = semaphore.acquire_owned().await.map_err(|_| CLOSED)?;
-        let all = Arc::clone(&self.all).acquire_owned().await.map_err(|_| CLOSED)?;
+        let all = Arc::clone(&self.overall_limit).acquire_owned().await.map_err(|_| CLOSED)?;
         Ok(Permit { _host: host, _all: all })
     }
 
     fn semaphore(&self, host: IpAddr, calls_back: bool) -> Result<Arc<Semaphore>, &'static str> {
         let now = self.clock.instant();
-        let fresh = |host: &Host| now.saturating_duration_since(host.since) < CALLBACK_WINDOW;
+        let fresh =
+            |host: &Host| now.saturating_duration_since(host.counting_since) < CALLBACK_WINDOW;
         let mut hosts = self.hosts.locked();
         if hosts.len() >= CALLOUT_HOSTS_MAX && !hosts.contains_key(&host) {
             hosts.retain(|_, host| fresh(host) || Arc::strong_count(&host.semaphore) > 1);
@@ -82,11 +87,11 @@ impl Permits {
         }
         let host = hosts.entry(host).or_insert_with(|| Host {
             semaphore: Arc::new(Semaphore::new(CALLOUTS_PER_HOST_MAX)),
-            since: now,
+            counting_since: now,
             called_back: 0,
         });
         if !fresh(host) {
-            (host.since, host.called_back) = (now, 0);
+            (host.counting_since, host.called_back) = (now, 0);
         }
         if calls_back {
             if host.called_back >= CALLBACKS_PER_HOST_MAX {

@@ -34,8 +34,10 @@ pub(super) fn verify(
     let parsed = signature::parse(&der)?;
     let copy = parsed.tbs_certificate.as_ref();
     let original = own.tbs_certificate.as_ref();
-    let algorithms: Vec<_> =
-        ALGORITHMS.iter().map(|&algorithm| OverOriginal { algorithm, copy, original }).collect();
+    let algorithms: Vec<_> = ALGORITHMS
+        .iter()
+        .map(|&algorithm| OriginalBytesVerifier { algorithm, copy, original })
+        .collect();
     let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
         algorithms.iter().map(|algorithm| algorithm as _).collect();
     let leaf = ParsedCertificate::try_from(&der)?;
@@ -52,13 +54,13 @@ fn ca_flag_offset(certificate: &X509Certificate<'_>) -> Option<usize> {
 
 /// Verifies a signature over `original` when it is asked about `copy`.
 #[derive(Debug)]
-struct OverOriginal<'a> {
+struct OriginalBytesVerifier<'a> {
     algorithm: &'a dyn SignatureVerificationAlgorithm,
     copy: &'a [u8],
     original: &'a [u8],
 }
 
-impl SignatureVerificationAlgorithm for OverOriginal<'_> {
+impl SignatureVerificationAlgorithm for OriginalBytesVerifier<'_> {
     fn verify_signature(
         &self,
         key: &[u8],

@@ -46,7 +46,7 @@ pub(crate) fn names_authority(record: &Tlsa) -> bool {
 
 /// Returns the records that count for every sender. Of each usage and selector, some senders use only the strongest
 /// digest (RFC 7671 §9).
-pub(crate) fn decisive(records: &[Tlsa]) -> Vec<Tlsa> {
+pub(crate) fn decisive_records(records: &[Tlsa]) -> Vec<Tlsa> {
     let is_displaced = |it: &Tlsa| it.matching == 1 && has_sha512(records, it.usage, it.selector);
     records.iter().filter(|it| is_usable(it) && !is_displaced(it)).cloned().collect()
 }
@@ -64,8 +64,8 @@ pub(crate) fn accepts(dane: &Dane, chain: &[CertificateDer<'_>], now: UnixTime) 
     else {
         return false;
     };
-    let dane = Dane { records: decisive(&dane.records), ..dane.clone() };
-    Recorded(dane).verify_server_cert(own, issuers, &name, &[], now).is_ok()
+    let dane = Dane { records: decisive_records(&dane.records), ..dane.clone() };
+    TlsaVerifier(dane).verify_server_cert(own, issuers, &name, &[], now).is_ok()
 }
 
 /// Returns the record for the public key of a certificate, which RFC 7672 §3.1 recommends.
@@ -84,10 +84,10 @@ pub(crate) fn record_beside(certificate: &[u8], published: &[Tlsa]) -> Option<Tl
 
 /// Accepts certificates that match one of the records. The server must have the key.
 #[derive(Debug)]
-pub(super) struct Recorded(pub(super) Dane);
+pub(super) struct TlsaVerifier(pub(super) Dane);
 
 /// Whether a certificate is the one in a record.
-fn fits(record: &Tlsa, certificate: &[u8]) -> bool {
+fn matches_record(record: &Tlsa, certificate: &[u8]) -> bool {
     let content = if record.selector == 0 {
         certificate
     } else {
@@ -102,7 +102,7 @@ fn fits(record: &Tlsa, certificate: &[u8]) -> bool {
     }
 }
 
-impl Recorded {
+impl TlsaVerifier {
     fn of_usage(&self, usage: u8) -> impl Iterator<Item = &Tlsa> {
         self.0.records.iter().filter(move |record| record.usage == usage && is_usable(record))
     }
@@ -112,7 +112,8 @@ impl Recorded {
         // A server need not send an authority whose whole certificate is in the record.
         let whole = self.of_usage(DANE_TA).filter(|it| (it.selector, it.matching) == (0, 0));
         let sent = chain.iter().map(|certificate| &**certificate);
-        let sent = sent.filter(|sent| self.of_usage(DANE_TA).any(|record| fits(record, sent)));
+        let sent =
+            sent.filter(|sent| self.of_usage(DANE_TA).any(|record| matches_record(record, sent)));
         whole.map(|record| &*record.data).chain(sent).collect()
     }
 
@@ -128,7 +129,8 @@ impl Recorded {
             presented.extend(own.subject().iter_common_name().filter_map(|cn| cn.as_str().ok()));
         }
         let mut names = std::iter::once(&self.0.base).chain(&self.0.domains);
-        let is_named = names.any(|name| presented.iter().any(|pattern| covers(pattern, name)));
+        let is_named =
+            names.any(|name| presented.iter().any(|pattern| name_matches_host(pattern, name)));
         if is_named { Ok(()) } else { Err(CertificateError::NotValidForName) }
     }
 }
@@ -156,7 +158,7 @@ fn may_constrain_names(issuer: &[u8]) -> bool {
 }
 
 /// Whether a name in a certificate stands for a host. A wildcard is the whole first label.
-fn covers(pattern: &str, host: &str) -> bool {
+fn name_matches_host(pattern: &str, host: &str) -> bool {
     match pattern.strip_prefix("*.") {
         Some(parent) => host.split_once('.').is_some_and(|(_, of)| of.eq_ignore_ascii_case(parent)),
         None => pattern.eq_ignore_ascii_case(host),
@@ -187,7 +189,7 @@ fn verify_version_1(
     }
 }
 
-impl ServerCertVerifier for Recorded {
+impl ServerCertVerifier for TlsaVerifier {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,
@@ -197,7 +199,7 @@ impl ServerCertVerifier for Recorded {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         // Neither the name nor the dates in the certificate count (RFC 7672 §3.1.1).
-        if self.of_usage(DANE_EE).any(|record| fits(record, own)) {
+        if self.of_usage(DANE_EE).any(|record| matches_record(record, own)) {
             return Ok(ServerCertVerified::assertion());
         }
         let authorities = self.authorities(chain);

@@ -34,7 +34,7 @@ fn dane(records: Vec<Tlsa>, base: &str) -> Dane {
 fn verify(dane: Dane, chain: &[CertificateDer<'_>], now: u64) -> Result<(), Error> {
     let name = ServerName::try_from("unused.example").unwrap();
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
-    Recorded(dane).verify_server_cert(&chain[0], &chain[1..], &name, &[], now).map(|_| ())
+    TlsaVerifier(dane).verify_server_cert(&chain[0], &chain[1..], &name, &[], now).map(|_| ())
 }
 
 fn check(records: Vec<Tlsa>, chain: &[CertificateDer<'_>], name: &str) -> bool {

@@ -18,12 +18,12 @@ use tokio_rustls::TlsConnector;
 use url::{Host, Url};
 
 use super::{
-    Connection, FETCH_HEAD_BYTES_MAX, FetchError, HttpsFetcher, Proxy, protocol, tls_error,
+    Connection, FETCH_HEAD_BYTES_MAX, FetchError, HttpsFetcher, Proxy, protocol_error, tls_error,
 };
 use crate::client::public::is_public;
 
 /// One way to a server.
-enum Way<'a> {
+enum Route<'a> {
     Direct(SocketAddr),
     Tunnel { proxy: &'a Proxy, at: SocketAddr, target: String },
 }
@@ -51,8 +51,8 @@ impl HttpsFetcher {
         let host = host(url).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| FetchError::Unusable(format!("{host:?} is not a valid server name")))?;
-        let ways = self.ways(url, deadline).await?;
-        let connect_by = deadline.min(Instant::now() + self.fetch_limits.connect);
+        let ways = self.routes(url, deadline).await?;
+        let connect_by = deadline.min(Instant::now() + self.fetch_limits.connect_timeout);
         let name = &name;
         let work = &work;
         let mut attempts = Vec::new();
@@ -64,15 +64,15 @@ impl HttpsFetcher {
             });
         }
         race(attempts).await.map_err(|errors| {
-            let furthest = errors.into_iter().max_by_key(progress);
+            let furthest = errors.into_iter().max_by_key(error_rank);
             furthest.unwrap_or_else(|| no_connection(url, "no address".to_owned()))
         })
     }
 
-    async fn ways(&self, url: &Url, deadline: Instant) -> Result<Vec<Way<'_>>, FetchError> {
+    async fn routes(&self, url: &Url, deadline: Instant) -> Result<Vec<Route<'_>>, FetchError> {
         let Some(proxy) = self.proxy.as_deref().filter(|proxy| proxy.is_used_for(url)) else {
             let addresses = self.allowed_addresses(url, deadline).await?;
-            return Ok(addresses.into_iter().map(Way::Direct).collect());
+            return Ok(addresses.into_iter().map(Route::Direct).collect());
         };
         let targets = if self.is_public_only {
             // Given the name, the proxy might find another address than the one that was checked.
@@ -85,7 +85,7 @@ impl HttpsFetcher {
         let addresses = interleave(addresses.map_err(|error| no_tunnel(url, proxy, &error))?);
         let mut ways = Vec::new();
         for target in targets {
-            let tunnel = |at: &SocketAddr| Way::Tunnel { proxy, at: *at, target: target.clone() };
+            let tunnel = |at: &SocketAddr| Route::Tunnel { proxy, at: *at, target: target.clone() };
             ways.extend(addresses.iter().map(tunnel));
         }
         Ok(ways)
@@ -94,21 +94,22 @@ impl HttpsFetcher {
     async fn open(
         &self,
         url: &Url,
-        way: &Way<'_>,
+        way: &Route<'_>,
         deadline: Instant,
     ) -> Result<Box<dyn Stream>, FetchError> {
         let (proxy, at, target) = match way {
-            Way::Direct(to) => return self.reach(url, *to, deadline).await,
-            Way::Tunnel { proxy, at, target } => (proxy, at, target),
+            Route::Direct(to) => return self.connect_tcp(url, *to, deadline).await,
+            Route::Tunnel { proxy, at, target } => (proxy, at, target),
         };
         let tunnel = async {
-            let stream = self.reach(&proxy.url, *at, deadline).await.map_err(io::Error::other)?;
+            let stream =
+                self.connect_tcp(&proxy.url, *at, deadline).await.map_err(io::Error::other)?;
             timeout_at(deadline, proxy.tunnel(stream, target)).await?
         };
         tunnel.await.map_err(|error| no_tunnel(url, proxy, &error))
     }
 
-    async fn reach(
+    async fn connect_tcp(
         &self,
         url: &Url,
         to: SocketAddr,
@@ -116,7 +117,9 @@ impl HttpsFetcher {
     ) -> Result<Box<dyn Stream>, FetchError> {
         let left = deadline.saturating_duration_since(Instant::now());
         self.dialler.connect(None, to, left).await.map_err(|error| match error.kind() {
-            io::ErrorKind::TimedOut => self.timed_out("connection", self.fetch_limits.connect),
+            io::ErrorKind::TimedOut => {
+                self.timed_out("connection", self.fetch_limits.connect_timeout)
+            }
             _ => no_connection(url, format!("{} port {}: {error}", to.ip(), to.port())),
         })
     }
@@ -131,13 +134,15 @@ impl HttpsFetcher {
         let handshake = TlsConnector::from(Arc::clone(tls)).connect(name.clone(), stream);
         let stream = match timeout_at(deadline, handshake).await {
             Ok(done) => done.map_err(|error| tls_error(&name.to_str(), &error))?,
-            Err(_) => return Err(self.timed_out("TLS handshake", self.fetch_limits.connect)),
+            Err(_) => {
+                return Err(self.timed_out("TLS handshake", self.fetch_limits.connect_timeout));
+            }
         };
         let (sender, driver) = http1::Builder::new()
             .max_buf_size(FETCH_HEAD_BYTES_MAX)
             .handshake(TokioIo::new(stream))
             .await
-            .map_err(protocol)?;
+            .map_err(protocol_error)?;
         let mut task = JoinSet::new();
         // Ignore errors here: the caller gets them as the result of its request.
         task.spawn(async move { drop(driver.await) });
@@ -160,11 +165,11 @@ impl HttpsFetcher {
     }
 
     async fn addresses(&self, url: &Url, deadline: Instant) -> Result<Vec<SocketAddr>, FetchError> {
-        let addresses = match literal(url) {
+        let addresses = match ip_literal(url) {
             Some(address) => vec![address],
             None => {
                 let asked = self.dns.addresses(host(url));
-                let answer = self.within(deadline, "DNS answer", asked).await?;
+                let answer = self.with_deadline(deadline, "DNS answer", asked).await?;
                 answer.map_err(|why| FetchError::NoAddress { host: host(url).to_owned(), why })?
             }
         };
@@ -173,7 +178,7 @@ impl HttpsFetcher {
 }
 
 /// Ranks the errors of several addresses. The attempt that got furthest says most about the server.
-const fn progress(error: &FetchError) -> u8 {
+const fn error_rank(error: &FetchError) -> u8 {
     match error {
         FetchError::NoConnection { .. } => 0,
         FetchError::Timeout { .. } => 1,
@@ -183,7 +188,7 @@ const fn progress(error: &FetchError) -> u8 {
     }
 }
 
-fn literal(url: &Url) -> Option<IpAddr> {
+fn ip_literal(url: &Url) -> Option<IpAddr> {
     match url.host()? {
         Host::Ipv4(address) => Some(address.into()),
         Host::Ipv6(address) => Some(address.into()),

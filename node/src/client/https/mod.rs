@@ -58,10 +58,10 @@ const FETCH_VALIDATOR_BYTES_MAX: usize = 256;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FetchLimits {
     /// Timeout for a connection, including TLS.
-    pub(crate) connect: Duration,
+    pub(crate) connect_timeout: Duration,
     /// Timeout for the whole fetch.
-    pub(crate) whole: Duration,
-    pub(crate) bytes: u64,
+    pub(crate) total_timeout: Duration,
+    pub(crate) bytes_max: u64,
 }
 
 /// Location of a file, and the credentials for it.
@@ -145,7 +145,7 @@ impl FetchError {
 
     /// Returns the part of an error that stays the same when it occurs again: no server addresses
     /// or byte counts.
-    pub(crate) fn essence(&self) -> String {
+    pub(crate) fn stable_description(&self) -> String {
         match self {
             Self::Certificate { fault, .. } => fault.clone(),
             Self::Unauthorised { status } => status.to_string(),
@@ -197,7 +197,7 @@ impl HttpsFetcher {
         })
     }
 
-    pub(crate) fn through(self, proxy: Option<Proxy>) -> Self {
+    pub(crate) fn with_proxy(self, proxy: Option<Proxy>) -> Self {
         Self { proxy: proxy.map(Arc::new), ..self }
     }
 
@@ -225,18 +225,18 @@ impl HttpsFetcher {
     }
 
     /// Sends requests until the answer is not a redirection.
-    async fn follow(
+    async fn follow_redirections(
         &self,
         source: &Source,
         known: Option<&Validators>,
         deadline: Instant,
     ) -> Result<Fetched, FetchError> {
-        let tls = self.trust(&source.ca_pem)?;
+        let tls = self.tls_config_for(&source.ca_pem)?;
         let mut url = source.url.as_url().clone();
         for _ in 0..=FETCH_REDIRECTIONS_MAX {
             let mut connection = self.connect(&url, &tls, deadline).await?;
             let response =
-                self.ask(&mut connection, request(&url, source, known)?, deadline).await?;
+                self.send_request(&mut connection, request(&url, source, known)?, deadline).await?;
             if !is_redirection(response.status()) {
                 return self.read(response, known, deadline).await;
             }
@@ -253,11 +253,11 @@ impl HttpsFetcher {
         known: Option<&Validators>,
         deadline: Instant,
     ) -> Result<Fetched, FetchError> {
-        let tls = self.trust(&source.ca_pem)?;
+        let tls = self.tls_config_for(&source.ca_pem)?;
         let url = source.url.as_url();
         let fetch = |mut connection: Connection| async move {
             let response =
-                self.ask(&mut connection, request(url, source, known)?, deadline).await?;
+                self.send_request(&mut connection, request(url, source, known)?, deadline).await?;
             if is_redirection(response.status()) {
                 redirection(url, response.headers())?;
                 return Err(FetchError::RedirectedTooOften(0));
@@ -267,17 +267,17 @@ impl HttpsFetcher {
         self.at_any_address(url, &tls, deadline, fetch).await
     }
 
-    async fn ask(
+    async fn send_request(
         &self,
         connection: &mut Connection,
         request: Request<Full<Bytes>>,
         deadline: Instant,
     ) -> Result<Response<Incoming>, FetchError> {
         let sent = connection.sender.send_request(request);
-        self.within(deadline, "answer", sent).await?.map_err(protocol)
+        self.with_deadline(deadline, "answer", sent).await?.map_err(protocol_error)
     }
 
-    fn trust(&self, ca_pem: &str) -> Result<Arc<ClientConfig>, FetchError> {
+    fn tls_config_for(&self, ca_pem: &str) -> Result<Arc<ClientConfig>, FetchError> {
         if ca_pem.is_empty() {
             return Ok(Arc::clone(&self.tls));
         }
@@ -310,10 +310,10 @@ impl HttpsFetcher {
             etag: validator(response.headers(), &header::ETAG),
             last_modified: validator(response.headers(), &header::LAST_MODIFIED),
         };
-        Ok(Fetched::File { content: self.content(response, deadline).await?, validators })
+        Ok(Fetched::File { content: self.read_body(response, deadline).await?, validators })
     }
 
-    async fn content(
+    async fn read_body(
         &self,
         response: Response<Incoming>,
         deadline: Instant,
@@ -324,9 +324,9 @@ impl HttpsFetcher {
             let what = format!("unexpected Content-Encoding {encoding:?}");
             return Err(FetchError::Protocol(what));
         }
-        let too_large = || FetchError::TooLarge { max: self.fetch_limits.bytes };
+        let too_large = || FetchError::TooLarge { max: self.fetch_limits.bytes_max };
         let mut body = response.into_body();
-        if body.size_hint().lower() > self.fetch_limits.bytes {
+        if body.size_hint().lower() > self.fetch_limits.bytes_max {
             return Err(too_large());
         }
         let has_length = body.size_hint().exact().is_some();
@@ -336,20 +336,22 @@ impl HttpsFetcher {
             let frame = match timeout_at(deadline, body.frame()).await {
                 Ok(Some(frame)) => frame,
                 Ok(None) => return Ok(content),
-                Err(_) => return Err(self.timed_out(&what(), self.fetch_limits.whole)),
+                Err(_) => return Err(self.timed_out(&what(), self.fetch_limits.total_timeout)),
             };
             let frame = match frame {
                 Ok(frame) => frame,
-                Err(error) if self.is_for_policies && ends(&error) && !has_length => {
+                Err(error)
+                    if self.is_for_policies && is_connection_closed(&error) && !has_length =>
+                {
                     return Ok(content);
                 }
                 Err(error) => {
-                    let why = deepest(&error);
+                    let why = root_cause(&error);
                     return Err(FetchError::BrokenOff { bytes: content.len(), why });
                 }
             };
             if let Ok(data) = frame.into_data() {
-                if (content.len() + data.len()) as u64 > self.fetch_limits.bytes {
+                if (content.len() + data.len()) as u64 > self.fetch_limits.bytes_max {
                     return Err(too_large());
                 }
                 content.extend_from_slice(&data);
@@ -357,13 +359,15 @@ impl HttpsFetcher {
         }
     }
 
-    async fn within<T>(
+    async fn with_deadline<T>(
         &self,
         deadline: Instant,
         what: &str,
         work: impl Future<Output = T>,
     ) -> Result<T, FetchError> {
-        timeout_at(deadline, work).await.map_err(|_| self.timed_out(what, self.fetch_limits.whole))
+        timeout_at(deadline, work)
+            .await
+            .map_err(|_| self.timed_out(what, self.fetch_limits.total_timeout))
     }
 
     fn timed_out(&self, what: &str, after: Duration) -> FetchError {
@@ -378,11 +382,11 @@ impl Fetch for HttpsFetcher {
         source: &Source,
         known: Option<&Validators>,
     ) -> Result<Fetched, FetchError> {
-        let deadline = Instant::now() + self.fetch_limits.whole;
+        let deadline = Instant::now() + self.fetch_limits.total_timeout;
         if self.is_for_policies {
             return self.fetch_policy(source, known, deadline).await;
         }
-        self.follow(source, known, deadline).await
+        self.follow_redirections(source, known, deadline).await
     }
 }
 
@@ -412,7 +416,7 @@ fn path(url: &url::Url) -> &str {
 }
 
 /// Adds the fields that all requests have.
-fn head(request: request::Builder, url: &url::Url) -> request::Builder {
+fn add_common_headers(request: request::Builder, url: &url::Url) -> request::Builder {
     request
         .header(header::HOST, &url[Position::BeforeHost..Position::AfterPort])
         .header(header::USER_AGENT, concat!("ppswitch/", env!("CARGO_PKG_VERSION")))
@@ -425,8 +429,8 @@ fn request(
     source: &Source,
     known: Option<&Validators>,
 ) -> Result<Request<Full<Bytes>>, FetchError> {
-    let mut request =
-        head(Request::get(path(url)), url).header(header::ACCEPT, "text/plain, */*;q=0.5");
+    let mut request = add_common_headers(Request::get(path(url)), url)
+        .header(header::ACCEPT, "text/plain, */*;q=0.5");
     if !source.user.is_empty() {
         let pair = Zeroizing::new(format!("{}:{}", source.user, source.password.expose()));
         let basic = Zeroizing::new(format!("Basic {}", BASE64_STANDARD.encode(pair.as_bytes())));
@@ -475,7 +479,7 @@ fn tls_error(host: &str, error: &io::Error) -> FetchError {
     let host = host.to_owned();
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     let Some(rustls::Error::InvalidCertificate(certificate)) = tls else {
-        return FetchError::NoTls { host, why: deepest(error) };
+        return FetchError::NoTls { host, why: root_cause(error) };
     };
     let fault = match certificate {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
@@ -494,12 +498,12 @@ fn tls_error(host: &str, error: &io::Error) -> FetchError {
     FetchError::Certificate { host, fault }
 }
 
-fn protocol(error: hyper::Error) -> FetchError {
-    FetchError::Protocol(deepest(&error))
+fn protocol_error(error: hyper::Error) -> FetchError {
+    FetchError::Protocol(root_cause(&error))
 }
 
 /// Whether the server has closed the connection.
-fn ends(error: &hyper::Error) -> bool {
+fn is_connection_closed(error: &hyper::Error) -> bool {
     let mut cause = error.source();
     while let Some(next) = cause {
         let error = next.downcast_ref::<io::Error>();
@@ -512,7 +516,7 @@ fn ends(error: &hyper::Error) -> bool {
 }
 
 /// Returns the innermost cause, which says most.
-fn deepest(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(next) = cause.source() {
         cause = next;

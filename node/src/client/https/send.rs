@@ -12,14 +12,14 @@ use ppsw_control::https::Url;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use super::{Connection, FetchError, Fetched, HttpsFetcher, head, path};
+use super::{Connection, FetchError, Fetched, HttpsFetcher, add_common_headers, path};
 use crate::client::traits::{FormAnswer, SendForm};
 
 #[async_trait]
 impl SendForm for HttpsFetcher {
     async fn send_form(&self, url: &str, form: &str, ca_pem: &str) -> Result<FormAnswer, String> {
         let url = Url::parse(url)?;
-        let deadline = Instant::now() + self.fetch_limits.whole;
+        let deadline = Instant::now() + self.fetch_limits.total_timeout;
         let fields = [
             (header::CONTENT_TYPE, "application/x-www-form-urlencoded"),
             (header::ACCEPT, "application/json"),
@@ -27,9 +27,9 @@ impl SendForm for HttpsFetcher {
         let form = Bytes::copy_from_slice(form.as_bytes());
         let answer = async {
             let (_open, response) =
-                self.exchange(Method::POST, &url, &fields, form, ca_pem, deadline).await?;
+                self.connect_and_send(Method::POST, &url, &fields, form, ca_pem, deadline).await?;
             let status = response.status();
-            let content = Zeroizing::new(self.content(response, deadline).await?);
+            let content = Zeroizing::new(self.read_body(response, deadline).await?);
             Ok(FormAnswer { status, content })
         };
         answer.await.map_err(|error: FetchError| format!("{url}: {error}"))
@@ -48,10 +48,11 @@ impl HttpsFetcher {
     ) -> Result<Vec<u8>, String> {
         let fields = [(header::CONTENT_TYPE, media_type)];
         let url = Url::parse(url)?;
-        let deadline = Instant::now() + self.fetch_limits.whole;
+        let deadline = Instant::now() + self.fetch_limits.total_timeout;
         let answer = async {
-            let (_open, response) =
-                self.exchange(Method::POST, &url, &fields, content, ca_pem, deadline).await?;
+            let (_open, response) = self
+                .connect_and_send(Method::POST, &url, &fields, content, ca_pem, deadline)
+                .await?;
             self.read(response, None, deadline).await
         };
         match answer.await {
@@ -62,7 +63,7 @@ impl HttpsFetcher {
     }
 
     /// Sends a request. The content of the response can be read while the connection exists.
-    async fn exchange(
+    async fn connect_and_send(
         &self,
         method: Method,
         url: &Url,
@@ -71,16 +72,16 @@ impl HttpsFetcher {
         ca_pem: &str,
         deadline: Instant,
     ) -> Result<(Connection, Response<Incoming>), FetchError> {
-        let tls = self.trust(ca_pem)?;
+        let tls = self.tls_config_for(ca_pem)?;
         let mut connection = self.connect(url.as_url(), &tls, deadline).await?;
         let mut request = Request::builder().method(method).uri(path(url.as_url()));
         for (name, value) in fields {
             request = request.header(name, *value);
         }
-        let request = head(request, url.as_url())
+        let request = add_common_headers(request, url.as_url())
             .body(Full::from(content))
             .map_err(|error| FetchError::Unusable(format!("the URL: {error}")))?;
-        let response = self.ask(&mut connection, request, deadline).await?;
+        let response = self.send_request(&mut connection, request, deadline).await?;
         Ok((connection, response))
     }
 }
@@ -108,12 +109,12 @@ impl Call for HttpsFetcher {
         content: Bytes,
         ca_pem: &str,
     ) -> Result<Response<Vec<u8>>, FetchError> {
-        let deadline = Instant::now() + self.fetch_limits.whole;
+        let deadline = Instant::now() + self.fetch_limits.total_timeout;
         let (_open, response) =
-            self.exchange(method, url, fields, content, ca_pem, deadline).await?;
+            self.connect_and_send(method, url, fields, content, ca_pem, deadline).await?;
         let status = response.status();
         let headers = response.headers().clone();
-        let mut whole = Response::new(self.content(response, deadline).await?);
+        let mut whole = Response::new(self.read_body(response, deadline).await?);
         *whole.status_mut() = status;
         *whole.headers_mut() = headers;
         Ok(whole)

@@ -16,8 +16,8 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::client::{
     dane::names_authority,
-    sts::{Published, StsPolicies, Unavailable},
-    tls_failure::{Failure, PolicyFailure},
+    sts::{PublishedPolicy, StsPolicies, Unavailable},
+    tls_failure::{PolicyFailure, TlsResultType},
 };
 
 /// Domains or hosts of one message about which the DNS is asked at the same time.
@@ -25,23 +25,23 @@ const AT_ONCE: usize = 32;
 
 /// Where domains publish their requirements.
 #[derive(Clone, Copy)]
-pub(crate) struct Publications<'a> {
+pub(crate) struct TlsPolicySources<'a> {
     pub(crate) dns: &'a dyn Dns,
     pub(crate) sts: &'a StsPolicies,
 }
 
 /// Publications of one domain.
-struct Known {
-    policy: Result<Option<Published>, Unavailable>,
+struct DomainTlsPolicy {
+    policy: Result<Option<PublishedPolicy>, Unavailable>,
     /// See [`Dns::signed_mx`]. Only asked if it matters.
-    signed: Result<Option<String>, DnsError>,
+    signed_mx: Result<Option<String>, DnsError>,
 }
 
 /// TLSA records by name and port of a host.
-type Records = BTreeMap<(String, u16), Result<Dane, DnsError>>;
+type TlsaRecords = BTreeMap<(String, u16), Result<Dane, DnsError>>;
 
 /// Reasons why a host gets no mail.
-enum Unfit {
+enum HostRejection {
     /// Its TLSA records cannot be read now (RFC 7672 §2.1.2).
     Unread(String),
     /// The MTA-STS policy does not list it.
@@ -54,17 +54,17 @@ enum Unfit {
     Unavailable(Unavailable),
 }
 
-impl Publications<'_> {
+impl TlsPolicySources<'_> {
     /// Restricts destinations to the hosts and certificates that their domains allow. `required`:
     /// the message must not be sent without verified TLS (RFC 8689 §4.2.1). Returns the failures
     /// that the domains should hear of.
-    pub(crate) async fn secure(
+    pub(crate) async fn apply_tls_policies(
         self,
         routed: &mut [Vec<Target>],
-        required: bool,
+        requires_tls: bool,
     ) -> BTreeSet<PolicyFailure> {
         let records = self.records(routed).await;
-        let known = self.domains(routed, &records, required).await;
+        let known = self.domains(routed, &records, requires_tls).await;
         let mut failures = BTreeSet::new();
         for (domain, known) in &known {
             if let Err(Unavailable::File(Some(failure))) = known.policy {
@@ -73,7 +73,7 @@ impl Publications<'_> {
                 failures.insert(PolicyFailure { domain, host, failure });
             }
         }
-        let mut judge = Judge { records, known, required, failures };
+        let mut judge = TlsPolicyCheck { records, known, requires_tls, failures };
         for target in routed.iter_mut().flatten() {
             if let RouteResult::Deliver(to) = &mut target.result
                 && let Err(result) = judge.restrict(to, AddrSpec::new(&target.address).domain())
@@ -84,7 +84,7 @@ impl Publications<'_> {
         judge.failures
     }
 
-    /// Like [`Self::secure`], but defers the addresses whose domains do not answer within `limit`.
+    /// Like [`Self::apply_tls_policies`], but defers the addresses whose domains do not answer within `limit`.
     pub(crate) async fn secure_within(
         self,
         routed: &mut [Vec<Target>],
@@ -104,7 +104,7 @@ impl Publications<'_> {
             .collect();
         let secured = concurrently(copies, AT_ONCE, |targets| async move {
             let mut routed = [targets];
-            timeout_at(deadline, self.secure(&mut routed, required)).await.ok()?;
+            timeout_at(deadline, self.apply_tls_policies(&mut routed, required)).await.ok()?;
             routed.into_iter().next()
         });
         for (targets, secured) in domains.into_iter().zip(secured.await) {
@@ -117,7 +117,7 @@ impl Publications<'_> {
         }
     }
 
-    /// Like [`Self::secure`], for one address and a sender without demands.
+    /// Like [`Self::apply_tls_policies`], for one address and a sender without demands.
     ///
     /// # Errors
     /// No host remains, for this reason.
@@ -138,7 +138,7 @@ impl Publications<'_> {
             status: None,
         };
         let mut routed = [vec![target]];
-        self.secure(&mut routed, false).await;
+        self.apply_tls_policies(&mut routed, false).await;
         match routed.into_iter().flatten().next().map(|target| target.result) {
             Some(RouteResult::Deliver(to)) => Ok(to),
             Some(RouteResult::Defer(why) | RouteResult::Fail(why)) => Err(why),
@@ -146,7 +146,7 @@ impl Publications<'_> {
         }
     }
 
-    async fn records(self, routed: &[Vec<Target>]) -> Records {
+    async fn records(self, routed: &[Vec<Target>]) -> TlsaRecords {
         let hosts = public_hosts(routed).map(|(_, host)| (host.name.clone(), host.port));
         let found = concurrently(hosts.collect::<BTreeSet<_>>(), AT_ONCE, |host| async move {
             let found = self.dns.tlsa(&host.0, host.1).await;
@@ -158,9 +158,9 @@ impl Publications<'_> {
     async fn domains(
         self,
         routed: &[Vec<Target>],
-        records: &Records,
+        records: &TlsaRecords,
         required: bool,
-    ) -> BTreeMap<String, Known> {
+    ) -> BTreeMap<String, DomainTlsPolicy> {
         let mut domains = BTreeMap::new();
         for (domain, host) in public_hosts(routed) {
             let dane = records.get(&(host.name.clone(), host.port));
@@ -170,27 +170,27 @@ impl Publications<'_> {
         let known = concurrently(domains, AT_ONCE, |(domain, needs_signed)| async move {
             let signed =
                 async { if needs_signed { self.dns.signed_mx(&domain).await } else { Ok(None) } };
-            let (policy, signed) = tokio::join!(self.sts.look_up(&domain), signed);
-            (domain, Known { policy, signed })
+            let (policy, signed_mx) = tokio::join!(self.sts.look_up(&domain), signed);
+            (domain, DomainTlsPolicy { policy, signed_mx })
         });
         known.await.into_iter().collect()
     }
 }
 
 /// Applies the publications to the destinations of one message.
-struct Judge {
-    records: Records,
-    known: BTreeMap<String, Known>,
-    required: bool,
+struct TlsPolicyCheck {
+    records: TlsaRecords,
+    known: BTreeMap<String, DomainTlsPolicy>,
+    requires_tls: bool,
     failures: BTreeSet<PolicyFailure>,
 }
 
-impl Judge {
+impl TlsPolicyCheck {
     /// Removes the hosts that may get no mail. If none is left, returns the result for the address.
     fn restrict(&mut self, to: &mut Destination, recipient: &str) -> Result<(), RouteResult> {
         let domains = to.hosts.iter().map(|host| policy_domain(to, host, recipient));
         let domains: Vec<Option<String>> = domains.map(|it| it.map(str::to_owned)).collect();
-        if self.required && to.obeys_requiretls() {
+        if self.requires_tls && to.obeys_requiretls() {
             to.tls = Tls::Verify;
         }
         let mut reason = None;
@@ -214,41 +214,49 @@ impl Judge {
                 self.failures.insert(PolicyFailure { domain, host, failure });
             }
             // Mail fails only if no host may become fit.
-            if matches!(reason, None | Some(Unfit::Unproven)) {
+            if matches!(reason, None | Some(HostRejection::Unproven)) {
                 reason = Some(unfit);
             }
         }
         reason.filter(|_| to.hosts.is_empty()).map_or(Ok(()), |unfit| Err(unfit.into_result()))
     }
 
-    fn add_demands(&self, host: &mut Host, domain: &str, known: &Known) -> Result<(), Unfit> {
+    fn add_demands(
+        &self,
+        host: &mut Host,
+        domain: &str,
+        known: &DomainTlsPolicy,
+    ) -> Result<(), HostRejection> {
         host.demands.sts = match &known.policy {
             // A policy that is only tested counts if the sender wants protection.
-            Ok(Some(policy)) if policy.is_enforced() || self.required => {
+            Ok(Some(policy)) if policy.is_enforced() || self.requires_tls => {
                 if !policy.allows(&host.name) {
-                    return Err(Unfit::Unlisted);
+                    return Err(HostRejection::Unlisted);
                 }
                 Sts::Enforced
             }
             Ok(Some(_)) => Sts::Tested,
-            _ if !self.required => Sts::None,
-            policy => match (&known.signed, policy) {
+            _ if !self.requires_tls => Sts::None,
+            policy => match (&known.signed_mx, policy) {
                 (Ok(Some(_)), _) => Sts::None,
-                (Ok(None), Ok(_)) => return Err(Unfit::Unproven),
-                (Ok(None), Err(why)) => return Err(Unfit::Unavailable(why.clone())),
-                (Err(error), _) => return Err(Unfit::Unknown(error.clone())),
+                (Ok(None), Ok(_)) => return Err(HostRejection::Unproven),
+                (Ok(None), Err(why)) => return Err(HostRejection::Unavailable(why.clone())),
+                (Err(error), _) => return Err(HostRejection::Unknown(error.clone())),
             },
         };
         let mut dane = match self.records.get(&(host.name.clone(), host.port)) {
             Some(Ok(dane)) => dane.clone(),
             Some(Err(error)) => {
-                return Err(Unfit::Unread(format!("TLSA records of {}: {error}", host.name)));
+                return Err(HostRejection::Unread(format!(
+                    "TLSA records of {}: {error}",
+                    host.name
+                )));
             }
             None => Dane::default(),
         };
         // Only then do domains differ here, so that others can share transactions and connections.
         if names_count(&dane) {
-            dane.domains = match &known.signed {
+            dane.domains = match &known.signed_mx {
                 _ if !host.mx => vec![domain.to_owned()],
                 Ok(Some(owner)) => vec![domain.to_owned(), owner.clone()],
                 Ok(None) | Err(_) => Vec::new(),
@@ -259,11 +267,11 @@ impl Judge {
     }
 }
 
-impl Unfit {
-    const fn failure(&self) -> Option<Failure> {
+impl HostRejection {
+    const fn failure(&self) -> Option<TlsResultType> {
         match self {
-            Self::Unread(_) => Some(Failure::Dnssec),
-            Self::Unlisted => Some(Failure::Validation),
+            Self::Unread(_) => Some(TlsResultType::Dnssec),
+            Self::Unlisted => Some(TlsResultType::Validation),
             Self::Unproven | Self::Unknown(_) | Self::Unavailable(_) => None,
         }
     }

@@ -56,12 +56,16 @@ async fn routed(
     let to = format!("a@{domain}");
     let mut routed = [route(configuration.routes(), &*dns, &context, &to).await];
     let sts = StsPolicies::new(Arc::clone(&dns) as _, Arc::new(Web), Arc::new(SystemClock), None);
-    let failures = Publications { dns: &*dns, sts: &sts }.secure(&mut routed, required).await;
+    let failures =
+        TlsPolicySources { dns: &*dns, sts: &sts }.apply_tls_policies(&mut routed, required).await;
     (routed, failures)
 }
 
 /// Returns the hosts that remain for ordinary mail, and the failures for reports.
-async fn secured(domain: &str, gateway: &str) -> (Vec<(String, Sts)>, Vec<(String, Failure)>) {
+async fn secured(
+    domain: &str,
+    gateway: &str,
+) -> (Vec<(String, Sts)>, Vec<(String, TlsResultType)>) {
     let (routed, failures) = routed(domain, gateway, false).await;
     let hosts = public_hosts(&routed).map(|(_, host)| (host.name.clone(), host.demands.sts));
     (hosts.collect(), failures.into_iter().map(|it| (it.domain, it.failure)).collect())
@@ -85,9 +89,9 @@ async fn smarthost_is_bound_only_by_its_own_policy() {
 async fn failures_of_policies_are_reported() {
     // The backup host is not listed, but it would not have been used.
     assert_eq!(secured("strict.example", "").await, (vec![host("strict", Sts::Enforced)], vec![]));
-    let unlisted = vec![("wrong.example".to_owned(), Failure::Validation)];
+    let unlisted = vec![("wrong.example".to_owned(), TlsResultType::Validation)];
     assert_eq!(secured("wrong.example", "").await, (vec![], unlisted));
-    let unfetched = vec![("down.example".to_owned(), Failure::StsFetch)];
+    let unfetched = vec![("down.example".to_owned(), TlsResultType::StsFetch)];
     assert_eq!(secured("down.example", "").await, (vec![host("down", Sts::None)], unfetched));
 }
 

@@ -23,7 +23,7 @@ use prost::Message as _;
 use crate::{
     client::{
         https::{Fetch, FetchError, FetchLimits, Fetched, Source},
-        tls_failure::Failure,
+        tls_failure::TlsResultType,
     },
     shared::{
         broadcast::Topic,
@@ -35,9 +35,9 @@ use policy::{Mode, Policy};
 
 /// Limits for the fetch of a policy. A delivery waits for it.
 pub(crate) const FETCH: FetchLimits = FetchLimits {
-    connect: Duration::from_secs(10),
-    whole: Duration::from_secs(30),
-    bytes: 64 * 1024,
+    connect_timeout: Duration::from_secs(10),
+    total_timeout: Duration::from_secs(30),
+    bytes_max: 64 * 1024,
 };
 
 /// How long a policy that could not be fetched is left alone (RFC 8461 §3.3).
@@ -62,29 +62,29 @@ struct Shared {
     clock: Arc<dyn Clock>,
     /// CAs to trust instead of the public ones.
     ca_file: Option<PathBuf>,
-    known: Mutex<HashMap<String, Known>>,
+    cache: Mutex<HashMap<String, CacheEntry>>,
     /// Domains whose policies other nodes do not know yet.
-    update: Mutex<Vec<String>>,
+    domains_to_announce: Mutex<Vec<String>>,
 }
 
 #[derive(Clone, Default)]
-struct Known {
+struct CacheEntry {
     /// The last policy, with its id and the text of its file.
     policy: Option<(Arc<Policy>, pb::StsPolicy)>,
-    failed: Option<Failed>,
+    failed: Option<FailedFetch>,
     /// Time at which this node last needed the policy.
-    used: Option<UnixMs>,
+    last_used: Option<UnixMs>,
     /// Taken during a fetch, so that a domain has one at a time.
-    fetching: Arc<tokio::sync::Mutex<()>>,
+    fetch_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The last fetch of a policy, which failed.
 #[derive(Clone)]
-struct Failed {
+struct FailedFetch {
     id: String,
     at: UnixMs,
     /// The failure for reports; `None` if the fault is ours.
-    failure: Option<Failure>,
+    failure: Option<TlsResultType>,
 }
 
 /// Reason why the policy of a domain is unknown for now.
@@ -94,18 +94,18 @@ pub(crate) enum Unavailable {
     Record(DnsError),
     /// Has the failure for reports, unless the fault is ours.
     #[error("cannot fetch the MTA-STS policy that the domain announces")]
-    File(Option<Failure>),
+    File(Option<TlsResultType>),
 }
 
 /// The policy of a domain for its hosts.
 #[derive(Clone, Debug)]
-pub(crate) struct Published {
+pub(crate) struct PublishedPolicy {
     policy: Arc<Policy>,
     /// See [`ppsw_policy::route::ClientOptions::tls_ca_file`].
     pub(crate) ca_file: Option<PathBuf>,
 }
 
-impl Published {
+impl PublishedPolicy {
     /// Whether the domain wants no mail over connections that break its policy.
     pub(crate) fn is_enforced(&self) -> bool {
         self.policy.mode == Mode::Enforce
@@ -142,24 +142,27 @@ impl StsPolicies {
         clock: Arc<dyn Clock>,
         ca_file: Option<PathBuf>,
     ) -> Self {
-        let known = Mutex::default();
-        let update = Mutex::default();
-        Self(Arc::new(Shared { dns, fetcher, clock, ca_file, known, update }))
+        let cache = Mutex::default();
+        let domains_to_announce = Mutex::default();
+        Self(Arc::new(Shared { dns, fetcher, clock, ca_file, cache, domains_to_announce }))
     }
 
     /// Returns the policy of a domain, also if the domain only tests it.
-    pub(crate) async fn published(&self, domain: &str) -> Option<Published> {
+    pub(crate) async fn published(&self, domain: &str) -> Option<PublishedPolicy> {
         self.look_up(domain).await.unwrap_or_default()
     }
 
     /// Like [`Self::published`], but fails if the domain may have a policy and none is available.
-    pub(crate) async fn look_up(&self, domain: &str) -> Result<Option<Published>, Unavailable> {
+    pub(crate) async fn look_up(
+        &self,
+        domain: &str,
+    ) -> Result<Option<PublishedPolicy>, Unavailable> {
         let records = self.0.dns.texts(&format!("_mta-sts.{domain}")).await;
         let id = records.as_deref().ok().and_then(policy::id);
         if let Some(id) = &id
             && self.is_new(domain, id)
         {
-            let fetching = self.change(domain, |known| Arc::clone(&known.fetching));
+            let fetching = self.update_entry(domain, |known| Arc::clone(&known.fetch_lock));
             let _one = fetching.lock().await;
             if self.is_new(domain, id)
                 && let Err(why) = self.fetch(domain, id).await
@@ -169,7 +172,7 @@ impl StsPolicies {
         }
         let now = self.now();
         let mut known = self.lock();
-        let without_policy = |failed: Option<&Failed>| match (records, id) {
+        let without_policy = |failed: Option<&FailedFetch>| match (records, id) {
             (Err(error @ DnsError::Temporary(_)), _) => Err(Unavailable::Record(error)),
             (_, None) => Ok(None),
             (_, Some(id)) => {
@@ -177,13 +180,14 @@ impl StsPolicies {
             }
         };
         let Some(known) = known.get_mut(domain) else { return without_policy(None) };
-        known.used = Some(now);
+        known.last_used = Some(now);
         // Without an answer, the last policy counts until it expires (RFC 8461 §5.1).
         match known.policy.as_ref().filter(|(_, file)| now.0 < file.expires_ms) {
             Some((policy, _)) if policy.mode == Mode::None => Ok(None),
-            Some((policy, _)) => {
-                Ok(Some(Published { policy: Arc::clone(policy), ca_file: self.0.ca_file.clone() }))
-            }
+            Some((policy, _)) => Ok(Some(PublishedPolicy {
+                policy: Arc::clone(policy),
+                ca_file: self.0.ca_file.clone(),
+            })),
             None => without_policy(known.failed.as_ref()),
         }
     }
@@ -191,7 +195,7 @@ impl StsPolicies {
     /// Fetches a policy whatever the cache has, and also returns whether the cache has another one with this id. That one
     /// stays, as it does at other senders.
     pub(crate) async fn inspect(&self, domain: &str, id: &str) -> Result<(Policy, bool), String> {
-        let (policy, text) = self.file(domain).await.map_err(|(_, why)| why)?;
+        let (policy, text) = self.fetch_file(domain).await.map_err(|(_, why)| why)?;
         let now = self.now();
         let cached = self.lock().get(domain).and_then(|known| known.policy.clone());
         let cached = cached.filter(|(_, file)| file.id == id && now.0 < file.expires_ms);
@@ -213,7 +217,7 @@ impl StsPolicies {
     }
 
     /// Returns the lines of a domain's policy file, for reports.
-    pub(crate) fn text(&self, domain: &str) -> Vec<String> {
+    pub(crate) fn policy_text(&self, domain: &str) -> Vec<String> {
         let known = self.lock();
         let file = known.get(domain).and_then(|known| known.policy.as_ref());
         let lines = file.into_iter().flat_map(|(_, file)| file.text.lines());
@@ -234,39 +238,42 @@ impl StsPolicies {
     /// Fetches a policy and keeps it, or notes the failure and returns its reason.
     async fn fetch(&self, domain: &str, id: &str) -> Result<(), String> {
         let id = id.to_owned();
-        match self.file(domain).await {
+        match self.fetch_file(domain).await {
             Ok((policy, text)) => {
                 self.keep_and_tell(domain, id, policy, text);
                 Ok(())
             }
             Err((failure, why)) => {
-                let failed = Failed { id, at: self.now(), failure };
-                self.change(domain, |known| known.failed = Some(failed));
+                let failed = FailedFetch { id, at: self.now(), failure };
+                self.update_entry(domain, |known| known.failed = Some(failed));
                 Err(why)
             }
         }
     }
 
     /// Returns a policy with its text, or the failure for reports and the reason for the log.
-    async fn file(&self, domain: &str) -> Result<(Policy, String), (Option<Failure>, String)> {
+    async fn fetch_file(
+        &self,
+        domain: &str,
+    ) -> Result<(Policy, String), (Option<TlsResultType>, String)> {
         let source = self.source(domain).map_err(|why| (None, why))?;
         let content = match self.0.fetcher.fetch(&source, None).await {
             Ok(Fetched::File { content, .. }) => content,
             Ok(Fetched::NotModified) => {
-                return Err((Some(Failure::StsFetch), "the server sent no file".to_owned()));
+                return Err((Some(TlsResultType::StsFetch), "the server sent no file".to_owned()));
             }
             Err(error) => {
                 let failure = match error {
-                    FetchError::Certificate { .. } => Some(Failure::StsCertificate),
+                    FetchError::Certificate { .. } => Some(TlsResultType::StsCertificate),
                     FetchError::Unusable(_) => None,
-                    _ => Some(Failure::StsFetch),
+                    _ => Some(TlsResultType::StsFetch),
                 };
                 return Err((failure, error.to_string()));
             }
         };
         let text = String::from_utf8(content).ok();
         let parsed = text.and_then(|text| Some((Policy::parse(&text)?, text)));
-        parsed.ok_or_else(|| (Some(Failure::StsInvalid), "the file is not valid".to_owned()))
+        parsed.ok_or_else(|| (Some(TlsResultType::StsInvalid), "the file is not valid".to_owned()))
     }
 
     fn source(&self, domain: &str) -> Result<Source, String> {
@@ -284,13 +291,13 @@ impl StsPolicies {
 
     fn keep_and_tell(&self, domain: &str, id: String, policy: Policy, text: String) {
         let expires_ms = self.now().plus(policy.max_age).0;
-        self.keep(policy, pb::StsPolicy { domain: domain.to_owned(), id, text, expires_ms });
-        self.0.update.locked().push(domain.to_owned());
+        self.store(policy, pb::StsPolicy { domain: domain.to_owned(), id, text, expires_ms });
+        self.0.domains_to_announce.locked().push(domain.to_owned());
     }
 
-    fn keep(&self, policy: Policy, file: pb::StsPolicy) {
+    fn store(&self, policy: Policy, file: pb::StsPolicy) {
         let domain = file.domain.clone();
-        self.change(&domain, |known| {
+        self.update_entry(&domain, |known| {
             (known.policy, known.failed) = (Some((Arc::new(policy), file)), None);
         });
     }
@@ -298,14 +305,14 @@ impl StsPolicies {
     /// Changes what is known about a domain. If the cache is full, the policy that has not been
     /// needed for the longest time makes room. Otherwise strangers could fill the cache, through
     /// sender callouts, and switch MTA-STS off for all other domains.
-    fn change<T>(&self, domain: &str, change: impl FnOnce(&mut Known) -> T) -> T {
+    fn update_entry<T>(&self, domain: &str, change: impl FnOnce(&mut CacheEntry) -> T) -> T {
         let now = self.0.clock.now();
         let mut known = self.lock();
         if known.len() >= HOSTS_KNOWN_MAX && !known.contains_key(domain) {
-            let is_valid = |known: &Known| Some(now.0 < known.policy.as_ref()?.1.expires_ms);
+            let is_valid = |known: &CacheEntry| Some(now.0 < known.policy.as_ref()?.1.expires_ms);
             known.retain(|_, known| is_valid(known).unwrap_or(false));
             let oldest =
-                known.iter().min_by_key(|(_, known)| known.used).map(|(name, _)| name.clone());
+                known.iter().min_by_key(|(_, known)| known.last_used).map(|(name, _)| name.clone());
             if let Some(oldest) = oldest.filter(|_| known.len() >= HOSTS_KNOWN_MAX) {
                 known.remove(&oldest);
             }
@@ -319,27 +326,27 @@ impl StsPolicies {
         let is_older = {
             let known = self.lock();
             let known = known.get(&file.domain).and_then(|known| known.policy.as_ref());
-            known.is_some_and(|(ours, of)| fetched(ours, of) >= fetched(&policy, &file))
+            known.is_some_and(|(ours, of)| fetch_time(ours, of) >= fetch_time(&policy, &file))
         };
         if !is_older {
-            self.keep(policy, file);
+            self.store(policy, file);
         }
     }
 
     /// Returns the policies that have not expired.
-    fn valid(&self, now: UnixMs) -> Vec<pb::StsPolicy> {
+    fn unexpired_policies(&self, now: UnixMs) -> Vec<pb::StsPolicy> {
         let known = self.lock();
         let files = known.values().filter_map(|known| Some(&known.policy.as_ref()?.1));
         files.filter(|file| now.0 < file.expires_ms).cloned().collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Known>> {
-        self.0.known.locked()
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, CacheEntry>> {
+        self.0.cache.locked()
     }
 }
 
 /// Returns the time at which a policy was fetched.
-fn fetched(policy: &Policy, file: &pb::StsPolicy) -> UnixMs {
+fn fetch_time(policy: &Policy, file: &pb::StsPolicy) -> UnixMs {
     let max_age = u64::try_from(policy.max_age.as_millis()).unwrap_or(u64::MAX);
     UnixMs(file.expires_ms.saturating_sub(max_age))
 }
@@ -354,7 +361,7 @@ impl Topic for StsPolicies {
     }
 
     fn take_update(&self) -> pb::ClientNews {
-        let update = std::mem::take(&mut *self.0.update.locked());
+        let update = std::mem::take(&mut *self.0.domains_to_announce.locked());
         let known = self.lock();
         let file = |domain| Some(known.get(domain)?.policy.as_ref()?.1.clone());
         pb::ClientNews { policies: update.iter().filter_map(file).collect(), ..<_>::default() }
@@ -367,7 +374,7 @@ impl Topic for StsPolicies {
     fn snapshot(&self) -> Vec<pb::ClientNews> {
         let mut pages = BTreeMap::<usize, pb::ClientNews>::new();
         let mut bytes = 0;
-        for file in self.valid(self.now()) {
+        for file in self.unexpired_policies(self.now()) {
             bytes += file.encoded_len();
             pages.entry(bytes / PAGE_BYTES).or_default().policies.push(file);
         }
@@ -385,7 +392,7 @@ impl Persistent for StsPolicies {
     }
 
     fn dump(&self, clock: &dyn Clock) -> Vec<Record> {
-        let valid = self.valid(clock.now()).into_iter();
+        let valid = self.unexpired_policies(clock.now()).into_iter();
         valid.map(|file| (file.domain.clone().into_bytes(), file.encode_to_vec())).collect()
     }
 

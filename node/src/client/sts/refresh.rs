@@ -7,7 +7,7 @@ use futures::{StreamExt as _, stream};
 use ppsw_base::UnixMs;
 use tokio::time::sleep;
 
-use super::{FETCH_PAUSE, Known, Mode, StsPolicies, fetched, policy};
+use super::{CacheEntry, FETCH_PAUSE, Mode, StsPolicies, fetch_time, policy};
 
 /// How often a node looks for policies that are due.
 const CHECK_PERIOD: Duration = Duration::from_secs(10);
@@ -21,15 +21,15 @@ const UNUSED_MAX: Duration = Duration::from_secs(35 * 86_400);
 /// Fetches at the same time.
 const AT_ONCE: usize = 8;
 
-impl Known {
+impl CacheEntry {
     /// Returns the id and the mode of the policy, if it is time to refresh it.
     fn due(&self, now: UnixMs) -> Option<(String, Mode)> {
         let (policy, file) = self.policy.as_ref()?;
         let age = REFRESH_AGE.min(policy.max_age / 2);
         let pause = FETCH_PAUSE.max(age / 8);
         let is_due = now.0 < file.expires_ms
-            && now.since(self.used?) < UNUSED_MAX
-            && now.since(fetched(policy, file)) >= age
+            && now.since(self.last_used?) < UNUSED_MAX
+            && now.since(fetch_time(policy, file)) >= age
             && self.failed.as_ref().is_none_or(|failed| now.since(failed.at) >= pause);
         is_due.then(|| (file.id.clone(), policy.mode))
     }
@@ -55,7 +55,7 @@ impl StsPolicies {
     }
 
     async fn refresh_one(&self, domain: String) {
-        let fetching = self.lock().get(&domain).map(|known| Arc::clone(&known.fetching));
+        let fetching = self.lock().get(&domain).map(|known| Arc::clone(&known.fetch_lock));
         let Some(fetching) = fetching else { return };
         let _one = fetching.lock().await;
         // A delivery or another node may have fetched it meanwhile.

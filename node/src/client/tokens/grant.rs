@@ -72,7 +72,7 @@ pub(super) struct Grant {
 }
 
 /// A successful response.
-pub(super) struct Granted {
+pub(super) struct TokenResponse {
     pub(super) access_token: Zeroizing<String>,
     pub(super) lifetime: Duration,
     /// Replaces the one that was used. Empty if that one stays valid.
@@ -96,7 +96,7 @@ fn secret<'de, D: Deserializer<'de>>(text: D) -> Result<Zeroizing<String>, D::Er
     Option::<String>::deserialize(text).map(|text| Zeroizing::new(text.unwrap_or_default()))
 }
 
-fn unusable(file: &Path, why: impl ToString) -> TokenError {
+fn unusable_file(file: &Path, why: impl ToString) -> TokenError {
     TokenError::File { file: file.to_owned(), why: why.to_string() }
 }
 
@@ -104,15 +104,16 @@ impl Grant {
     pub(super) fn read(file: &Path) -> Result<Self, TokenError> {
         const EXPECTED: &str =
             "expected JSON with token_url, client_id, and refresh_token or client_secret";
-        let text = files::read(file, GRANT_BYTES_MAX).map_err(|error| unusable(file, error))?;
+        let text =
+            files::read(file, GRANT_BYTES_MAX).map_err(|error| unusable_file(file, error))?;
         let grant: Self = serde_json::from_slice(&Zeroizing::new(text))
-            .map_err(|error| unusable(file, format!("{EXPECTED}: {error}")))?;
+            .map_err(|error| unusable_file(file, format!("{EXPECTED}: {error}")))?;
         let (name, needed) = match grant.grant_type() {
             GrantType::RefreshToken => ("refresh_token", &grant.refresh_token),
             GrantType::ClientCredentials => ("client_secret", &grant.client_secret),
         };
         if needed.is_empty() {
-            return Err(unusable(file, format!("{EXPECTED}: {name} is missing")));
+            return Err(unusable_file(file, format!("{EXPECTED}: {name} is missing")));
         }
         Ok(grant)
     }
@@ -141,12 +142,12 @@ impl Grant {
         let Some(file) = &self.ca_file else { return Ok(String::new()) };
         let pem = files::read(file, CA_BYTES_MAX);
         let pem = pem.and_then(|pem| String::from_utf8(pem).map_err(io::Error::other));
-        pem.map_err(|error| unusable(file, error))
+        pem.map_err(|error| unusable_file(file, error))
     }
 
     /// Returns the request as a form. `newest` replaces the refresh token of the file, unless it is
     /// empty.
-    pub(super) fn form(&self, newest: &str) -> Zeroizing<String> {
+    pub(super) fn request_form(&self, newest: &str) -> Zeroizing<String> {
         let mut form = Serializer::new(String::new());
         match self.grant_type() {
             GrantType::RefreshToken => form
@@ -169,14 +170,18 @@ impl Grant {
         Zeroizing::new(form.finish())
     }
 
-    /// Interprets the response to [`Self::form`].
-    pub(super) fn granted(&self, newest: &str, answer: &FormAnswer) -> Result<Granted, TokenError> {
+    /// Interprets the response to [`Self::request_form`].
+    pub(super) fn parse_response(
+        &self,
+        newest: &str,
+        answer: &FormAnswer,
+    ) -> Result<TokenResponse, TokenError> {
         let fields: Fields = serde_json::from_slice(&answer.content).unwrap_or_default();
         if answer.status.is_success() && !fields.access_token.is_empty() {
             let Fields { access_token, refresh_token, expires_in, .. } = fields;
             let seconds = expires_in.as_u64().or_else(|| expires_in.as_str()?.parse().ok());
             let lifetime = Duration::from_secs(seconds.unwrap_or(USUAL_LIFETIME).min(LIFETIME_MAX));
-            return Ok(Granted { access_token, lifetime, refresh_token });
+            return Ok(TokenResponse { access_token, lifetime, refresh_token });
         }
         let parts = [&fields.error, &fields.error_description].map(|field| match field {
             Value::Null => None,

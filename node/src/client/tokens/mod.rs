@@ -25,7 +25,7 @@ use zeroize::Zeroizing;
 
 use super::traits::SendForm;
 pub(crate) use grant::TokenError;
-use grant::{Grant, Granted};
+use grant::{Grant, TokenResponse};
 
 /// A token is replaced this long before it expires, so that it does not expire on its way.
 const RESERVE: Duration = Duration::from_secs(60);
@@ -59,19 +59,19 @@ type Token = Arc<Zeroizing<String>>;
 /// The access tokens of this node. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Tokens {
-    web: Arc<dyn SendForm>,
+    form_sender: Arc<dyn SendForm>,
     shared: Arc<dyn SharedGrants>,
     clock: Arc<dyn Clock>,
     /// Each is locked during a request, so that many connections need only one token.
-    files: Arc<Mutex<HashMap<PathBuf, Arc<tokio::sync::Mutex<Known>>>>>,
+    files: Arc<Mutex<HashMap<PathBuf, Arc<tokio::sync::Mutex<CachedToken>>>>>,
     /// The last refresh token that this node has received for each grant. It is needed while the
     /// cluster cannot store it. The lock also keeps two files with one grant from using it at once.
-    received: Arc<Mutex<HashMap<String, Arc<tokio::sync::Mutex<RefreshToken>>>>>,
+    latest_refresh_tokens: Arc<Mutex<HashMap<String, Arc<tokio::sync::Mutex<RefreshToken>>>>>,
 }
 
 /// The result of the last request for one file.
 #[derive(Default)]
-enum Known {
+enum CachedToken {
     #[default]
     Nothing,
     Token {
@@ -86,23 +86,29 @@ enum Known {
 
 impl Tokens {
     pub(crate) fn new(
-        web: Arc<dyn SendForm>,
+        form_sender: Arc<dyn SendForm>,
         shared: Arc<dyn SharedGrants>,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        Self { web, shared, clock, files: Arc::default(), received: Arc::default() }
+        Self {
+            form_sender,
+            shared,
+            clock,
+            files: Arc::default(),
+            latest_refresh_tokens: Arc::default(),
+        }
     }
 
     /// Returns a valid token.
     pub(crate) async fn get(&self, file: &Path) -> Result<Token, TokenError> {
         let asked = self.clock.instant();
-        let mut known = self.known(file).lock_owned().await;
+        let mut known = self.cache_entry(file).lock_owned().await;
         match &*known {
-            Known::Token { token, until } if self.clock.instant() < *until => {
+            CachedToken::Token { token, until } if self.clock.instant() < *until => {
                 return Ok(Arc::clone(token));
             }
             // Those who have waited for a request share its failure, instead of repeating it in turn.
-            Known::Failure { error, at } if *at > asked => return Err(error.clone()),
+            CachedToken::Failure { error, at } if *at > asked => return Err(error.clone()),
             _ => {}
         }
         let grant = Grant::read(file)?;
@@ -112,14 +118,14 @@ impl Tokens {
             let granted = tokens.renew(&grant).await;
             let now = tokens.clock.instant();
             match granted {
-                Ok(Granted { access_token, lifetime, .. }) => {
+                Ok(TokenResponse { access_token, lifetime, .. }) => {
                     let token = Arc::new(access_token);
                     let until = now + lifetime.saturating_sub(RESERVE);
-                    *known = Known::Token { token: Arc::clone(&token), until };
+                    *known = CachedToken::Token { token: Arc::clone(&token), until };
                     Ok(token)
                 }
                 Err(error) => {
-                    *known = Known::Failure { error: error.clone(), at: now };
+                    *known = CachedToken::Failure { error: error.clone(), at: now };
                     Err(error)
                 }
             }
@@ -128,26 +134,27 @@ impl Tokens {
     }
 
     /// Does not use a token again, because a server has refused it.
-    pub(crate) async fn refuse(&self, file: &Path, refused: &Token) {
-        let mut known = self.known(file).lock_owned().await;
-        if matches!(&*known, Known::Token { token, .. } if Arc::ptr_eq(token, refused)) {
-            *known = Known::Nothing;
+    pub(crate) async fn discard(&self, file: &Path, refused: &Token) {
+        let mut known = self.cache_entry(file).lock_owned().await;
+        if matches!(&*known, CachedToken::Token { token, .. } if Arc::ptr_eq(token, refused)) {
+            *known = CachedToken::Nothing;
         }
     }
 
-    fn known(&self, file: &Path) -> Arc<tokio::sync::Mutex<Known>> {
+    fn cache_entry(&self, file: &Path) -> Arc<tokio::sync::Mutex<CachedToken>> {
         Arc::clone(self.files.locked().entry(file.to_owned()).or_default())
     }
 
-    async fn renew(&self, grant: &Grant) -> Result<Granted, TokenError> {
-        let Some(id) = grant.id() else { return self.ask(grant, "").await };
-        let received = Arc::clone(self.received.locked().entry(id.clone()).or_default());
+    async fn renew(&self, grant: &Grant) -> Result<TokenResponse, TokenError> {
+        let Some(id) = grant.id() else { return self.request_token(grant, "").await };
+        let received =
+            Arc::clone(self.latest_refresh_tokens.locked().entry(id.clone()).or_default());
         let mut received = received.lock().await;
         let stored = self.shared.claim(&id).await;
         let stored = stored.map_err(|error| TokenError::Cluster(error.to_string()))?;
         let is_ahead = received.serial > stored.serial;
         let newest = if is_ahead { &received.text } else { &stored.text };
-        let granted = self.ask(grant, newest).await;
+        let granted = self.request_token(grant, newest).await;
         let next = match &granted {
             Ok(it) if !it.refresh_token.is_empty() && it.refresh_token != *newest => {
                 it.refresh_token.clone()
@@ -164,11 +171,15 @@ impl Tokens {
         granted
     }
 
-    async fn ask(&self, grant: &Grant, newest: &str) -> Result<Granted, TokenError> {
-        let form = grant.form(newest);
+    async fn request_token(
+        &self,
+        grant: &Grant,
+        newest: &str,
+    ) -> Result<TokenResponse, TokenError> {
+        let form = grant.request_form(newest);
         let authorities = grant.authorities()?;
-        let answer = self.web.send_form(&grant.token_url, &form, &authorities).await;
-        grant.granted(newest, &answer.map_err(TokenError::Unreachable)?)
+        let answer = self.form_sender.send_form(&grant.token_url, &form, &authorities).await;
+        grant.parse_response(newest, &answer.map_err(TokenError::Unreachable)?)
     }
 
     /// Ends the claim. If the cluster does not store the new token now, keeps trying in the background.

@@ -114,10 +114,10 @@ async fn token_is_used_until_it_expires_or_is_refused() {
     let first = node.get(&world.file()).await.unwrap();
     assert_eq!(world.get(&node, 539).await, "t1");
     assert_eq!(world.get(&node, 540).await, "t2");
-    node.refuse(&world.file(), &first).await;
+    node.discard(&world.file(), &first).await;
     let second = node.get(&world.file()).await.unwrap();
     assert_eq!(second.as_str(), "t2");
-    node.refuse(&world.file(), &second).await;
+    node.discard(&world.file(), &second).await;
     assert_eq!(world.get(&node, 540).await, "t3");
 }
 
@@ -152,7 +152,7 @@ fn file_selects_the_type_of_grant() {
     let read = |fields| Grant::read(&World::new(fields).file()).map_err(|error| error.to_string());
     let application = read(r#", "client_secret": "s", "scope": "a b""#).unwrap();
     let form = "grant_type=client_credentials&client_id=a%26b&client_secret=s&scope=a+b";
-    assert_eq!((application.form("").as_str(), application.id()), (form, None));
+    assert_eq!((application.request_form("").as_str(), application.id()), (form, None));
     for (fields, expected) in [
         ("", "client_secret is missing"),
         (r#", "grant_type": "refresh_token", "client_secret": "s""#, "refresh_token is missing"),
@@ -171,7 +171,10 @@ fn responses_are_read_leniently_and_refusals_explained() {
         let text = format!(
             r#"{{"access_token": "t", "refresh_token": null, "expires_in": {expires_in}}}"#
         );
-        assert_eq!(grant.granted("", &answer(200, &text)).unwrap().lifetime.as_secs(), seconds);
+        assert_eq!(
+            grant.parse_response("", &answer(200, &text)).unwrap().lifetime.as_secs(),
+            seconds
+        );
     }
     let described = r#"{"error": "invalid_client", "error_description": "very-secret\nis wrong"}"#;
     for (status, text, expected) in [
@@ -179,7 +182,7 @@ fn responses_are_read_leniently_and_refusals_explained() {
         (200, r#"{"error": "bad_code"}"#, "200 OK: bad_code"),
         (502, "<html>", "502 Bad Gateway: expected JSON with access_token or error"),
     ] {
-        let error = grant.granted("", &answer(status, text)).err().unwrap().to_string();
+        let error = grant.parse_response("", &answer(status, text)).err().unwrap().to_string();
         assert!(error.ends_with(expected), "{error}");
     }
 }

@@ -2,14 +2,14 @@
 //! and holds it if it causes crashes.
 
 use std::{
-    collections::HashMap,
     pin::{Pin, pin},
-    sync::{Arc, Mutex, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use metrics::counter;
-use ppsw_base::{MessageId, MutexExt as _, Quarantine, Reason, Status};
+use moka::{policy::EvictionPolicy, sync::Cache};
+use ppsw_base::{MessageId, Quarantine, Reason, Status};
 use ppsw_control::Verb;
 use ppsw_spool::queue::{Delivered, MessageState, Outcome, QueuedMessage, Replica, Verdict};
 use tokio::time::sleep;
@@ -19,8 +19,8 @@ use tracing::{error, warn};
 use super::attempt;
 use crate::{
     deliver::{
-        context::{DeliveryContext, Ended},
-        operations::actions::done,
+        context::{AttemptEnd, DeliveryContext},
+        operations::actions::into_result,
     },
     observe::maillog::{AddressEvent, OperatorEvent},
     sys::{
@@ -37,8 +37,8 @@ const PANIC_DELAY: Duration = Duration::from_secs(60);
 /// without recording that, so it must not be repeated for ever.
 const PANICS_MAX: u32 = 5;
 
-/// Messages whose panics are counted. Beyond this number, the counts begin again.
-const PANICKED_MAX: usize = 100_000;
+/// Messages whose panics are counted. Beyond this number, the oldest counts are forgotten.
+const PANICKED_MAX: u64 = 100_000;
 
 /// How long the check of a suspect waits for its turn. Otherwise it is left to the next round.
 const RECHECK_WAIT: Duration = Duration::from_secs(5);
@@ -58,12 +58,18 @@ const BY: &str = "ppswd";
 pub(crate) struct Containment {
     pub(crate) suspects: Suspects,
     /// Panics in a row, by message.
-    panics: Mutex<HashMap<MessageId, u32>>,
+    panic_counts: Cache<MessageId, u32>,
 }
 
 impl Containment {
     pub(crate) fn new(suspects: Suspects) -> Self {
-        Self { suspects, panics: Mutex::default() }
+        Self {
+            suspects,
+            panic_counts: Cache::builder()
+                .max_capacity(PANICKED_MAX)
+                .eviction_policy(EvictionPolicy::lru())
+                .build(),
+        }
     }
 
     /// Makes one attempt.
@@ -74,7 +80,7 @@ impl Containment {
         message: &Arc<QueuedMessage>,
         work: Work,
         ended: &CancellationToken,
-    ) -> Ended {
+    ) -> AttemptEnd {
         let attempt = pin!(async {
             let sender = message.envelope.sender.as_bytes();
             faults::provoke("delivery", sender);
@@ -84,33 +90,32 @@ impl Containment {
             attempt(context, replica, message, ended).await
         });
         match work.scope(Task::Delivery).catch(attempt).await {
-            Ok(Ended::Done) => {
+            Ok(AttemptEnd::Done) => {
                 // An attempt that was given up early proves nothing.
                 let was_whole = || {
                     !ended.is_cancelled()
                         && replica.may_deliver()
-                        && !context.stopped.load(Ordering::Acquire)
+                        && !context.is_stopping.load(Ordering::Acquire)
                 };
                 if work.is_trial() && was_whole() {
                     self.suspects.settle(message.id);
                 }
-                let mut panics = self.panics.locked();
-                if !panics.is_empty() {
-                    panics.remove(&message.id);
+                if self.panic_counts.contains_key(&message.id) {
+                    self.panic_counts.invalidate(&message.id);
                 }
-                Ended::Done
+                AttemptEnd::Done
             }
             Ok(ended) => ended,
             Err(Panicked) => {
                 drop(work);
-                context.logged.forget(message.id);
-                let deferred = match self.panicked(context, replica, message.id).await {
+                context.logged_deliveries.forget(message.id);
+                let deferred = match self.count_panic(context, replica, message.id).await {
                     Some(delay) => defer(context, replica, message.id, delay).await,
                     None => Ok(()),
                 };
-                let Err(why) = deferred else { return Ended::Done };
+                let Err(why) = deferred else { return AttemptEnd::Done };
                 warn!(id = %message.id, "cannot defer a message after a panic: {why}");
-                Ended::Postponed
+                AttemptEnd::Postponed
             }
         }
     }
@@ -123,7 +128,7 @@ impl Containment {
         id: MessageId,
         check: Pin<&mut F>,
     ) -> Option<F::Output> {
-        let clock = &context.parts.clock;
+        let clock = &context.deps.clock;
         let until = clock.instant() + RECHECK_WAIT;
         let work = loop {
             match self.suspects.begin(id, clock.instant()) {
@@ -136,29 +141,23 @@ impl Containment {
         let checked = work.scope(Task::Recheck).catch(check).await;
         drop(work);
         match checked {
-            Ok(_) => self.forgive(id),
+            Ok(_) => self.clear_crash_record(id),
             // The pause between two rounds is its delay.
-            Err(Panicked) => _ = self.panicked(context, replica, id).await,
+            Err(Panicked) => _ = self.count_panic(context, replica, id).await,
         }
         checked.ok()
     }
 
     /// Counts a panic. Returns how long the message should wait, or `None` if it is held now.
-    async fn panicked(
+    async fn count_panic(
         &self,
         context: &DeliveryContext,
         replica: &Arc<Replica>,
         id: MessageId,
     ) -> Option<Duration> {
-        let count = {
-            let mut panics = self.panics.locked();
-            if panics.len() >= PANICKED_MAX {
-                panics.clear();
-            }
-            let count = panics.entry(id).or_default();
-            *count = (*count + 1).min(PANICS_MAX);
-            *count
-        };
+        let earlier = self.panic_counts.get(&id).unwrap_or(0);
+        let count = (earlier + 1).min(PANICS_MAX);
+        self.panic_counts.insert(id, count);
         let held = count == PANICS_MAX && self.hold(context, replica, id, FOR_PANICS).await;
         (!held).then(|| PANIC_DELAY * (1 << (count - 1)))
     }
@@ -195,24 +194,24 @@ impl Containment {
             // The caller tries again.
             Reasons::Unknown => return false,
         };
-        if let Err(error) = done(held) {
+        if let Err(error) = into_result(held) {
             warn!(%id, "cannot hold a message although {why}: {error}");
             return false;
         }
-        self.forgive(id);
+        self.clear_crash_record(id);
         error!(%id, "message held: {why}; see PpswMessageHeldForCrashes in the runbook");
         counter!("ppsw_crash_holds_total").increment(1);
         let verb = Verb::Hold.past();
         let reason = quarantine.reason.as_str();
         let event = OperatorEvent { id, verb, by: BY, reason, addresses: &[], to: None };
-        context.parts.log.operated(&event);
+        context.deps.log.operated(&event);
         true
     }
 
     /// Gives a message a fresh start.
-    pub(crate) fn forgive(&self, id: MessageId) {
+    pub(crate) fn clear_crash_record(&self, id: MessageId) {
         self.suspects.settle(id);
-        self.panics.locked().remove(&id);
+        self.panic_counts.invalidate(&id);
     }
 }
 
@@ -225,7 +224,7 @@ async fn defer(
 ) -> Result<(), String> {
     // The attempt may have recorded a part of its results.
     let Some(message) = replica.get(id) else { return Ok(()) };
-    let now = context.parts.clock.now();
+    let now = context.deps.clock.now();
     let next_due = now.plus(delay);
     let recipients = (0_u32..).zip(&message.recipients);
     let due = recipients.filter(|(_, attempt)| attempt.is_open() && attempt.next_due < next_due);
@@ -263,7 +262,7 @@ async fn defer(
             text: PANIC_TEXT,
             discarded: false,
         };
-        context.parts.log.deferred(&event, next_due);
+        context.deps.log.deferred(&event, next_due);
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use crate::{client::envelope::Rcpt, deliver::traits::Routing};
 
 /// A recipient who is reported as a success when a certain one of its final addresses is delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Confirmed {
+pub(crate) struct SuccessRecipient {
     pub(crate) recipient: u32,
     /// It leads to other addresses too, so it is reported even if that one fails.
     pub(crate) is_expanded: bool,
@@ -24,7 +24,7 @@ pub(crate) struct Confirmed {
 
 /// A recipient as the reader of a report knows it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Named<'a> {
+pub(crate) struct ReportedName<'a> {
     pub(crate) address: &'a str,
     /// `ORCPT`, as the client has given it.
     pub(crate) original: &'a str,
@@ -32,7 +32,7 @@ pub(crate) struct Named<'a> {
 
 /// Returns the recipient that has led to this one: an address that the sender has used, or the member
 /// of a list that has a return path of its own.
-pub(crate) fn named(message: &QueuedMessage, mut number: u32) -> Named<'_> {
+pub(crate) fn reported_name(message: &QueuedMessage, mut number: u32) -> ReportedName<'_> {
     // An expansion always comes from an earlier recipient, so this ends.
     while let Some(from) = message.expansion_of(number).filter(|from| from.recipient < number) {
         if from.errors_to.is_some() {
@@ -44,7 +44,7 @@ pub(crate) fn named(message: &QueuedMessage, mut number: u32) -> Named<'_> {
     let accepted = message.envelope.recipients.get(number as usize);
     let queued = || message.recipients.get(number as usize).map(|attempt| &attempt.recipient);
     let recipient = accepted.or_else(queued);
-    Named {
+    ReportedName {
         address: recipient.map_or("", Recipient::as_given),
         original: recipient.map_or("", |recipient| &recipient.original),
     }
@@ -107,11 +107,11 @@ fn shares_given_address(message: &QueuedMessage, number: u32) -> bool {
 
 /// Chooses the one target whose delivery counts as the success of a recipient, and returns its index.
 /// So the sender gets one report, however many members an alias has.
-pub(crate) fn confirming(
+pub(crate) fn target_for_success_report(
     message: &QueuedMessage,
     number: u32,
     targets: &[Target],
-) -> Option<(usize, Confirmed)> {
+) -> Option<(usize, SuccessRecipient)> {
     if !asks(notify_of(message, number), Event::Success) {
         return None;
     }
@@ -119,51 +119,57 @@ pub(crate) fn confirming(
     let (index, chosen) = visible().min_by_key(|(_, it)| (!is_unchanged(it), it.copy.is_some()))?;
     let has_others = !is_unchanged(chosen) && visible().any(|(_, it)| it.address != chosen.address);
     let is_expanded = has_others || message.expansion_of(number).is_some();
-    Some((index, Confirmed { recipient: number, is_expanded }))
+    Some((index, SuccessRecipient { recipient: number, is_expanded }))
 }
 
 /// The facts that decide what the next hop may report about a recipient.
 #[derive(Clone, Copy)]
-pub(crate) struct Onward<'a> {
+pub(crate) struct NextHopDsn<'a> {
     pub(crate) message: &'a QueuedMessage,
     pub(crate) routing: &'a dyn Routing,
     pub(crate) path: ReturnPath,
-    pub(crate) number: u32,
+    pub(crate) recipient_index: u32,
     /// See [`is_one_of_several`].
     pub(crate) has_several: bool,
 }
 
-impl Onward<'_> {
+impl NextHopDsn<'_> {
     /// Returns the command for a final address with this return path.
-    pub(crate) fn rcpt(
+    pub(crate) fn rcpt_for(
         self,
         target: &Target,
         return_path: &str,
-        confirmed: Option<Confirmed>,
+        confirmed: Option<SuccessRecipient>,
     ) -> Rcpt {
-        let Self { message, number, .. } = self;
+        let Self { message, recipient_index, .. } = self;
         let address = target.address.clone();
         if target.is_blind {
             return Rcpt { address, notify: "NEVER".to_owned(), original: String::new() };
         }
-        let named = named(message, number);
+        let named = reported_name(message, recipient_index);
         let is_changed = !AddrSpec::new(named.address).is_same(&address);
         let original = match named.original {
             // An added recipient has borrowed the name of another, who may be a blind copy.
-            "" if is_changed && !shares_given_address(message, number) => orcpt(named.address),
+            "" if is_changed && !shares_given_address(message, recipient_index) => {
+                orcpt(named.address)
+            }
             given => given.to_owned(),
         };
         if return_path != message.envelope.sender {
             // The sender's options do not apply to another return path (RFC 3461 §5.2.7.3).
-            let is_member = return_path == sender_for(message, number);
+            let is_member = return_path == sender_for(message, recipient_index);
             let original = if is_member { original } else { String::new() };
             return Rcpt { address, notify: String::new(), original };
         }
         // The next hop would name the final address in its report.
         let is_private = is_changed && !self.is_same_mailbox(named.address, &address);
         let success = !is_private && confirmed.is_some_and(|it| !it.is_expanded);
-        let notify =
-            passed_notify(notify_of(message, number), success, &message.envelope, self.path);
+        let notify = passed_notify(
+            notify_of(message, recipient_index),
+            success,
+            &message.envelope,
+            self.path,
+        );
         Rcpt { address, notify, original }
     }
 
@@ -171,6 +177,6 @@ impl Onward<'_> {
     fn is_same_mailbox(self, given: &str, now: &str) -> bool {
         let now = AddrSpec::new(now);
         AddrSpec::new(given).local().eq_ignore_ascii_case(now.local())
-            && self.routing.hosts(now.domain())
+            && self.routing.is_own_domain(now.domain())
     }
 }

@@ -10,7 +10,7 @@ use ppsw_policy::route::{RouteResult, Target};
 
 /// Writes the targets of all recipients alike if they mean the same address. `done` has the keys of
 /// the targets that earlier attempts have finished.
-pub(crate) fn unify(routed: &mut [Vec<Target>], done: &HashSet<String>) {
+pub(crate) fn unify_spellings(routed: &mut [Vec<Target>], done: &HashSet<String>) {
     let addresses = routed.iter().flatten().map(|target| &target.address);
     if !addresses.chain(done).any(|address| address.starts_with('"')) {
         return;

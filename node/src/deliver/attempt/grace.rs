@@ -25,13 +25,13 @@ const OUTAGE_POLLS: u32 = 5;
 
 /// The final addresses of an attempt that must not fail, because a push has changed their routes.
 #[derive(Debug)]
-pub struct Spared {
+pub struct ProtectedAddresses {
     pub(crate) grace: Arc<Grace>,
     /// `None`: all, because there is no baseline to compare with.
     pub(crate) keys: Option<HashSet<String>>,
 }
 
-impl Spared {
+impl ProtectedAddresses {
     pub(crate) fn grace_of(&self, key: &str) -> Option<&Grace> {
         self.keys.as_ref().is_none_or(|keys| keys.contains(key)).then_some(&self.grace)
     }
@@ -64,13 +64,13 @@ impl Outages {
 }
 
 /// Returns for how long after an outage no mail expires. This never outlasts the rule of mail that arrives afterwards.
-pub(crate) fn extension(expires_after: Duration) -> Duration {
+pub(crate) fn expiry_extension(expires_after: Duration) -> Duration {
     expires_after.min(EXTENSION_MAX)
 }
 
 /// Returns the wait for the next attempt of overdue mail, whose rule begins again when an outage ends.
 pub(crate) fn extra_wait(rule: &RetryRule, since_outage: Duration) -> Option<Duration> {
-    let extension = extension(rule.expires_after());
+    let extension = expiry_extension(rule.expires_after());
     let left = extension.checked_sub(since_outage).filter(|left| !left.is_zero())?;
     Some(rule.next(since_outage)?.min(extension / EXTRA_ATTEMPTS).min(left))
 }

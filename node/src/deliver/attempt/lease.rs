@@ -27,12 +27,12 @@ pub(crate) struct Lease<'a> {
     /// Authenticated user, empty if none.
     pub(crate) user: &'a str,
     /// Whether the attempt mark is in the log. All transactions of the attempt share it.
-    pub(crate) begun: &'a OnceCell<bool>,
+    pub(crate) is_marked: &'a OnceCell<bool>,
     /// Whether a transaction of the attempt has reached its final dot. Until then, a short gap in the
     /// lease does not end the attempt: on a long link, slow deliveries would otherwise never finish.
-    pub(crate) is_final: &'a AtomicBool,
+    pub(crate) has_sent_final_dot: &'a AtomicBool,
     /// Cancelled when the lease no longer holds, or an operator stops the message. All transactions of the attempt share it.
-    pub(crate) ended: &'a CancellationToken,
+    pub(crate) cancellation: &'a CancellationToken,
     /// Addresses of one transaction.
     pub(crate) addresses: &'a [Address],
 }
@@ -40,35 +40,35 @@ pub(crate) struct Lease<'a> {
 impl Lease<'_> {
     /// Tells all transactions when the lease ends. Never returns. Only one per attempt polls, because an
     /// attempt can have thousands of transactions.
-    pub(crate) async fn watch(&self) {
+    pub(crate) async fn cancel_when_lost(&self) {
         // A lease expires without an event.
         while self.holds() {
             sleep(FENCE_POLL).await;
         }
-        self.ended.cancel();
+        self.cancellation.cancel();
         pending().await
     }
 
     /// Writes the attempt mark, and returns whether it is in the log.
-    pub(crate) async fn mark(&self) -> bool {
-        *self.begun.get_or_init(|| self.replica.begin(self.message)).await
+    pub(crate) async fn write_attempt_mark(&self) -> bool {
+        *self.is_marked.get_or_init(|| self.replica.begin(self.message)).await
     }
 
     /// See [`Fence::begun`], whose future is boxed.
     pub(crate) async fn begun(&self) -> bool {
-        if !self.mark().await {
+        if !self.write_attempt_mark().await {
             return false;
         }
         while !self.replica.may_deliver() && self.holds() {
             sleep(LEASE_POLL).await;
         }
-        self.is_final.store(true, Ordering::Release);
+        self.has_sent_final_dot.store(true, Ordering::Release);
         true
     }
 
     /// See [`Fence::broken`], whose future is boxed.
     pub(crate) async fn broken(&self) {
-        self.ended.cancelled().await;
+        self.cancellation.cancelled().await;
     }
 
     /// Whether the addresses whose index is `wanted` are all still to be delivered.
@@ -85,14 +85,14 @@ impl Lease<'_> {
 #[async_trait]
 impl Fence for Lease<'_> {
     fn holds(&self) -> bool {
-        let has_lease = match self.is_final.load(Ordering::Acquire) {
+        let has_lease = match self.has_sent_final_dot.load(Ordering::Acquire) {
             true => self.replica.may_deliver(),
             false => self.replica.may_prepare(),
         };
         has_lease
-            && !self.context.stopped.load(Ordering::Acquire)
-            && !self.ended.is_cancelled()
-            && self.context.lock_of(self.user).is_none()
+            && !self.context.is_stopping.load(Ordering::Acquire)
+            && !self.cancellation.is_cancelled()
+            && self.context.user_lock(self.user).is_none()
     }
 
     async fn begun(&self) -> bool {

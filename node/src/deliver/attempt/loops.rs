@@ -20,7 +20,7 @@ use ppsw_mail::message::{Status, field_texts};
 use ppsw_policy::route::Protocol;
 use ppsw_spool::queue::{BodyReader, QueuedMessage, Replica};
 
-use super::plan::{Address, Decided, Decision, Delivery, Plan};
+use super::plan::{Address, Delivery, Plan, UnsentAddress, UnsentReason};
 use crate::auth::{provenance::kind_of, sign::read_header};
 
 const FIELD: &str = "Ppswitch-Passed";
@@ -49,17 +49,17 @@ impl LoopGuard {
 
     /// Returns the word in the greeting by which the nodes of this cluster recognise each other.
     pub(crate) fn greeting_tag(&self) -> String {
-        format!("({})", self.mark(["greeting", "", ""]))
+        format!("({})", self.loop_mark(["greeting", "", ""]))
     }
 
-    fn mark(&self, parts: [&str; 3]) -> String {
+    fn loop_mark(&self, parts: [&str; 3]) -> String {
         let mut text = parts.join("\0");
         text.make_ascii_lowercase();
         URL_SAFE_NO_PAD.encode(&hmac::sign(&self.key, text.as_bytes()).as_ref()[..MARK_BYTES])
     }
 
     /// Puts the marks of a delivery before its other added fields.
-    pub(crate) fn marked(
+    pub(crate) fn add_loop_marks(
         &self,
         message: &QueuedMessage,
         delivery: &Delivery,
@@ -74,14 +74,14 @@ impl LoopGuard {
         let salt = message.id.to_string();
         let mut seen = BTreeSet::new();
         let numbers = delivery.addresses.iter().flat_map(|address| &address.recipients);
-        let mut originals = numbers.map(|number| original(message, *number));
+        let mut originals = numbers.map(|number| original_address(message, *number));
         let first = originals.next();
         let is_shared = originals.any(|other| Some(other) != first);
         let seed = if is_shared { &of_shared_copy(&salt) } else { &salt };
         // One step of each recipient is enough to recognise it.
         let steps = steps.filter(|(recipient, _)| seen.insert(*recipient));
         let mut marks: BTreeSet<String> =
-            steps.map(|(recipient, to)| self.mark([seed, recipient, to])).collect();
+            steps.map(|(recipient, to)| self.loop_mark([seed, recipient, to])).collect();
         while message.envelope.recipients.len() > 1 && !marks.len().is_multiple_of(MARKS_STEP) {
             marks.insert(URL_SAFE_NO_PAD.encode(rand::random::<[u8; MARK_BYTES]>()));
         }
@@ -94,7 +94,7 @@ impl LoopGuard {
     }
 
     /// Fails the addresses of a plan to which a recipient has already sent this message.
-    pub(crate) async fn end(
+    pub(crate) async fn fail_looping_addresses(
         &self,
         replica: &Arc<Replica>,
         message: &QueuedMessage,
@@ -120,8 +120,9 @@ impl LoopGuard {
             let marks: BTreeSet<&str> = marks.split_whitespace().collect();
             let own_weight = if is_resent { 1 } else { PROOF };
             for (seed, weight) in [(salt, own_weight), (&of_shared_copy(salt), 1)] {
-                let repeated = steps()
-                    .filter(|(recipient, to)| marks.contains(&*self.mark([seed, recipient, to])));
+                let repeated = steps().filter(|(recipient, to)| {
+                    marks.contains(&*self.loop_mark([seed, recipient, to]))
+                });
                 let repeated: BTreeSet<&str> = repeated.map(|(recipient, _)| recipient).collect();
                 repeated.into_iter().for_each(|it| *evidence.entry(it).or_default() += weight);
             }
@@ -131,7 +132,7 @@ impl LoopGuard {
         // A recipient who keeps a copy gets this one too, so there is no failure to report.
         let kept = addresses().map(|address| address.rcpt.address.to_ascii_lowercase());
         let mut reported: BTreeSet<String> = kept.take_while(|_| !looping.is_empty()).collect();
-        let Plan { deliveries, decided, .. } = plan;
+        let Plan { deliveries, unsent, .. } = plan;
         deliveries.retain_mut(|delivery| {
             let is_looping = |address: &mut Address| {
                 let steps = redirections(message, address)
@@ -139,15 +140,17 @@ impl LoopGuard {
                 steps.count() == address.recipients.len()
             };
             for mut address in delivery.addresses.extract_if(.., is_looping) {
-                let recipient =
-                    address.recipients.first().map_or("", |number| original(message, *number));
+                let recipient = address
+                    .recipients
+                    .first()
+                    .map_or("", |number| original_address(message, *number));
                 address.is_blind = !reported.insert(recipient.to_ascii_lowercase());
                 let text =
                     format!("mail forwarding loop: the message has already passed {recipient}");
-                decided.push(Decided {
+                unsent.push(UnsentAddress {
                     address,
                     text,
-                    decision: Decision::Failed(Some(Status::LOOP)),
+                    decision: UnsentReason::Failed(Some(Status::LOOP)),
                 });
             }
             !delivery.addresses.is_empty()
@@ -173,12 +176,12 @@ fn redirections<'m, 'a>(
         .recipients
         .iter()
         .filter(is_redirected)
-        .map(|number| (original(message, *number), &*address.rcpt.address));
+        .map(|number| (original_address(message, *number), &*address.rcpt.address));
     steps.filter(|(recipient, to)| !recipient.eq_ignore_ascii_case(to))
 }
 
 /// Returns the address with which the message arrived for a recipient.
-fn original(message: &QueuedMessage, mut number: u32) -> &str {
+fn original_address(message: &QueuedMessage, mut number: u32) -> &str {
     while let Some(from) = message.expansion_of(number).filter(|from| from.recipient < number) {
         number = from.recipient;
     }

@@ -37,15 +37,15 @@ use tracing::{error, info, warn};
 
 use self::{
     lease::Lease,
-    plan::{Plan, due, partial_plan, plan},
-    progress::{Known, transmit},
-    record::{Unrecorded, record},
+    plan::{Plan, due_recipients, partial_plan, plan},
+    progress::{Progress, transmit},
+    record::{OutcomeNotRecorded, record},
 };
 use super::{
-    context::{DeliveryContext, Ended},
+    context::{AttemptEnd, DeliveryContext},
     operations::{
-        actions::done,
-        standing_rules::{obey, suspend, wait_for_unlock},
+        actions::into_result,
+        standing_rules::{apply_standing_rule, defer_suspended, wait_for_unlock},
     },
     reports::incoming,
     traits::Routing,
@@ -65,16 +65,16 @@ pub(crate) async fn attempt(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
-    ended: &CancellationToken,
-) -> Ended {
+    cancellation: &CancellationToken,
+) -> AttemptEnd {
     replica.note_tried(message.id);
-    if let Some(ended) = obey(context, replica, message).await {
+    if let Some(ended) = apply_standing_rule(context, replica, message).await {
         return ended;
     }
     if let Some(ended) = wait_for_unlock(context, replica, message).await {
         return ended;
     }
-    let routing = context.parts.router.current();
+    let routing = context.deps.router.current();
     if incoming::is_expected(message, &*routing) {
         // Boxed, so that the future of every attempt does not grow.
         Box::pin(incoming::read(context, replica, message, &*routing)).await;
@@ -86,14 +86,14 @@ pub(crate) async fn attempt(
         context,
         message: message.id,
         user: &message.envelope.origin.authenticated,
-        begun: &begun,
-        is_final: &is_final,
-        ended,
+        is_marked: &begun,
+        has_sent_final_dot: &is_final,
+        cancellation,
         addresses: &[],
     };
     tokio::select! {
         ended = work(context, replica, message, &*routing, fence) => ended,
-        () = fence.watch() => Ended::Done,
+        () = fence.cancel_when_lost() => AttemptEnd::Done,
     }
 }
 
@@ -104,10 +104,10 @@ async fn work(
     message: &Arc<QueuedMessage>,
     routing: &dyn Routing,
     fence: Lease<'_>,
-) -> Ended {
+) -> AttemptEnd {
     let planned = tokio::select! {
-        planned = planned(context, replica, message, routing) => planned,
-        () = fence.broken() => return Ended::Done,
+        planned = plan_with_expansions(context, replica, message, routing) => planned,
+        () = fence.broken() => return AttemptEnd::Done,
     };
     let (message, first, rest) = match planned {
         Ok(planned) => planned,
@@ -115,37 +115,41 @@ async fn work(
     };
     let message = &message;
     if !fence.holds() {
-        return Ended::Done;
+        return AttemptEnd::Done;
     }
-    let (mut known, planned) = match rest {
+    let (mut progress, planned) = match rest {
         None => (transmit(context, replica, message, routing, &first, fence).await, first),
         // Boxed, so that the future of every attempt does not grow.
         Some(rest) => {
-            Box::pin(transmit_in_two(context, replica, message, routing, first, rest, fence)).await
+            Box::pin(transmit_partial_then_rest(
+                context, replica, message, routing, first, rest, fence,
+            ))
+            .await
         }
     };
-    let review = known.age(context, &context.attempted(message, routing), &planned);
-    let ended = conclude(context, replica, message, routing, &planned, known).await;
-    context.logged.forget(message.id);
-    if let Some(spared) = &planned.spared {
+    let review =
+        progress.add_waiting_results(context, &context.attempt_context(message, routing), &planned);
+    let ended = record_results(context, replica, message, routing, &planned, progress).await;
+    context.logged_deliveries.forget(message.id);
+    if let Some(spared) = &planned.protected {
         // If the grace period has ended during this attempt, the retry of its mail has missed this
         // message.
-        context.suspended_by().insert(spared.grace.suspension.rule);
+        context.suspending_rules().insert(spared.grace.suspension.rule);
     }
-    let Some(review) = review.filter(|_| ended == Ended::Done) else { return ended };
+    let Some(review) = review.filter(|_| ended == AttemptEnd::Done) else { return ended };
     let Some(left) = replica.get(message.id) else { return ended };
     // The other recipients keep their retry times.
-    let now = context.parts.clock.now();
+    let now = context.deps.clock.now();
     let later = left.recipients.iter().zip(0..).filter(|(it, number)| {
-        it.is_open() && (it.next_due > now || !planned.targets.contains_key(number))
+        it.is_open() && (it.next_due > now || !planned.keys_by_recipient.contains_key(number))
     });
     let later = later.map(|(attempt, _)| attempt.next_due.since(now)).min();
-    Ended::Waiting(later.map_or(review, |later| later.min(review)))
+    AttemptEnd::Waiting(later.map_or(review, |later| later.min(review)))
 }
 
 /// Transmits a partial plan at once, and the rest as soon as the whole plan is known. Returns the
 /// progress of both, and a plan with the deliveries of both.
-async fn transmit_in_two(
+async fn transmit_partial_then_rest(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
@@ -153,60 +157,65 @@ async fn transmit_in_two(
     partial: Plan,
     whole: BoxFuture<'_, Plan>,
     fence: Lease<'_>,
-) -> (Known, Plan) {
+) -> (Progress, Plan) {
     let first = async {
-        let mut known = transmit(context, replica, message, routing, &partial, fence).await;
-        known
-            .record_deliveries(context, replica, &context.attempted(message, routing), &partial)
+        let mut progress = transmit(context, replica, message, routing, &partial, fence).await;
+        progress
+            .record_deliveries(
+                context,
+                replica,
+                &context.attempt_context(message, routing),
+                &partial,
+            )
             .await;
-        known
+        progress
     };
     let second = async {
         let mut rest = tokio::select! {
             whole = whole => whole,
-            () = fence.broken() => return (Known::default(), Plan::default()),
+            () = fence.broken() => return (Progress::default(), Plan::default()),
         };
         // Recipients that have to be expanded stay due, so the next attempt follows at once.
         rest.subtract(&partial);
-        restrict(context, replica, message, &mut rest).await;
-        let mut known = transmit(context, replica, message, routing, &rest, fence).await;
-        known
-            .record_deliveries(context, replica, &context.attempted(message, routing), &rest)
+        remove_loops_and_suspended(context, replica, message, &mut rest).await;
+        let mut progress = transmit(context, replica, message, routing, &rest, fence).await;
+        progress
+            .record_deliveries(context, replica, &context.attempt_context(message, routing), &rest)
             .await;
-        (known, rest)
+        (progress, rest)
     };
-    let (first, (mut known, mut plan)) = tokio::join!(first, second);
+    let (first, (mut progress, mut plan)) = tokio::join!(first, second);
     // The second plan may have found further recipients that lead to these addresses.
-    plan.done.extend(first.finished_keys().map(str::to_owned));
-    known.merge(first, plan.deliveries.len());
+    plan.finished_keys.extend(first.finished_keys().map(str::to_owned));
+    progress.merge(first, plan.deliveries.len());
     plan.deliveries.extend(partial.deliveries);
-    (known, plan)
+    (progress, plan)
 }
 
 /// Takes out of a plan the deliveries that would close a loop, and those that are suspended.
-async fn restrict(
+async fn remove_loops_and_suspended(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &QueuedMessage,
     plan: &mut Plan,
 ) {
-    context.parts.loops.end(replica, message, plan).await;
-    suspend(context, plan);
+    context.deps.loops.fail_looping_addresses(replica, message, plan).await;
+    defer_suspended(context, plan);
 }
 
 /// Returns the whole plan. If a lookup holds it up, returns a partial plan for the other addresses
 /// instead, together with the whole plan that is still to come.
-async fn first_plan<'a>(
+async fn whole_or_partial_plan<'a>(
     context: &DeliveryContext,
     message: &Arc<QueuedMessage>,
     routing: &'a dyn Routing,
 ) -> (Plan, Option<BoxFuture<'a, Plan>>) {
-    let now = context.parts.clock.now();
+    let now = context.deps.clock.now();
     let owned = Arc::clone(message);
     let mut whole = async move { plan(&owned, routing, now).await }.boxed();
     let partial = async {
         sleep(LOOKUP_PATIENCE).await;
-        let due = due(message, now);
+        let due = due_recipients(message, now);
         if due.len() > PARTIAL_RECIPIENTS_MAX {
             return None;
         }
@@ -220,21 +229,21 @@ async fn first_plan<'a>(
     }
 }
 
-/// Plans the attempt as [`first_plan`] does, after recording all expansions that it needs. Also returns
+/// Plans the attempt as [`whole_or_partial_plan`] does, after recording all expansions that it needs. Also returns
 /// the message as it is then.
-async fn planned<'a>(
+async fn plan_with_expansions<'a>(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
     routing: &'a dyn Routing,
-) -> Result<(Arc<QueuedMessage>, Plan, Option<BoxFuture<'a, Plan>>), Ended> {
+) -> Result<(Arc<QueuedMessage>, Plan, Option<BoxFuture<'a, Plan>>), AttemptEnd> {
     let mut message = Arc::clone(message);
     // A list may contain lists: each round expands one level, and routing bounds the number of
     // levels.
     for _ in 0..=ROUTE_DEPTH_MAX {
-        let (mut planned, rest) = first_plan(context, &message, routing).await;
+        let (mut planned, rest) = whole_or_partial_plan(context, &message, routing).await;
         if planned.expansions.is_empty() {
-            restrict(context, replica, &message, &mut planned).await;
+            remove_loops_and_suspended(context, replica, &message, &mut planned).await;
             return Ok((message, planned, rest));
         }
         for expand in planned.expansions {
@@ -247,76 +256,82 @@ async fn planned<'a>(
                 }
                 Ok(Reply::Refused(why)) => {
                     warn!(id = %message.id, address, "address expansion refused: {why}");
-                    return Err(Ended::Postponed);
+                    return Err(AttemptEnd::Postponed);
                 }
                 Ok(_) => info!(id = %message.id, address, into, "expanded"),
                 // The new leader continues.
-                Err(ProposeError::NotLeader { .. }) => return Err(Ended::Done),
+                Err(ProposeError::NotLeader { .. }) => return Err(AttemptEnd::Done),
                 Err(error) => {
                     warn!(id = %message.id, address, "cannot record an address expansion: {error}");
-                    return Err(Ended::Postponed);
+                    return Err(AttemptEnd::Postponed);
                 }
             }
         }
-        message = replica.get(message.id).ok_or(Ended::Done)?;
+        message = replica.get(message.id).ok_or(AttemptEnd::Done)?;
     }
     warn!(id = %message.id, "address expansions are nested too deeply");
-    Err(Ended::Postponed)
+    Err(AttemptEnd::Postponed)
 }
 
 /// Judges the answers, logs them and records the outcome.
-async fn conclude(
+async fn record_results(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
     routing: &dyn Routing,
     plan: &Plan,
-    known: Known,
-) -> Ended {
-    let (results, early) = known.end();
-    let attempted = context.attempted(message, routing);
+    progress: Progress,
+) -> AttemptEnd {
+    let (results, early) = progress.into_results();
+    let attempted = context.attempt_context(message, routing);
     context.log(&attempted, &results);
     let mut outcome = attempted.outcome(plan, &results, &early);
     if outcome.results.is_empty() && outcome.finished.is_empty() {
-        return Ended::Done;
+        return AttemptEnd::Done;
     }
     if let Err(why) = context.add_reports(replica, &attempted, &results, &mut outcome).await {
-        return unrecorded(context, replica, message, &Unrecorded::Refused(why.to_string())).await;
+        return handle_unrecorded_outcome(
+            context,
+            replica,
+            message,
+            &OutcomeNotRecorded::Refused(why.to_string()),
+        )
+        .await;
     }
-    let completes = attempted.completes(&outcome, &early);
+    let completes = attempted.completes_message(&outcome, &early);
     let created = outcome.creates.clone();
-    if let Err(why) = record(replica, &*context.parts.forward, outcome).await {
-        return unrecorded(context, replica, message, &why).await;
+    if let Err(why) = record(replica, &*context.deps.forward, outcome).await {
+        return handle_unrecorded_outcome(context, replica, message, &why).await;
     }
     context.log_created(message.id, &created);
     if completes {
-        let now = context.parts.clock.now();
-        context.parts.log.completed(message.id, now.since(message.envelope.received));
+        let now = context.deps.clock.now();
+        context.deps.log.completed(message.id, now.since(message.envelope.received));
     }
-    Ended::Done
+    AttemptEnd::Done
 }
 
 /// Reports an outcome that is not in the log. If no repetition can help, holds the message, because
 /// every further attempt would deliver it again.
-async fn unrecorded(
+async fn handle_unrecorded_outcome(
     context: &DeliveryContext,
     replica: &Replica,
     message: &QueuedMessage,
-    why: &Unrecorded,
-) -> Ended {
+    why: &OutcomeNotRecorded,
+) -> AttemptEnd {
     let id = message.id;
     counter!("ppsw_outcomes_lost_total").increment(1);
-    context.parts.log.outcome_lost(id, &why.to_string());
-    if let Unrecorded::Unknown(_) = why {
+    context.deps.log.outcome_lost(id, &why.to_string());
+    if let OutcomeNotRecorded::Unknown(_) = why {
         warn!(%id, "cannot record the result of a delivery: {why}");
-        return Ended::Done;
+        return AttemptEnd::Done;
     }
     error!(%id, "cannot record the result of a delivery, so the message is held: {why}");
-    match done(replica.hold(id, RECORD_DEADLINE).await) {
-        Ok(()) => Ended::Done,
+    match into_result(replica.hold(id, RECORD_DEADLINE).await) {
+        Ok(()) => AttemptEnd::Done,
         Err(why) => {
             error!(%id, "cannot hold the message either: {why}");
-            Ended::Postponed
+            AttemptEnd::Postponed
         }
     }
 }

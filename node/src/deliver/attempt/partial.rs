@@ -16,11 +16,11 @@ use super::{
     lease::Lease,
     plan::{Delivery, Plan},
     record::record,
-    result::{Attempted, Early, Result, success_of},
+    result::{AddressResult, AttemptContext, RecordedEarly, success_report_kind},
 };
 use crate::{
     client::{
-        envelope::{RecipientResult, Sent},
+        envelope::{DeliveryAnswer, RecipientResult},
         traits::Fence,
     },
     deliver::{context::DeliveryContext, traits::Routing},
@@ -41,25 +41,35 @@ pub(crate) struct PartialOutcomes<'a> {
 impl PartialOutcomes<'_> {
     /// Finds the deliveries that are not recorded yet. Those that need a report wait for the end of
     /// the attempt.
-    fn delivered(&self, attempted: &Attempted<'_>, sent: &[Sent]) -> Vec<(usize, Result)> {
+    fn unrecorded_deliveries(
+        &self,
+        attempted: &AttemptContext<'_>,
+        sent: &[DeliveryAnswer],
+    ) -> Vec<(usize, AddressResult)> {
         let recorded = self.recorded.locked();
         let mut found = Vec::new();
         for (number, (address, sent)) in self.delivery.addresses.iter().zip(sent).enumerate() {
             if recorded.contains(&number) || !matches!(sent.answer, RecipientResult::Delivered(_)) {
                 continue;
             }
-            let judged = attempted.judge(&address.rcpt.address, sent.answer.clone(), sent.mx, None);
+            let judged = attempted.apply_retry_rules(
+                &address.rcpt.address,
+                sent.answer.clone(),
+                sent.is_mx,
+                None,
+            );
             let Some(judged) = judged else { continue };
-            let result = Result {
+            let result = AddressResult {
                 router: self.delivery.destination.router.clone(),
                 transport: self.delivery.destination.transport.clone(),
                 host: sent.host.clone(),
-                time: sent.time,
-                further: !found.is_empty(),
-                success: (!sent.notifies).then(|| success_of(self.delivery.destination.protocol)),
+                duration: sent.duration,
+                shares_transaction: !found.is_empty(),
+                success_report: (!sent.sends_dsn)
+                    .then(|| success_report_kind(self.delivery.destination.protocol)),
                 encryption: sent.encryption.clone(),
-                others: sent.others.clone(),
-                ..Result::judged(address.clone(), judged)
+                other_host_replies: sent.other_host_replies.clone(),
+                ..AddressResult::from_decision(address.clone(), judged)
             };
             if attempted.reports(std::slice::from_ref(&result)).is_empty() {
                 found.push((number, result));
@@ -68,9 +78,9 @@ impl PartialOutcomes<'_> {
         found
     }
 
-    /// See [`Lease::mark`].
-    pub(crate) async fn mark(&self) -> bool {
-        self.lease.mark().await
+    /// See [`Lease::write_attempt_mark`].
+    pub(crate) async fn write_attempt_mark(&self) -> bool {
+        self.lease.write_attempt_mark().await
     }
 }
 
@@ -93,19 +103,19 @@ impl Fence for PartialOutcomes<'_> {
         self.lease.broken().await;
     }
 
-    async fn settled(&self, sent: &[Sent]) {
-        let attempted = self.context.attempted(self.message, self.routing);
-        let (numbers, results): (Vec<usize>, Vec<Result>) =
-            self.delivered(&attempted, sent).into_iter().unzip();
+    async fn settled(&self, sent: &[DeliveryAnswer]) {
+        let attempted = self.context.attempt_context(self.message, self.routing);
+        let (numbers, results): (Vec<usize>, Vec<AddressResult>) =
+            self.unrecorded_deliveries(&attempted, sent).into_iter().unzip();
         if results.is_empty() {
             return;
         }
         // This finishes no recipient: the last outcome of the attempt does, and lists these
         // addresses again.
-        let outcome = attempted.outcome(&Plan::default(), &results, &Early::default());
+        let outcome = attempted.outcome(&Plan::default(), &results, &RecordedEarly::default());
         let outcome = Outcome { partial: true, ..outcome };
         let recorded = tokio::select! {
-            recorded = record(self.replica, &*self.context.parts.forward, outcome) => recorded,
+            recorded = record(self.replica, &*self.context.deps.forward, outcome) => recorded,
             () = self.broken() => return,
         };
         if let Err(why) = recorded {
@@ -114,7 +124,7 @@ impl Fence for PartialOutcomes<'_> {
         }
         self.context.log(&attempted, &results);
         let logged = results.into_iter().map(|result| (self.message.id, result.address.key));
-        self.context.logged.lock().extend(logged);
+        self.context.logged_deliveries.lock().extend(logged);
         self.recorded.locked().extend(numbers);
     }
 }

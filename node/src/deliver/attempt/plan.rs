@@ -26,8 +26,11 @@ use ppsw_spool::{
 use tokio::task::coop::consume_budget;
 
 use super::{
-    dsn_options::{Confirmed, Onward, confirming, has_requests, is_one_of_several, sender_for},
-    grace::Spared,
+    dsn_options::{
+        NextHopDsn, SuccessRecipient, has_requests, is_one_of_several, sender_for,
+        target_for_success_report,
+    },
+    grace::ProtectedAddresses,
 };
 use crate::{
     auth::provenance,
@@ -47,12 +50,12 @@ pub(crate) struct Plan {
     /// One for each destination and sender.
     pub(crate) deliveries: Vec<Delivery>,
     /// Addresses that routing decided without a transaction.
-    pub(crate) decided: Vec<Decided>,
+    pub(crate) unsent: Vec<UnsentAddress>,
     /// For each recipient that was routed: the keys of all addresses that it leads to.
-    pub(crate) targets: BTreeMap<u32, Vec<String>>,
+    pub(crate) keys_by_recipient: BTreeMap<u32, Vec<String>>,
     /// Keys that are finished for any recipient of the message.
-    pub(crate) done: HashSet<String>,
-    pub(crate) spared: Option<Spared>,
+    pub(crate) finished_keys: HashSet<String>,
+    pub(crate) protected: Option<ProtectedAddresses>,
 }
 
 /// The addresses that get the message at one destination, normally in one transaction.
@@ -68,7 +71,7 @@ pub(crate) struct Delivery {
 
 impl Delivery {
     /// Returns the return path without a VERP tag, which would make each copy of a newsletter look like unrelated mail.
-    pub(crate) fn origin(&self) -> Cow<'_, str> {
+    pub(crate) fn sender_without_verp(&self) -> Cow<'_, str> {
         let path = self.addresses.first().map_or("", |address| &address.return_path);
         let spec = AddrSpec::new(path);
         let local = spec.local();
@@ -96,7 +99,7 @@ pub(crate) struct Address {
     /// The sender must get no report about this address.
     pub(crate) is_blind: bool,
     /// The recipients for which its delivery is reported as a success.
-    pub(crate) confirms: Vec<Confirmed>,
+    pub(crate) success_recipients: Vec<SuccessRecipient>,
     /// One of its recipients leads to other addresses too, so its failure says nothing about that recipient.
     pub(crate) is_one_of_several: bool,
 }
@@ -110,15 +113,15 @@ impl Address {
 
 /// An address that routing does not send anywhere now.
 #[derive(Debug)]
-pub(crate) struct Decided {
+pub(crate) struct UnsentAddress {
     pub(crate) address: Address,
     pub(crate) text: String,
-    pub(crate) decision: Decision,
+    pub(crate) decision: UnsentReason,
 }
 
 /// Decision about an address that is not sent anywhere now, with the status code of the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Decision {
+pub(crate) enum UnsentReason {
     Failed(Option<Status>),
     Deferred(Option<Status>),
     /// An operator has suspended its destination.
@@ -132,7 +135,7 @@ impl Plan {
     /// Removes the work of another plan for the same message.
     pub(crate) fn subtract(&mut self, other: &Self) {
         let delivered = other.deliveries.iter().flat_map(|delivery| &delivery.addresses);
-        let decided = other.decided.iter().map(|decided| &decided.address);
+        let decided = other.unsent.iter().map(|decided| &decided.address);
         // The plans may have chosen different spellings of an address.
         let meaning = |address: &Address| {
             let (spec, rest) = address.key.split_at(AddrSpec::leading(&address.key).len());
@@ -143,12 +146,12 @@ impl Plan {
             delivery.addresses.retain(|address| !taken.contains(&meaning(address)));
         }
         self.deliveries.retain(|delivery| !delivery.addresses.is_empty());
-        self.decided.retain(|decided| !taken.contains(&meaning(&decided.address)));
+        self.unsent.retain(|decided| !taken.contains(&meaning(&decided.address)));
     }
 }
 
 /// Returns the numbers of the recipients that are due.
-pub(crate) fn due(message: &QueuedMessage, now: UnixMs) -> Vec<u32> {
+pub(crate) fn due_recipients(message: &QueuedMessage, now: UnixMs) -> Vec<u32> {
     let open = |attempt: &Attempt| attempt.is_open() && attempt.next_due <= now;
     let numbered = (0_u32..).zip(&message.recipients);
     numbered.filter(|(_, attempt)| open(attempt)).map(|(number, _)| number).collect()
@@ -156,7 +159,7 @@ pub(crate) fn due(message: &QueuedMessage, now: UnixMs) -> Vec<u32> {
 
 /// Routes the recipients that are due at `now`.
 pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: UnixMs) -> Plan {
-    let due = due(message, now);
+    let due = due_recipients(message, now);
     let routed = routing.route(message, &due).await;
     assemble(message, routing, due, routed).await
 }
@@ -172,7 +175,7 @@ pub(crate) async fn partial_plan(
     let routed = routing.route_within(message, &due, limit).await;
     let plan = assemble(message, routing, due, routed).await;
     // Only the whole plan can tell what is really deferred.
-    Plan { targets: BTreeMap::new(), decided: Vec::new(), ..plan }
+    Plan { keys_by_recipient: BTreeMap::new(), unsent: Vec::new(), ..plan }
 }
 
 /// Makes a plan from the targets of the recipients with the numbers in `due`.
@@ -187,32 +190,33 @@ async fn assemble(
         None if has_requests(message) => routing.return_path(&message.envelope).await,
         None => ReturnPath::Plausible,
     };
-    let mut plan = Plan { done: done(message), ..Plan::default() };
-    super::duplicates::unify(&mut routed, &plan.done);
+    let mut plan = Plan { finished_keys: finished_keys(message), ..Plan::default() };
+    super::duplicates::unify_spellings(&mut routed, &plan.finished_keys);
     if routing.grace_rule().is_some() {
-        plan.spared = routing.spared(message, &due).await;
+        plan.protected = routing.protected_addresses(message, &due).await;
     }
-    let mut deliveries = Deliveries::default();
-    let mut expanded = Expanded::new(message);
-    for (number, targets) in due.into_iter().zip(routed) {
+    let mut deliveries = DeliveryGrouper::default();
+    let mut expanded = Expansions::new(message);
+    for (recipient_index, targets) in due.into_iter().zip(routed) {
         // A long list must not keep other tasks waiting.
         consume_budget().await;
-        plan.targets.insert(number, targets.iter().map(Target::key).collect());
-        let has_several = is_one_of_several(message, number, &targets);
-        let onward = Onward { message, routing, path, number, has_several };
-        let confirming = confirming(message, number, &targets);
+        plan.keys_by_recipient.insert(recipient_index, targets.iter().map(Target::key).collect());
+        let has_several = is_one_of_several(message, recipient_index, &targets);
+        let onward = NextHopDsn { message, routing, path, recipient_index, has_several };
+        let confirming = target_for_success_report(message, recipient_index, &targets);
         for (index, target) in targets.into_iter().enumerate() {
             let confirmed = confirming.filter(|(chosen, _)| *chosen == index).map(|(_, it)| it);
             let key = target.key();
-            if plan.done.contains(&key) {
+            if plan.finished_keys.contains(&key) {
                 continue;
             }
-            let return_path = return_path(message, number, &target);
+            let return_path = return_path(message, recipient_index, &target);
             let target = match target {
                 Target {
                     result: RouteResult::Expand(into), address, parents, errors_to, ..
                 } => {
-                    let from = Expansion { recipient: number, address, parents, errors_to };
+                    let from =
+                        Expansion { recipient: recipient_index, address, parents, errors_to };
                     match expanded.add(from, into, confirmed.is_some()) {
                         Ok(expand) => {
                             plan.expansions.extend(expand);
@@ -235,7 +239,7 @@ async fn assemble(
             let (text, decision): (_, fn(_) -> _) = match result {
                 _ if !is_sendable(&address.rcpt.address) || !is_sendable(&address.return_path) => {
                     let why = "the address cannot be written in SMTP";
-                    (format!("{} {why}", Status::BAD_SYNTAX), Decision::Failed)
+                    (format!("{} {why}", Status::BAD_SYNTAX), UnsentReason::Failed)
                 }
                 // The sender is tagged when the message has come back.
                 RouteResult::Deliver(filter) if filter.client.is_content_filter => {
@@ -243,33 +247,33 @@ async fn assemble(
                     continue;
                 }
                 RouteResult::Deliver(destination) => {
-                    let tagged_sender = tagged_sender(message, number, routing, &address);
+                    let tagged_sender = tagged_sender(message, recipient_index, routing, &address);
                     deliveries.add(destination, Address { tagged_sender, ..address });
                     continue;
                 }
-                RouteResult::Fail(text) => (text, Decision::Failed),
-                RouteResult::Defer(text) => (text, Decision::Deferred),
+                RouteResult::Fail(text) => (text, UnsentReason::Failed),
+                RouteResult::Defer(text) => (text, UnsentReason::Deferred),
                 RouteResult::Expand(_) => continue,
             };
             let (status, text) = Status::split(&text);
-            plan.decided.push(Decided {
+            plan.unsent.push(UnsentAddress {
                 address,
                 text: text.to_owned(),
                 decision: decision(status),
             });
         }
     }
-    plan.deliveries = deliveries.divided(passed_ret(&message.envelope, path));
+    plan.deliveries = deliveries.into_deliveries(passed_ret(&message.envelope, path));
     let order = &routing.options().remote_sort_domains;
     if !order.is_empty() {
-        plan.deliveries.sort_by_key(|delivery| rank(order, delivery));
+        plan.deliveries.sort_by_key(|delivery| sort_position(order, delivery));
     }
     plan
 }
 
 /// Position of the first domain of a delivery in `remote_sort_domains`. Domains that are not listed
 /// come last.
-fn rank(order: &[String], delivery: &Delivery) -> usize {
+fn sort_position(order: &[String], delivery: &Delivery) -> usize {
     let address = delivery.addresses.first().map_or("", |address| address.rcpt.address.as_str());
     let domain = AddrSpec::new(address).domain().to_ascii_lowercase();
     let fits = |pattern: &String| match pattern.strip_prefix('*') {
@@ -281,14 +285,14 @@ fn rank(order: &[String], delivery: &Delivery) -> usize {
 
 /// Keys that are finished for any recipient, so that nobody gets a message twice when a second
 /// alias leads to the same address later.
-fn done(message: &QueuedMessage) -> HashSet<String> {
+fn finished_keys(message: &QueuedMessage) -> HashSet<String> {
     let mut done = HashSet::new();
     for attempt in &message.recipients {
         // Earlier versions recorded domains as they were written.
-        done.extend(attempt.done.iter().map(|key| same(key)));
+        done.extend(attempt.done.iter().map(|key| canonical_key(key)));
         // The queue does not keep the recipient's own address once it is finished, but only its copies.
         if !attempt.is_open() && attempt.done.iter().all(|key| Target::is_key_of_copy(key)) {
-            done.insert(same(&attempt.recipient.address));
+            done.insert(canonical_key(&attempt.recipient.address));
         }
     }
     done
@@ -296,43 +300,43 @@ fn done(message: &QueuedMessage) -> HashSet<String> {
 
 /// Groups addresses by destination and sender, each address once.
 #[derive(Default)]
-struct Deliveries {
+struct DeliveryGrouper {
     list: Vec<Vec<Address>>,
     /// By sender and destination: the index of the delivery.
-    by_place: BTreeMap<(String, Box<Destination>), usize>,
+    by_destination: BTreeMap<(String, Box<Destination>), usize>,
     /// By key: the index of the delivery, and the index of the address in it.
-    known: HashMap<String, (usize, usize)>,
+    positions_by_key: HashMap<String, (usize, usize)>,
 }
 
-impl Deliveries {
+impl DeliveryGrouper {
     /// Adds an address. Two recipients that lead to the same address get one copy.
     fn add(&mut self, destination: Box<Destination>, address: Address) {
-        if let Some((delivery, at)) = self.known.get(&address.key) {
+        if let Some((delivery, at)) = self.positions_by_key.get(&address.key) {
             let known = &mut self.list[*delivery][*at];
             known.recipients.extend(address.recipients);
-            if !address.confirms.is_empty() && asks(&known.rcpt.notify, Event::Success) {
+            if !address.success_recipients.is_empty() && asks(&known.rcpt.notify, Event::Success) {
                 // The next hop can report only one of them, so we report all.
                 let others =
                     known.rcpt.notify.split(',').filter(|word| !asks(word, Event::Success));
                 let others = others.collect::<Vec<_>>().join(",");
                 known.rcpt.notify = if others.is_empty() { "NEVER".to_owned() } else { others };
             }
-            known.confirms.extend(address.confirms);
+            known.success_recipients.extend(address.success_recipients);
             known.is_one_of_several |= address.is_one_of_several;
             return;
         }
         let place = (address.sender().to_owned(), destination);
-        let delivery = *self.by_place.entry(place).or_insert(self.list.len());
+        let delivery = *self.by_destination.entry(place).or_insert(self.list.len());
         if delivery == self.list.len() {
             self.list.push(Vec::new());
         }
-        self.known.insert(address.key.clone(), (delivery, self.list[delivery].len()));
+        self.positions_by_key.insert(address.key.clone(), (delivery, self.list[delivery].len()));
         self.list[delivery].push(address);
     }
 
     /// Returns the deliveries in the order of their first addresses.
-    fn divided(self, ret: Option<Ret>) -> Vec<Delivery> {
-        let mut places = Vec::from_iter(self.by_place);
+    fn into_deliveries(self, ret: Option<Ret>) -> Vec<Delivery> {
+        let mut places = Vec::from_iter(self.by_destination);
         places.sort_unstable_by_key(|(_, delivery)| *delivery);
         let mut deliveries = Vec::with_capacity(places.len());
         for (((return_path, destination), _), addresses) in places.into_iter().zip(self.list) {
@@ -358,25 +362,25 @@ impl Deliveries {
 }
 
 /// The expansions of one attempt.
-struct Expanded<'a> {
+struct Expansions<'a> {
     message: &'a QueuedMessage,
     /// Addresses that are recipients already.
-    known: HashSet<String>,
+    existing_addresses: HashSet<String>,
     /// Addresses that this attempt expands.
     now: HashSet<String>,
     /// Number of recipients that the message will have.
-    count: usize,
+    recipient_count: usize,
     /// Bytes of the recipients that come from expansions.
     bytes: usize,
 }
 
-impl<'a> Expanded<'a> {
+impl<'a> Expansions<'a> {
     fn new(message: &'a QueuedMessage) -> Self {
         let from_expansions = message.recipients.iter().filter(|a| a.expansion.is_some());
         let bytes = from_expansions.map(|a| a.recipient.address.len() + RECIPIENT_OVERHEAD).sum();
-        let known = HashSet::new();
+        let existing_addresses = HashSet::new();
         let now = HashSet::new();
-        Self { message, known, now, count: message.recipients.len(), bytes }
+        Self { message, existing_addresses, now, recipient_count: message.recipients.len(), bytes }
     }
 
     /// Returns the entry to record, or `None` if another recipient leads to the same list. An error
@@ -391,9 +395,13 @@ impl<'a> Expanded<'a> {
         if self.now.contains(&from.address) {
             return Ok(None);
         }
-        if self.known.is_empty() {
-            self.known =
-                self.message.recipients.iter().map(|a| same(&a.recipient.address)).collect();
+        if self.existing_addresses.is_empty() {
+            self.existing_addresses = self
+                .message
+                .recipients
+                .iter()
+                .map(|a| canonical_key(&a.recipient.address))
+                .collect();
         }
         // An expansion may contain the address that it came from, or an ancestor. Keep these
         // although they are known: they still need a route.
@@ -403,18 +411,23 @@ impl<'a> Expanded<'a> {
             .ancestors(number)
             .into_iter()
             .chain(from.parents.iter().map(String::as_str))
-            .map(same)
+            .map(canonical_key)
             .collect();
-        own.insert(same(&from.address));
+        own.insert(canonical_key(&from.address));
         own.extend(
-            self.message.recipients.get(number as usize).map(|a| same(&a.recipient.address)),
+            self.message
+                .recipients
+                .get(number as usize)
+                .map(|a| canonical_key(&a.recipient.address)),
         );
         let parent = self.message.recipients.get(number as usize).map(|a| &a.recipient);
         let mut seen = HashSet::new();
         let mut new = Vec::new();
         for address in into {
-            let key = same(&address);
-            if seen.insert(key.clone()) && (own.contains(&key) || self.known.insert(key)) {
+            let key = canonical_key(&address);
+            if seen.insert(key.clone())
+                && (own.contains(&key) || self.existing_addresses.insert(key))
+            {
                 // A mailing list sends its own notifications (RFC 3461 §5.2.7.3).
                 let keeps = parent.filter(|_| from.errors_to.is_none());
                 let notify = keeps.map_or("", |parent| &parent.notify);
@@ -432,7 +445,7 @@ impl<'a> Expanded<'a> {
             .iter()
             .map(|to| to.address.len() + to.notify.len() + to.original.len() + RECIPIENT_OVERHEAD);
         let bytes = self.bytes + bytes.sum::<usize>();
-        let count = self.count + new.len();
+        let count = self.recipient_count + new.len();
         if count > ROUTE_CHILDREN_MAX + self.message.envelope.recipients.len() + 1
             || bytes > EXPANDED_BYTES_MAX
         {
@@ -443,8 +456,8 @@ impl<'a> Expanded<'a> {
             );
             return Err((from, why));
         }
-        let first = u32::try_from(self.count).unwrap_or(u32::MAX);
-        (self.bytes, self.count) = (bytes, count);
+        let first = u32::try_from(self.recipient_count).unwrap_or(u32::MAX);
+        (self.bytes, self.recipient_count) = (bytes, count);
         self.now.insert(from.address.clone());
         Ok(Some(Expand {
             message: self.message.id,
@@ -459,7 +472,7 @@ impl<'a> Expanded<'a> {
 
 /// Canonical form of a key: texts that mean the same address become equal, because a domain has one
 /// canonical form. Text behind the address stays as it is.
-fn same(key: &str) -> String {
+fn canonical_key(key: &str) -> String {
     let (address, rest) = key.split_at(AddrSpec::leading(key).len());
     [&*canonical_address(address), rest].concat()
 }
@@ -501,21 +514,21 @@ fn tagged_sender(
 }
 
 fn address(
-    onward: Onward<'_>,
+    onward: NextHopDsn<'_>,
     target: Target,
     key: String,
     return_path: String,
-    confirmed: Option<Confirmed>,
+    confirmed: Option<SuccessRecipient>,
 ) -> (Address, RouteResult) {
     let address = Address {
-        rcpt: onward.rcpt(&target, &return_path, confirmed),
+        rcpt: onward.rcpt_for(&target, &return_path, confirmed),
         key,
-        recipients: vec![onward.number],
+        recipients: vec![onward.recipient_index],
         parents: target.parents,
         return_path,
         tagged_sender: None,
         is_blind: target.is_blind,
-        confirms: Vec::from_iter(confirmed),
+        success_recipients: Vec::from_iter(confirmed),
         is_one_of_several: onward.has_several,
     };
     (address, target.result)
@@ -540,7 +553,7 @@ mod tests {
                 client: ClientOptions { max_recipients, ..ClientOptions::default() },
                 program: None,
             };
-            let mut deliveries = Deliveries::default();
+            let mut deliveries = DeliveryGrouper::default();
             for number in 0..5 {
                 let address = format!("{number}@a.example");
                 let address = Address {
@@ -551,12 +564,12 @@ mod tests {
                     return_path: "s@b.example".to_owned(),
                     tagged_sender: None,
                     is_blind: false,
-                    confirms: Vec::new(),
+                    success_recipients: Vec::new(),
                     is_one_of_several: false,
                 };
                 deliveries.add(Box::new(destination.clone()), address);
             }
-            let divided = deliveries.divided(None);
+            let divided = deliveries.into_deliveries(None);
             let sizes: Vec<usize> = divided.iter().map(|d| d.addresses.len()).collect();
             assert_eq!(sizes, expected);
             let all = divided.iter().flat_map(|delivery| &delivery.addresses);

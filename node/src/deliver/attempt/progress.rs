@@ -23,20 +23,23 @@ use tracing::warn;
 
 use super::{
     lease::Lease,
-    plan::{Decision, Delivery, Plan},
+    plan::{Delivery, Plan, UnsentReason},
     record::record,
-    result::{Attempted, Early, FoundBy, Result, label, success_of},
-    transaction::{self, DeliveryResult},
-    transaction_order::Turns,
-    waiting::{self, Patience},
+    result::{
+        AddressResult, AnswerSource, AttemptContext, RecordedEarly, metric_label,
+        success_report_kind,
+    },
+    transaction::{self, TransactionResult},
+    transaction_order::TransactionOrder,
+    waiting::{self, WaitBudget},
 };
 use crate::{
     client::{
         diagnostic::Diagnostic,
-        envelope::{RecipientResult, Sent},
+        envelope::{DeliveryAnswer, RecipientResult},
     },
     deliver::{
-        content::{short_domains::Widened, signing::Signatures},
+        content::{short_domains::ShortDomains, signing::Signatures},
         context::DeliveryContext,
         scheduling::destinations::Position,
         traits::Routing,
@@ -57,51 +60,52 @@ const OUTCOME_GATHER_MAX: Duration = Duration::from_secs(2);
 
 /// Progress of an attempt.
 #[derive(Default)]
-pub(crate) struct Known {
+pub(crate) struct Progress {
     /// Results that are not recorded yet.
-    results: Vec<Result>,
+    results: Vec<AddressResult>,
     /// Indexes of deliveries that wait for their turn.
     waiting: Vec<usize>,
     /// Number of deliveries in progress.
     running: usize,
-    early: Early,
+    recorded_early: RecordedEarly,
 }
 
 /// Event that an attempt waits for.
-enum Step {
+enum ProgressEvent {
     /// A delivery has ended.
-    Ended(usize, DeliveryResult),
+    Ended(usize, TransactionResult),
     /// These results were recorded by this partial outcome. Without an outcome, recording them
     /// failed, and they wait for the end of the attempt.
-    Recorded(Vec<Result>, Option<Outcome>),
+    Recorded(Vec<AddressResult>, Option<Outcome>),
 }
 
-impl Known {
+impl Progress {
     /// Adds the results of deliveries that wait for their turn. If there are such deliveries, returns when the message
     /// must be looked at again.
-    pub(crate) fn age(
+    pub(crate) fn add_waiting_results(
         &mut self,
         context: &DeliveryContext,
-        attempted: &Attempted<'_>,
+        attempted: &AttemptContext<'_>,
         plan: &Plan,
     ) -> Option<Duration> {
         self.waiting.first()?;
-        let wait = context.destinations.wait_of(attempted.message.id)?;
+        let wait = context.destinations.wait_reason(attempted.message.id)?;
         let waiting = self.waiting.iter().filter_map(|number| plan.deliveries.get(*number));
-        Some(waiting::age(attempted, waiting, &wait, &mut self.results))
+        Some(waiting::add_warnings_and_expiries(attempted, waiting, &wait, &mut self.results))
     }
 
     /// Returns the results that are still to be recorded, and what was recorded before.
-    pub(crate) fn end(self) -> (Vec<Result>, Early) {
-        (self.results, self.early)
+    pub(crate) fn into_results(self) -> (Vec<AddressResult>, RecordedEarly) {
+        (self.results, self.recorded_early)
     }
 
     /// Returns the keys of the addresses that were delivered or have failed.
     pub(crate) fn finished_keys(&self) -> impl Iterator<Item = &str> {
         let finished =
             self.results.iter().filter(|it| !matches!(it.verdict, Verdict::Deferred { .. }));
-        let keys =
-            finished.map(|result| &result.address.key).chain(self.early.done.values().flatten());
+        let keys = finished
+            .map(|result| &result.address.key)
+            .chain(self.recorded_early.finished_keys.values().flatten());
         keys.map(String::as_str)
     }
 
@@ -109,10 +113,10 @@ impl Known {
     pub(crate) fn merge(&mut self, other: Self, first: usize) {
         self.results.extend(other.results);
         self.waiting.extend(other.waiting.into_iter().map(|number| first + number));
-        for (recipient, keys) in other.early.done {
-            self.early.done.entry(recipient).or_default().extend(keys);
+        for (recipient, keys) in other.recorded_early.finished_keys {
+            self.recorded_early.finished_keys.entry(recipient).or_default().extend(keys);
         }
-        self.early.finished.extend(other.early.finished);
+        self.recorded_early.finished_recipients.extend(other.recorded_early.finished_recipients);
     }
 
     /// Records the deliveries now, because the end of the attempt has to wait for another plan.
@@ -120,41 +124,47 @@ impl Known {
         &mut self,
         context: &DeliveryContext,
         replica: &Arc<Replica>,
-        attempted: &Attempted<'_>,
+        attempted: &AttemptContext<'_>,
         plan: &Plan,
     ) {
         let results = self.take_early(attempted);
         if results.is_empty() {
             return;
         }
-        let outcome = attempted.outcome(plan, &results, &self.early);
+        let outcome = attempted.outcome(plan, &results, &self.recorded_early);
         // Only the last outcome finishes recipients, so that it can tell whether the message is complete.
         let outcome = Outcome { finished: Vec::new(), ..outcome };
         let outcome = record_early(context, replica, outcome).await;
-        self.recorded(context, attempted, results, outcome);
+        self.note_recorded(context, attempted, results, outcome);
     }
 
     /// Notes the end of [`record_early`]. Results that it could not record wait for the end of the attempt.
-    fn recorded(
+    fn note_recorded(
         &mut self,
         context: &DeliveryContext,
-        attempted: &Attempted<'_>,
-        results: Vec<Result>,
+        attempted: &AttemptContext<'_>,
+        results: Vec<AddressResult>,
         outcome: Option<Outcome>,
     ) {
         match outcome {
             Some(outcome) => {
                 context.log(attempted, &results);
-                self.early.add(outcome);
+                self.recorded_early.add(outcome);
             }
             None => self.results.extend(results),
         }
     }
 
-    fn ended(&mut self, attempted: &Attempted<'_>, plan: &Plan, number: usize, is: DeliveryResult) {
+    fn note_transaction_end(
+        &mut self,
+        attempted: &AttemptContext<'_>,
+        plan: &Plan,
+        number: usize,
+        is: TransactionResult,
+    ) {
         self.running -= 1;
         match (is, plan.deliveries.get(number)) {
-            (DeliveryResult::Sent(sent), Some(delivery)) => {
+            (TransactionResult::Sent(sent), Some(delivery)) => {
                 sent_results(attempted, plan, delivery, sent, &mut self.results);
             }
             _ => self.waiting.push(number),
@@ -163,11 +173,11 @@ impl Known {
 
     /// Whether there are results for a partial outcome: only deliveries that need no report.
     /// Failures wait for each other, so that one bounce reports them all.
-    fn has_early(&self, attempted: &Attempted<'_>) -> bool {
+    fn has_early(&self, attempted: &AttemptContext<'_>) -> bool {
         self.running > 0 && self.results.iter().any(|result| is_early(attempted, result))
     }
 
-    fn take_early(&mut self, attempted: &Attempted<'_>) -> Vec<Result> {
+    fn take_early(&mut self, attempted: &AttemptContext<'_>) -> Vec<AddressResult> {
         let results = std::mem::take(&mut self.results);
         let (early, rest) = results.into_iter().partition(|result| is_early(attempted, result));
         self.results = rest;
@@ -175,16 +185,16 @@ impl Known {
     }
 }
 
-impl Early {
+impl RecordedEarly {
     fn add(&mut self, outcome: Outcome) {
         for result in outcome.results {
-            self.done.entry(result.recipient).or_default().insert(result.address);
+            self.finished_keys.entry(result.recipient).or_default().insert(result.address);
         }
-        self.finished.extend(outcome.finished);
+        self.finished_recipients.extend(outcome.finished);
     }
 }
 
-fn is_early(attempted: &Attempted<'_>, result: &Result) -> bool {
+fn is_early(attempted: &AttemptContext<'_>, result: &AddressResult) -> bool {
     result.verdict == Verdict::Delivered
         && attempted.reports(std::slice::from_ref(result)).is_empty()
 }
@@ -197,12 +207,12 @@ pub(crate) async fn transmit(
     routing: &dyn Routing,
     plan: &Plan,
     fence: Lease<'_>,
-) -> Known {
-    let decided = decided_results(&context.attempted(message, routing), plan);
+) -> Progress {
+    let decided = decided_results(&context.attempt_context(message, routing), plan);
     let running = plan.deliveries.len();
-    let mut known = Known { results: decided, running, ..Known::default() };
-    let signatures = Signatures::new(Widened::of(&message.envelope, plan, routing));
-    let patience = Patience::new(context, running);
+    let mut progress = Progress { results: decided, running, ..Progress::default() };
+    let signatures = Signatures::new(ShortDomains::of(&message.envelope, plan, routing));
+    let wait_budget = WaitBudget::new(context, running);
     let start = |(number, position): (usize, Position)| {
         let delivery = (&plan.deliveries[number], position);
         let delivery = transaction::run(
@@ -212,12 +222,12 @@ pub(crate) async fn transmit(
             routing,
             delivery,
             fence,
-            (&signatures, &patience),
+            (&signatures, &wait_budget),
         );
-        delivery.map(move |result| Step::Ended(number, result)).boxed()
+        delivery.map(move |result| ProgressEvent::Ended(number, result)).boxed()
     };
-    let mut turns = Turns::new(&plan.deliveries);
-    let mut steps: FuturesUnordered<BoxFuture<'_, Step>> =
+    let mut turns = TransactionOrder::new(&plan.deliveries);
+    let mut steps: FuturesUnordered<BoxFuture<'_, ProgressEvent>> =
         std::iter::from_fn(|| turns.next_with_position()).map(start).collect();
     let mut gather: Option<Pin<Box<Sleep>>> = None;
     // Recording progress costs time in proportion to the message's recipients: a long list must not
@@ -235,41 +245,46 @@ pub(crate) async fn transmit(
                     step = steps.next() => step,
                     () = gathered => {
                         gather = None;
-                        let attempted = context.attempted(message, routing);
-                        if known.has_early(&attempted) {
-                            recording = Some(context.parts.clock.instant());
-                            let results = known.take_early(&attempted);
-                            let outcome = attempted.outcome(plan, &results, &known.early);
+                        let attempted = context.attempt_context(message, routing);
+                        if progress.has_early(&attempted) {
+                            recording = Some(context.deps.clock.instant());
+                            let results = progress.take_early(&attempted);
+                            let outcome = attempted.outcome(plan, &results, &progress.recorded_early);
                             let recorded = record_early(context, replica, outcome);
-        steps.push(recorded.map(|outcome| Step::Recorded(results, outcome)).boxed());
+        steps.push(recorded.map(|outcome| ProgressEvent::Recorded(results, outcome)).boxed());
                         }
                         continue;
                     }
                 };
         match step {
-            None => return known,
-            Some(Step::Ended(number, result)) => {
-                if matches!(result, DeliveryResult::Waiting) {
-                    turns.waits(number);
+            None => return progress,
+            Some(ProgressEvent::Ended(number, result)) => {
+                if matches!(result, TransactionResult::Waiting) {
+                    turns.note_waiting(number);
                 }
-                turns.ended(number);
+                turns.note_end(number);
                 steps.extend(std::iter::from_fn(|| turns.next_with_position()).map(start));
-                let attempted = context.attempted(message, routing);
-                let before = known.results.len();
-                known.ended(&attempted, plan, number, result);
-                context.trace(message, &known.results[before..]);
+                let attempted = context.attempt_context(message, routing);
+                let before = progress.results.len();
+                progress.note_transaction_end(&attempted, plan, number, result);
+                context.trace(message, &progress.results[before..]);
             }
-            Some(Step::Recorded(results, outcome)) => {
+            Some(ProgressEvent::Recorded(results, outcome)) => {
                 if let Some(since) = recording.take() {
-                    let took = context.parts.clock.instant().saturating_duration_since(since);
+                    let took = context.deps.clock.instant().saturating_duration_since(since);
                     pause = (took * OUTCOME_PAUSE_FACTOR).clamp(OUTCOME_GATHER, OUTCOME_GATHER_MAX);
                 }
-                known.recorded(context, &context.attempted(message, routing), results, outcome);
+                progress.note_recorded(
+                    context,
+                    &context.attempt_context(message, routing),
+                    results,
+                    outcome,
+                );
             }
         }
         if gather.is_none() && recording.is_none() {
-            let attempted = context.attempted(message, routing);
-            if known.has_early(&attempted) {
+            let attempted = context.attempt_context(message, routing);
+            if progress.has_early(&attempted) {
                 gather = Some(Box::pin(sleep(pause)));
             }
         }
@@ -283,7 +298,7 @@ async fn record_early(
     outcome: Outcome,
 ) -> Option<Outcome> {
     let outcome = Outcome { partial: true, ..outcome };
-    let recorded = record(replica, &*context.parts.forward, outcome.clone()).await;
+    let recorded = record(replica, &*context.deps.forward, outcome.clone()).await;
     if let Err(why) = &recorded {
         warn!(id = %outcome.message, "cannot record an early result: {why}");
     }
@@ -291,14 +306,18 @@ async fn record_early(
 }
 
 /// Results of the addresses that routing itself decided.
-fn decided_results(attempted: &Attempted<'_>, plan: &Plan) -> Vec<Result> {
+fn decided_results(attempted: &AttemptContext<'_>, plan: &Plan) -> Vec<AddressResult> {
     let mut out = Vec::new();
-    for decided in &plan.decided {
+    for decided in &plan.unsent {
         let text = decided.text.clone();
         let (answer, status) = match decided.decision {
-            Decision::Failed(status) => (RecipientResult::Failed(Diagnostic::coded(text)), status),
-            Decision::Deferred(status) => (RecipientResult::later(Diagnostic::coded(text)), status),
-            Decision::Suspended { rule, until } => {
+            UnsentReason::Failed(status) => {
+                (RecipientResult::Failed(Diagnostic::from_coded_text(text)), status)
+            }
+            UnsentReason::Deferred(status) => {
+                (RecipientResult::deferred(Diagnostic::from_coded_text(text)), status)
+            }
+            UnsentReason::Suspended { rule, until } => {
                 (RecipientResult::Suspended { text, rule: Some(rule), until }, None)
             }
         };
@@ -306,20 +325,23 @@ fn decided_results(attempted: &Attempted<'_>, plan: &Plan) -> Vec<Result> {
         if status == Some(Status::OWNER_CHANGED) {
             counter!("ppsw_owner_changed_deferrals_total").increment(1);
         }
-        let Some(judgement) = attempted.judge(to, answer, None, status) else { continue };
-        let judgement = attempted.spare(plan, &decided.address, judgement, FoundBy::Routing);
-        count(&judgement.verdict, "none");
-        out.push(Result::judged(decided.address.clone(), judgement));
+        let Some(judgement) = attempted.apply_retry_rules(to, answer, None, status) else {
+            continue;
+        };
+        let judgement =
+            attempted.defer_if_protected(plan, &decided.address, judgement, AnswerSource::Routing);
+        count_result(&judgement.verdict, "none");
+        out.push(AddressResult::from_decision(decided.address.clone(), judgement));
     }
     out
 }
 
 fn sent_results(
-    attempted: &Attempted<'_>,
+    attempted: &AttemptContext<'_>,
     plan: &Plan,
     delivery: &Delivery,
-    sent: Vec<Sent>,
-    out: &mut Vec<Result>,
+    sent: Vec<DeliveryAnswer>,
+    out: &mut Vec<AddressResult>,
 ) {
     let mut further = false;
     for (address, sent) in delivery.addresses.iter().zip(sent) {
@@ -338,28 +360,31 @@ fn sent_results(
             }
             _ => None,
         };
-        let judgement = attempted.judge(&address.rcpt.address, sent.answer, sent.mx, status);
         let judgement =
-            judgement.map(|judged| attempted.spare(plan, address, judged, FoundBy::Delivery));
+            attempted.apply_retry_rules(&address.rcpt.address, sent.answer, sent.is_mx, status);
+        let judgement = judgement.map(|judged| {
+            attempted.defer_if_protected(plan, address, judged, AnswerSource::Delivery)
+        });
         let Some(judgement) = judgement else { continue };
-        count(&judgement.verdict, transport);
+        count_result(&judgement.verdict, transport);
         if sent.host.is_some() || is_local {
             histogram!("ppsw_delivery_seconds", "transport" => transport)
-                .record(sent.time.as_secs_f64());
+                .record(sent.duration.as_secs_f64());
         }
         let delivered = judgement.verdict == Verdict::Delivered;
-        out.push(Result {
+        out.push(AddressResult {
             router: delivery.destination.router.clone(),
             transport: delivery.destination.transport.clone(),
             is_discarded: delivery.destination.protocol == Protocol::Discard,
             host: sent.host,
-            time: sent.time,
-            further: delivered && further,
-            success: (!sent.notifies).then(|| success_of(delivery.destination.protocol)),
+            duration: sent.duration,
+            shares_transaction: delivered && further,
+            success_report: (!sent.sends_dsn)
+                .then(|| success_report_kind(delivery.destination.protocol)),
             encryption: sent.encryption,
             output: sent.output,
-            others: sent.others,
-            ..Result::judged(address.clone(), judgement)
+            other_host_replies: sent.other_host_replies,
+            ..AddressResult::from_decision(address.clone(), judgement)
         });
         further |= delivered;
     }
@@ -376,7 +401,7 @@ pub(crate) fn totals() -> pb::Totals {
     pb::Totals { delivered, deferred, failed, ..pb::Totals::default() }
 }
 
-fn count(verdict: &Verdict, transport: &'static str) {
+fn count_result(verdict: &Verdict, transport: &'static str) {
     let place = match verdict {
         Verdict::Delivered => 0,
         Verdict::Deferred { .. } => 1,
@@ -385,7 +410,7 @@ fn count(verdict: &Verdict, transport: &'static str) {
     TOTALS[place].fetch_add(1, Ordering::Relaxed);
     counter!(
         "ppsw_delivery_attempts_total",
-        "result" => label(verdict),
+        "result" => metric_label(verdict),
         "transport" => transport
     )
     .increment(1);

@@ -17,7 +17,7 @@ use ppsw_mail::smtp::{ServerReply, scope::Step};
 use ppsw_policy::retry::Cause;
 
 use super::*;
-use crate::deliver::{attempt::plan::plan, reports::dsn::Original};
+use crate::deliver::{attempt::plan::plan, reports::dsn::ReturnedMessage};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -103,7 +103,7 @@ async fn reported(
     let routing = Always(result, Options::default());
     let now = UnixMs(0).plus(age);
     let plan = plan(&message, &routing, now).await;
-    let attempted = Attempted {
+    let attempted = AttemptContext {
         message: &message,
         routing: &routing,
         now,
@@ -115,17 +115,18 @@ async fn reported(
     };
     let mut results = decided_results(&attempted, &plan);
     if let (Some(answer), Some(delivery)) = (answer, plan.deliveries.first()) {
-        let time = Duration::ZERO;
+        let duration = Duration::ZERO;
         let encryption = <_>::default();
         let output = String::new();
-        let sent = Sent { time, encryption, output, ..Sent::new(answer) };
+        let sent = DeliveryAnswer { duration, encryption, output, ..DeliveryAnswer::new(answer) };
         sent_results(&attempted, &plan, delivery, vec![sent], &mut results);
     }
     assert_eq!(results.len(), 1);
-    let mut outcome = attempted.outcome(&plan, &results, &Early::default());
+    let mut outcome = attempted.outcome(&plan, &results, &RecordedEarly::default());
     let wanted = attempted.reports(&results);
-    let original = Original { start: Vec::new(), is_whole: true, path: ReturnPath::Plausible };
-    attempted.attach(&mut outcome, wanted, &original, &|| Some(message.id)).unwrap();
+    let original =
+        ReturnedMessage { beginning: Vec::new(), is_whole: true, path: ReturnPath::Plausible };
+    attempted.attach_reports(&mut outcome, wanted, &original, &|| Some(message.id)).unwrap();
     let Some(report) = outcome.creates.pop() else { return Default::default() };
     let text = String::from_utf8(report.content().unwrap().to_vec()).unwrap();
     let field = |name: &str| {
@@ -176,7 +177,7 @@ async fn routing_decisions_have_their_status() {
 /// Returns a server's reply with a text that says nothing, because nothing may depend on the text.
 fn quoted(step: Step, reply: &str) -> Diagnostic {
     let reply = ServerReply::new(step, reply[..3].parse().unwrap(), reply[4..].to_owned());
-    Diagnostic::quoting(reply, "some words".to_owned())
+    Diagnostic::with_reply(reply, "some words".to_owned())
 }
 
 #[tokio::test]
@@ -190,14 +191,14 @@ async fn answers_of_hosts_have_their_status() {
         (deferred("no answer after DATA", Cause::Timeout), DAY, "delayed 4.4.2"),
         (deferred("it is required here", Cause::Tls), DAY, "delayed 4.7.4"),
         // The last error says more than that the time is over (RFC 3463 §3.5, X.4.7).
-        (RecipientResult::later(quoted(Step::Rcpt, "452 4.2.2 full")), 5 * DAY, "failed 4.2.2"),
+        (RecipientResult::deferred(quoted(Step::Rcpt, "452 4.2.2 full")), 5 * DAY, "failed 4.2.2"),
         (failed(Step::Rcpt, "550 5.1.1 who?"), DAY, "failed 5.1.1"),
         (failed(Step::Rcpt, "550 sorry (#5.1.1)"), DAY, "failed 5.1.1"),
         (failed(Step::Mail, "552 too big, see 1.2.3 or 4.5.6"), DAY, "failed 5.3.4"),
         (failed(Step::Rcpt, "552 full"), DAY, "failed 5.2.2"),
         (failed(Step::Data, "554 no"), DAY, "failed 5.0.0"),
         (
-            RecipientResult::Failed(Diagnostic::coded("5.6.7 It needs SMTPUTF8")),
+            RecipientResult::Failed(Diagnostic::from_coded_text("5.6.7 It needs SMTPUTF8")),
             DAY,
             "failed 5.6.7",
         ),
@@ -212,7 +213,7 @@ async fn answers_of_hosts_have_their_status() {
 async fn program_may_give_its_status() {
     for (said, expected) in [("5.7.2 members only", "failed 5.7.2"), ("no", "failed 5.3.0")] {
         let result = RouteResult::Deliver(Box::new(destination(Protocol::Pipe)));
-        let answer = RecipientResult::Failed(Diagnostic::coded(said));
+        let answer = RecipientResult::Failed(Diagnostic::from_coded_text(said));
         assert_eq!(reported(result, Some(answer), Duration::ZERO).await.0, expected);
     }
 }
@@ -225,7 +226,7 @@ fn expiry_follows_the_rules_of_the_policy() {
         sender.clone_into(&mut message.envelope.sender);
         message.recipients[0].reason = reason;
         let now = UnixMs(0);
-        Attempted {
+        AttemptContext {
             message: &message,
             routing: &routing,
             now,

@@ -21,7 +21,7 @@ pub(crate) const FORWARD_TRIES_MAX: u32 = 100;
 
 /// Why no node is known to have recorded an outcome.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unrecorded {
+pub(crate) enum OutcomeNotRecorded {
     /// This node leads the partition no more, or is stopping. The next leader continues.
     #[error("{0}")]
     Unknown(String),
@@ -36,7 +36,7 @@ pub(crate) async fn record(
     replica: &Arc<Replica>,
     forward: &dyn Forward,
     outcome: Outcome,
-) -> Result<(), Unrecorded> {
+) -> Result<(), OutcomeNotRecorded> {
     let mut forwards = 0;
     loop {
         match record_here(replica, &outcome).await {
@@ -49,14 +49,14 @@ pub(crate) async fn record(
                 };
                 forwards += 1;
                 if forwards == FORWARD_TRIES_MAX {
-                    return Err(Unrecorded::Unknown(why));
+                    return Err(OutcomeNotRecorded::Unknown(why));
                 }
             }
             Err(error @ RecordError::Propose(_)) => {
-                return Err(Unrecorded::Unknown(error.to_string()));
+                return Err(OutcomeNotRecorded::Unknown(error.to_string()));
             }
             Err(error @ RecordError::Refused(_)) => {
-                return Err(Unrecorded::Refused(error.to_string()));
+                return Err(OutcomeNotRecorded::Refused(error.to_string()));
             }
         }
         tokio::time::sleep(RECORD_PAUSE).await;

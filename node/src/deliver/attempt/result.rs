@@ -19,12 +19,12 @@ use ppsw_policy::{
 use ppsw_spool::queue::{Delivered, Outcome, QueuedMessage, Verdict};
 
 use super::{
-    grace::{extension, extra_wait},
+    grace::{expiry_extension, extra_wait},
     plan::{Address, Plan},
 };
 use crate::{
     client::{
-        diagnostic::Diagnostic, envelope::RecipientResult, hosts::Candidate, reply::printable,
+        diagnostic::Diagnostic, envelope::RecipientResult, hosts::HostAddress, reply::printable,
         tls::Encryption,
     },
     deliver::traits::Routing,
@@ -46,7 +46,7 @@ const SOFTENED_RETRY: Duration = Duration::from_secs(15 * 60);
 
 /// Result of an attempt for one address.
 #[derive(Clone, Debug)]
-pub(crate) struct Result {
+pub(crate) struct AddressResult {
     pub(crate) address: Address,
     pub(crate) verdict: Verdict,
     pub(crate) text: String,
@@ -57,21 +57,21 @@ pub(crate) struct Result {
     pub(crate) transport: String,
     /// Its router discards mail.
     pub(crate) is_discarded: bool,
-    pub(crate) host: Option<Candidate>,
-    pub(crate) time: Duration,
+    pub(crate) host: Option<HostAddress>,
+    pub(crate) duration: Duration,
     /// Whether an earlier address of the same transaction was delivered too.
-    pub(crate) further: bool,
+    pub(crate) shares_transaction: bool,
     /// Kind of the report about a success; `None`: the next hop reports it.
-    pub(crate) success: Option<Kind>,
+    pub(crate) success_report: Option<Kind>,
     /// How the connection to the host was encrypted.
     pub(crate) encryption: Encryption,
     /// Output of a program that goes into the bounce.
     pub(crate) output: String,
     /// The answers of the other hosts that were asked.
-    pub(crate) others: Vec<(Candidate, String)>,
+    pub(crate) other_host_replies: Vec<(HostAddress, String)>,
 }
 
-impl Result {
+impl AddressResult {
     /// Creates the result of an address that no host was asked about. Its status means that an
     /// administrator decided so, unless the caller changes it.
     pub(crate) fn without_host(address: Address, verdict: Verdict, text: String) -> Self {
@@ -86,25 +86,25 @@ impl Result {
             transport: String::new(),
             is_discarded: false,
             host: None,
-            time: Duration::ZERO,
-            further: false,
-            success: None,
+            duration: Duration::ZERO,
+            shares_transaction: false,
+            success_report: None,
             encryption: Encryption::default(),
             output: String::new(),
-            others: Vec::new(),
+            other_host_replies: Vec::new(),
         }
     }
 
     /// Creates the result of a judged answer, without the facts about its host.
-    pub(crate) fn judged(address: Address, judgement: Judgement) -> Self {
-        let Judgement { verdict, text, status, reason, reply } = judgement;
+    pub(crate) fn from_decision(address: Address, judgement: RetryDecision) -> Self {
+        let RetryDecision { verdict, text, status, reason, reply } = judgement;
         Self { status, reason, reply, ..Self::without_host(address, verdict, text) }
     }
 }
 
 /// Meaning of an answer by the retry rules.
 #[derive(Clone, Debug)]
-pub(crate) struct Judgement {
+pub(crate) struct RetryDecision {
     pub(crate) verdict: Verdict,
     pub(crate) text: String,
     pub(crate) status: Status,
@@ -114,13 +114,13 @@ pub(crate) struct Judgement {
 
 /// The step of an attempt that has given an address its answer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum FoundBy {
+pub(crate) enum AnswerSource {
     Routing,
     Delivery,
 }
 
 /// An attempted message, with everything that judging its answers and writing reports need.
-pub(crate) struct Attempted<'a> {
+pub(crate) struct AttemptContext<'a> {
     pub(crate) message: &'a QueuedMessage,
     pub(crate) routing: &'a dyn Routing,
     pub(crate) now: UnixMs,
@@ -138,13 +138,13 @@ pub(crate) struct Attempted<'a> {
 
 /// Results that partial outcomes of an attempt have recorded.
 #[derive(Debug, Default)]
-pub(crate) struct Early {
+pub(crate) struct RecordedEarly {
     /// By recipient: the keys of the addresses that are finished.
-    pub(crate) done: BTreeMap<u32, BTreeSet<String>>,
-    pub(crate) finished: BTreeSet<u32>,
+    pub(crate) finished_keys: BTreeMap<u32, BTreeSet<String>>,
+    pub(crate) finished_recipients: BTreeSet<u32>,
 }
 
-impl Attempted<'_> {
+impl AttemptContext<'_> {
     /// How old the message is.
     pub(crate) fn age(&self) -> Duration {
         self.now.since(self.message.envelope.received)
@@ -181,13 +181,13 @@ impl Attempted<'_> {
 
     /// Judges an answer by the retry rules. Returns `None` if the result is unknown and nothing may
     /// be recorded. Without `status`, the status code in the answer counts.
-    pub(crate) fn judge(
+    pub(crate) fn apply_retry_rules(
         &self,
         address: &str,
         answer: RecipientResult,
         mx: Option<bool>,
         status: Option<Status>,
-    ) -> Option<Judgement> {
+    ) -> Option<RetryDecision> {
         let cause = match &answer {
             RecipientResult::Deferred { cause, .. } => *cause,
             _ => Cause::Other,
@@ -224,7 +224,7 @@ impl Attempted<'_> {
                 (Verdict::Deferred { next_due }, text, Status::NOT_ACCEPTING)
             }
             RecipientResult::Deferred { why: Diagnostic { text, .. }, .. } => {
-                let status = status.or(said).unwrap_or_else(|| status_of(cause));
+                let status = status.or(said).unwrap_or_else(|| default_status(cause));
                 match next() {
                     Some(wait) => (later(wait), text, status),
                     None if self.soft_bounce_until().is_some() => {
@@ -241,12 +241,15 @@ impl Attempted<'_> {
                 }
             }
         };
-        let judged = Judgement { verdict, text: printable(&text), status, reason, reply };
+        let judged = RetryDecision { verdict, text: printable(&text), status, reason, reply };
         if judged.verdict != Verdict::Failed {
             return Some(judged);
         }
-        let softened =
-            |wait| Judgement { verdict: later(wait), status: status.in_class(4), ..judged.clone() };
+        let softened = |wait| RetryDecision {
+            verdict: later(wait),
+            status: status.in_class(4),
+            ..judged.clone()
+        };
         if self.soft_bounce_until().is_some() {
             return Some(softened(next().unwrap_or_default().max(SOFTENED_RETRY)));
         }
@@ -259,29 +262,29 @@ impl Attempted<'_> {
             // such a bounce until `auto_thaw`, and drops it when it is too old.
             let left = ignored_until.saturating_sub(self.known_age());
             let wait = self.routing.options().auto_thaw.min(left).max(Duration::from_secs(1));
-            return Some(Judgement { verdict: later(wait), ..judged });
+            return Some(RetryDecision { verdict: later(wait), ..judged });
         }
         Some(judged)
     }
 
     /// Turns a failure into a suspension, if the grace period after a push protects the address.
-    pub(crate) fn spare(
+    pub(crate) fn defer_if_protected(
         &self,
         plan: &Plan,
         address: &Address,
-        judged: Judgement,
-        found_by: FoundBy,
-    ) -> Judgement {
-        let grace = plan.spared.as_ref().and_then(|spared| spared.grace_of(&address.key));
+        judged: RetryDecision,
+        found_by: AnswerSource,
+    ) -> RetryDecision {
+        let grace = plan.protected.as_ref().and_then(|spared| spared.grace_of(&address.key));
         let Some(grace) = grace.filter(|_| judged.verdict == Verdict::Failed) else {
             return judged;
         };
         match found_by {
-            FoundBy::Routing => grace.note_refusal(&address.rcpt.address),
-            FoundBy::Delivery => grace.note_bad_route(),
+            AnswerSource::Routing => grace.note_refusal(&address.rcpt.address),
+            AnswerSource::Delivery => grace.note_bad_route(),
         }
         let next_due = grace.suspension.until.min(self.now.plus(SUSPENDED_RETRY));
-        Judgement {
+        RetryDecision {
             verdict: Verdict::Deferred { next_due },
             text: printable(&format!("{}: {}", grace.suspension.text, judged.text)),
             status: judged.status.in_class(4),
@@ -291,7 +294,12 @@ impl Attempted<'_> {
     }
 
     /// Returns the outcome without reports. It is empty if nothing became known.
-    pub(crate) fn outcome(&self, plan: &Plan, results: &[Result], early: &Early) -> Outcome {
+    pub(crate) fn outcome(
+        &self,
+        plan: &Plan,
+        results: &[AddressResult],
+        early: &RecordedEarly,
+    ) -> Outcome {
         let mut done: BTreeMap<u32, BTreeSet<&str>> = BTreeMap::new();
         let mut out = Vec::new();
         for result in results {
@@ -311,15 +319,15 @@ impl Attempted<'_> {
             }
         }
         let finished = plan
-            .targets
+            .keys_by_recipient
             .iter()
-            .filter(|(number, _)| !early.finished.contains(number))
+            .filter(|(number, _)| !early.finished_recipients.contains(number))
             .filter(|(number, targets)| {
                 let before = self.message.recipients.get(**number as usize).map(|r| &r.done);
                 let now = done.get(number);
-                let early = early.done.get(number);
+                let early = early.finished_keys.get(number);
                 targets.iter().all(|target| {
-                    plan.done.contains(target)
+                    plan.finished_keys.contains(target)
                         || before.is_some_and(|done| done.contains(target))
                         || now.is_some_and(|done| done.contains(target.as_str()))
                         || early.is_some_and(|done| done.contains(target))
@@ -338,10 +346,12 @@ impl Attempted<'_> {
     }
 
     /// Whether every recipient is finished after this outcome.
-    pub(crate) fn completes(&self, outcome: &Outcome, early: &Early) -> bool {
+    pub(crate) fn completes_message(&self, outcome: &Outcome, early: &RecordedEarly) -> bool {
         let finished: HashSet<u32> = outcome.finished.iter().copied().collect();
         (0_u32..).zip(&self.message.recipients).all(|(number, attempt)| {
-            !attempt.is_open() || finished.contains(&number) || early.finished.contains(&number)
+            !attempt.is_open()
+                || finished.contains(&number)
+                || early.finished_recipients.contains(&number)
         })
     }
 
@@ -358,7 +368,7 @@ impl Attempted<'_> {
         });
         let ages: Option<Vec<Duration>> = ages.collect();
         let age = ages?.into_iter().max()?;
-        let extended = self.outage_end.plus(extension(age));
+        let extended = self.outage_end.plus(expiry_extension(age));
         let expiry = self.message.envelope.received.plus(age).max(extended);
         Some(self.soft_bounce_until().map_or(expiry, |until| until.max(expiry)))
     }
@@ -366,7 +376,7 @@ impl Attempted<'_> {
 
 /// Kind of the report about a success, which we send if the next hop does not. Mailboxes and
 /// programs are the final delivery.
-pub(crate) fn success_of(protocol: Protocol) -> Kind {
+pub(crate) fn success_report_kind(protocol: Protocol) -> Kind {
     match protocol {
         Protocol::Smtp => Kind::Relayed,
         Protocol::Lmtp | Protocol::Pipe | Protocol::List | Protocol::Discard => Kind::Delivered,
@@ -374,7 +384,7 @@ pub(crate) fn success_of(protocol: Protocol) -> Kind {
 }
 
 /// Status code for an answer that has none of its own.
-fn status_of(cause: Cause) -> Status {
+fn default_status(cause: Cause) -> Status {
     match cause {
         Cause::Refused | Cause::TimeoutConnect => Status::NO_ANSWER,
         Cause::Timeout | Cause::LostConnection => Status::BAD_CONNECTION,
@@ -388,7 +398,7 @@ fn status_of(cause: Cause) -> Status {
 }
 
 /// Value of a metric's label `result`.
-pub(crate) fn label(verdict: &Verdict) -> &'static str {
+pub(crate) fn metric_label(verdict: &Verdict) -> &'static str {
     match verdict {
         Verdict::Delivered => "delivered",
         Verdict::Failed => "failed",

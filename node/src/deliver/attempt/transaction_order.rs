@@ -14,8 +14,8 @@ const RUNNING_MAX: usize = 1_000;
 const RUNNING_PER_DESTINATION_MAX: usize = 40;
 
 /// Transactions by destination. The destinations take turns.
-pub(crate) struct Turns {
-    groups: Vec<Group>,
+pub(crate) struct TransactionOrder {
+    groups: Vec<DestinationGroup>,
     /// By number of the transaction: its group.
     group_of: Vec<usize>,
     /// Groups that may begin another transaction.
@@ -24,7 +24,7 @@ pub(crate) struct Turns {
 }
 
 #[derive(Default)]
-struct Group {
+struct DestinationGroup {
     waiting: VecDeque<usize>,
     running: usize,
     is_ready: bool,
@@ -32,7 +32,7 @@ struct Group {
     has_waiting: bool,
 }
 
-impl Turns {
+impl TransactionOrder {
     pub(crate) fn new(deliveries: &[Delivery]) -> Self {
         let mut known = HashMap::new();
         let mut turns =
@@ -42,17 +42,17 @@ impl Turns {
             let hosts: Vec<_> = to.hosts.iter().map(|host| (&host.name, host.port)).collect();
             let group = *known.entry((&to.transport, hosts)).or_insert(turns.groups.len());
             if group == turns.groups.len() {
-                turns.groups.push(Group::default());
+                turns.groups.push(DestinationGroup::default());
             }
             turns.groups[group].waiting.push_back(number);
             turns.group_of.push(group);
         }
-        (0..turns.groups.len()).for_each(|group| turns.offer(group));
+        (0..turns.groups.len()).for_each(|group| turns.enqueue_if_ready(group));
         turns
     }
 
     /// Puts a group in the queue if it may begin another transaction.
-    fn offer(&mut self, number: usize) {
+    fn enqueue_if_ready(&mut self, number: usize) {
         let group = &mut self.groups[number];
         let may_begin = group.running < RUNNING_PER_DESTINATION_MAX && !group.waiting.is_empty();
         if may_begin && !group.is_ready {
@@ -65,11 +65,14 @@ impl Turns {
     pub(crate) fn next_with_position(&mut self) -> Option<(usize, Position)> {
         let number = self.next()?;
         let group = &self.groups[self.group_of[number]];
-        Some((number, Position { behind: group.waiting.len(), follows_waiting: group.has_waiting }))
+        Some((
+            number,
+            Position { following: group.waiting.len(), follows_waiting: group.has_waiting },
+        ))
     }
 
     /// Notes that a transaction has been left to wait for its turn.
-    pub(crate) fn waits(&mut self, number: usize) {
+    pub(crate) fn note_waiting(&mut self, number: usize) {
         self.groups[self.group_of[number]].has_waiting = true;
     }
 
@@ -84,16 +87,16 @@ impl Turns {
         let begun = group.waiting.pop_front()?;
         group.running += 1;
         self.running += 1;
-        self.offer(number);
+        self.enqueue_if_ready(number);
         Some(begun)
     }
 
     /// Makes room for another transaction.
-    pub(crate) fn ended(&mut self, number: usize) {
+    pub(crate) fn note_end(&mut self, number: usize) {
         let Some(group) = self.group_of.get(number).copied() else { return };
         self.groups[group].running -= 1;
         self.running -= 1;
-        self.offer(group);
+        self.enqueue_if_ready(group);
     }
 }
 
@@ -129,22 +132,22 @@ mod tests {
     fn destinations_take_turns() {
         let hosts = ["slow"; 100].into_iter().chain(["fast"; 50]);
         let deliveries: Vec<Delivery> = hosts.map(delivery).collect();
-        let mut turns = Turns::new(&deliveries);
+        let mut turns = TransactionOrder::new(&deliveries);
         let begun: Vec<usize> = std::iter::from_fn(|| turns.next()).collect();
         assert_eq!(begun.len(), 2 * RUNNING_PER_DESTINATION_MAX);
         assert_eq!(begun[..4], [0, 100, 1, 101]);
-        turns.ended(100);
+        turns.note_end(100);
         assert_eq!(
             (turns.next(), turns.next()),
             (Some(140), None),
             "the next one of the fast host"
         );
         for number in begun.into_iter().filter(|number| *number != 100).chain([140]) {
-            turns.ended(number);
+            turns.note_end(number);
         }
         let mut left = 0;
         while let Some(number) = turns.next() {
-            turns.ended(number);
+            turns.note_end(number);
             left += 1;
         }
         assert_eq!(left, 150 - 81);
@@ -154,9 +157,9 @@ mod tests {
     fn message_to_thousands_of_domains_begins_with_some() {
         let deliveries: Vec<Delivery> =
             (0..3_000).map(|number| delivery(&number.to_string())).collect();
-        let mut turns = Turns::new(&deliveries);
+        let mut turns = TransactionOrder::new(&deliveries);
         assert_eq!(std::iter::from_fn(|| turns.next()).count(), RUNNING_MAX);
-        turns.ended(5);
+        turns.note_end(5);
         assert_eq!(turns.next(), Some(RUNNING_MAX));
     }
 }

@@ -13,11 +13,11 @@ use ppsw_spool::queue::Verdict;
 
 use super::{
     plan::Delivery,
-    result::{Attempted, Judgement, Result},
+    result::{AddressResult, AttemptContext, RetryDecision},
 };
 use crate::{
     client::envelope::RecipientResult,
-    deliver::{context::DeliveryContext, scheduling::destinations::Wait},
+    deliver::{context::DeliveryContext, scheduling::destinations::WaitReason},
     sys::limits::FENCE_POLL,
 };
 
@@ -32,60 +32,60 @@ const BETWEEN_TRANSACTIONS: Duration = Duration::from_secs(5);
 const REVIEW: Duration = Duration::from_secs(10 * 60);
 
 /// Decides how long the transactions of an attempt wait for their turns before the attempt ends without them.
-pub(crate) struct Patience<'a> {
+pub(crate) struct WaitBudget<'a> {
     context: &'a DeliveryContext,
     /// See [`DeliveryContext::route_generation`].
-    generation: u64,
-    begun: Instant,
+    route_generation: u64,
+    started_at: Instant,
     /// The transactions that run, and until when the attempt stays if there are none.
     state: Mutex<(usize, Instant)>,
 }
 
 /// Counts a running transaction until it is dropped.
-pub(crate) struct Running<'a>(&'a Patience<'a>);
+pub(crate) struct RunningGuard<'a>(&'a WaitBudget<'a>);
 
-impl<'a> Patience<'a> {
+impl<'a> WaitBudget<'a> {
     pub(crate) fn new(context: &'a DeliveryContext, transactions: usize) -> Self {
-        let begun = context.parts.clock.instant();
+        let started_at = context.deps.clock.instant();
         // The other transactions may be about to start.
-        let until = if transactions > 1 { begun + FENCE_POLL } else { begun };
-        let generation = context.route_generation();
-        Self { context, generation, begun, state: Mutex::new((0, until)) }
+        let until = if transactions > 1 { started_at + FENCE_POLL } else { started_at };
+        let route_generation = context.route_generation();
+        Self { context, route_generation, started_at, state: Mutex::new((0, until)) }
     }
 
-    pub(crate) fn lasts(&self, is_short: bool) -> bool {
-        let now = self.context.parts.clock.instant();
+    pub(crate) fn may_keep_waiting(&self, is_short: bool) -> bool {
+        let now = self.context.deps.clock.instant();
         let (running, until) = *self.state.locked();
-        self.generation == self.context.route_generation()
-            && (running > 0 || now < until || is_short && now < self.begun + SHORT_WAIT)
+        self.route_generation == self.context.route_generation()
+            && (running > 0 || now < until || is_short && now < self.started_at + SHORT_WAIT)
     }
 
-    pub(crate) fn running(&self) -> Running<'_> {
+    pub(crate) fn count_running(&self) -> RunningGuard<'_> {
         self.state.locked().0 += 1;
-        Running(self)
+        RunningGuard(self)
     }
 }
 
-impl Drop for Running<'_> {
+impl Drop for RunningGuard<'_> {
     fn drop(&mut self) {
         let (running, until) = &mut *self.0.state.locked();
         *running -= 1;
-        *until = self.0.context.parts.clock.instant() + BETWEEN_TRANSACTIONS;
+        *until = self.0.context.deps.clock.instant() + BETWEEN_TRANSACTIONS;
     }
 }
 
 /// Adds results for waiting addresses, as far as they need any: for a warning, because they expire, or because another
 /// result would put their recipient off. Returns when the message must be looked at again.
-pub(crate) fn age<'a>(
-    attempted: &Attempted<'_>,
+pub(crate) fn add_warnings_and_expiries<'a>(
+    attempted: &AttemptContext<'_>,
     waiting: impl Iterator<Item = &'a Delivery>,
-    wait: &Wait,
-    results: &mut Vec<Result>,
+    wait: &WaitReason,
+    results: &mut Vec<AddressResult>,
 ) -> Duration {
     let left = |limit: Duration| match attempted.knows_age {
-        true => {
-            limit.saturating_sub(attempted.age()).max(limit.min(REVIEW).saturating_sub(wait.time))
-        }
+        true => limit
+            .saturating_sub(attempted.age())
+            .max(limit.min(REVIEW).saturating_sub(wait.duration)),
         false => REVIEW,
     };
     let deferred = results.iter().filter(|it| matches!(it.verdict, Verdict::Deferred { .. }));
@@ -108,16 +108,22 @@ pub(crate) fn age<'a>(
                 continue;
             }
             let still_due = Verdict::Deferred { next_due: attempted.now };
-            let mut result = Result {
+            let mut result = AddressResult {
                 status: Status::NOT_ACCEPTING,
                 router: delivery.destination.router.clone(),
                 transport: delivery.destination.transport.clone(),
-                ..Result::without_host(address.clone(), still_due, wait.why.clone())
+                ..AddressResult::without_host(address.clone(), still_due, wait.reason.clone())
             };
-            let answer = RecipientResult::later(wait.why.clone());
-            match expiry.is_zero().then(|| attempted.judge(to, answer, None, None)).flatten() {
-                Some(Judgement { verdict: verdict @ Verdict::Failed, text, status, .. }) => {
-                    result = Result { verdict, text, status, ..result };
+            let answer = RecipientResult::deferred(wait.reason.clone());
+            match expiry
+                .is_zero()
+                .then(|| attempted.apply_retry_rules(to, answer, None, None))
+                .flatten()
+            {
+                Some(RetryDecision {
+                    verdict: verdict @ Verdict::Failed, text, status, ..
+                }) => {
+                    result = AddressResult { verdict, text, status, ..result };
                 }
                 _ if is_put_off || !attempted.reports(std::slice::from_ref(&result)).is_empty() => {
                 }

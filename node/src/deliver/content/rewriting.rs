@@ -11,7 +11,7 @@ use ppsw_spool::{
     queue::{BodyReader, QueuedMessage, Replica},
 };
 
-use super::short_domains::Widened;
+use super::short_domains::ShortDomains;
 use crate::{
     client::envelope::{Mail, Rcpt},
     deliver::{attempt::plan::Delivery, traits::Routing},
@@ -20,25 +20,25 @@ use crate::{
 
 /// The beginning of a message as it is sent.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Head {
+pub(crate) struct OutgoingHeader {
     pub(crate) fields: Bytes,
     /// The number of stored bytes that the fields replace.
-    pub(crate) replaced: usize,
+    pub(crate) replaced_bytes: usize,
 }
 
-impl Head {
+impl OutgoingHeader {
     /// Puts other fields before these.
-    pub(crate) fn after(self, first: Bytes) -> Self {
+    pub(crate) fn with_fields_before(self, first: Bytes) -> Self {
         let fields =
             if self.fields.is_empty() { first } else { [first, self.fields].concat().into() };
-        Self { fields, replaced: self.replaced }
+        Self { fields, replaced_bytes: self.replaced_bytes }
     }
 }
 
 /// A header that a transport has changed.
 #[derive(Debug, Default)]
 pub(crate) struct NewHeader {
-    pub(crate) head: Head,
+    pub(crate) head: OutgoingHeader,
     /// Set if the authors are others than before.
     pub(crate) authors: Option<Authors>,
 }
@@ -47,30 +47,38 @@ pub(crate) struct NewHeader {
 pub(crate) struct Editor {
     configuration: Arc<Configuration>,
     changes: Arc<Changes>,
-    widened: Widened,
+    short_domains: ShortDomains,
 }
 
 impl Editor {
     /// Returns `None` if the transport changes nothing.
     pub(crate) fn of(routing: &dyn Routing, delivery: &Delivery) -> Option<Self> {
         let changes = delivery.destination.client.changes.clone()?;
-        Some(Self { configuration: routing.configuration()?, changes, widened: Widened::default() })
+        Some(Self {
+            configuration: routing.configuration()?,
+            changes,
+            short_domains: ShortDomains::default(),
+        })
     }
 
     /// Like [`Self::of`], but the editor also completes short domains.
-    pub(crate) fn widening(
+    pub(crate) fn with_short_domains(
         routing: &dyn Routing,
         delivery: &Delivery,
-        widened: &Widened,
+        widened: &ShortDomains,
     ) -> Option<Self> {
         if widened.is_empty() {
             return Self::of(routing, delivery);
         }
         let changes = delivery.destination.client.changes.clone().unwrap_or_default();
-        Some(Self { configuration: routing.configuration()?, changes, widened: widened.clone() })
+        Some(Self {
+            configuration: routing.configuration()?,
+            changes,
+            short_domains: widened.clone(),
+        })
     }
 
-    pub(crate) fn envelope(&self, mail: &mut Mail, recipients: &mut [Rcpt]) {
+    pub(crate) fn rewrite_envelope(&self, mail: &mut Mail, recipients: &mut [Rcpt]) {
         let rewrite = |address: &mut String, place| {
             let new = self.configuration.outgoing_address(&self.changes, address, place)?;
             Some(std::mem::replace(address, new))
@@ -81,7 +89,7 @@ impl Editor {
         }
     }
 
-    pub(crate) async fn header(
+    pub(crate) async fn rewrite_header(
         self,
         replica: &Arc<Replica>,
         message: &QueuedMessage,
@@ -90,7 +98,7 @@ impl Editor {
         let is_long = old.len() > LONG_HEADER_BYTES;
         let id = message.id;
         let work = move || {
-            let wide = self.widened.apply(&old);
+            let wide = self.short_domains.apply(&old);
             let new =
                 self.configuration.outgoing_header(&self.changes, wide.as_ref().unwrap_or(&old));
             for line in &new.log {
@@ -100,7 +108,10 @@ impl Editor {
                 return NewHeader::default();
             }
             let authors = Some(Authors::of(&new.fields)).filter(|new| *new != Authors::of(&old));
-            NewHeader { head: Head { fields: new.fields.into(), replaced: old.len() }, authors }
+            NewHeader {
+                head: OutgoingHeader { fields: new.fields.into(), replaced_bytes: old.len() },
+                authors,
+            }
         };
         Ok(blocking::run_if(is_long, work).await)
     }

@@ -16,9 +16,9 @@ use crate::{
 
 /// The full form of each short domain among the recipients of an attempt.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Widened(BTreeMap<String, String>);
+pub(crate) struct ShortDomains(BTreeMap<String, String>);
 
-impl Widened {
+impl ShortDomains {
     pub(crate) fn of(envelope: &Envelope, plan: &Plan, routing: &dyn Routing) -> Self {
         let mut domains = BTreeMap::new();
         for address in plan.deliveries.iter().flat_map(|delivery| &delivery.addresses) {

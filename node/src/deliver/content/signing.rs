@@ -19,8 +19,8 @@ use tokio::sync::OnceCell;
 
 use super::{
     journal,
-    rewriting::{Editor, Head, NewHeader},
-    short_domains::Widened,
+    rewriting::{Editor, NewHeader, OutgoingHeader},
+    short_domains::ShortDomains,
 };
 use crate::{
     auth::{
@@ -43,36 +43,36 @@ pub(crate) struct Signatures {
     by_forwarder: [OnceCell<Bytes>; Form::COUNT],
     /// For the signatures that differ between deliveries, such as those for the members of a list.
     hash: SharedHash,
-    widened: Widened,
+    short_domains: ShortDomains,
 }
 
 impl Signatures {
-    pub(crate) fn new(widened: Widened) -> Self {
-        Self { widened, ..Self::default() }
+    pub(crate) fn new(short_domains: ShortDomains) -> Self {
+        Self { short_domains, ..Self::default() }
     }
 
     /// Returns the signatures for a delivery, followed by the header if its transport changes that.
-    pub(crate) async fn of(
+    pub(crate) async fn header_for(
         &self,
         context: &DeliveryContext,
         replica: &Arc<Replica>,
         message: &QueuedMessage,
         routing: &dyn Routing,
         delivery: &Delivery,
-    ) -> Result<Head, LogError> {
+    ) -> Result<OutgoingHeader, LogError> {
         // A filter may change the message, so it is signed when it has come back.
         if delivery.destination.client.is_content_filter {
-            return Ok(Head::default());
+            return Ok(OutgoingHeader::default());
         }
-        let header = match Editor::widening(routing, delivery, &self.widened) {
+        let header = match Editor::with_short_domains(routing, delivery, &self.short_domains) {
             // Boxed, so that other mail does not pay for the size of this future.
-            Some(editor) => Box::pin(editor.header(replica, message)).await?,
+            Some(editor) => Box::pin(editor.rewrite_header(replica, message)).await?,
             None => NewHeader::default(),
         };
         let fields = self.fields(context, replica, message, routing, delivery, &header).await?;
-        let head = header.head.after(fields);
+        let head = header.head.with_fields_before(fields);
         if delivery.destination.client.names_envelope {
-            return Ok(head.after(journal::envelope_fields(&message.envelope)));
+            return Ok(head.with_fields_before(journal::envelope_fields(&message.envelope)));
         }
         Ok(head)
     }
@@ -97,7 +97,7 @@ impl Signatures {
             let copy = (&header.head, form, &self.hash);
             return for_member(context, replica, message, delivery, more, copy).await;
         }
-        let ring = context.parts.keys.current().await;
+        let ring = context.deps.keys.current().await;
         if ring.is_empty() {
             return Ok(Bytes::new());
         }
@@ -109,10 +109,10 @@ impl Signatures {
             provenance.signs &= authors.form() == FromForm::Valid;
         }
         // A signature of a changed header is valid only for this delivery.
-        let own = (header.head.replaced > 0).then(OnceCell::new);
+        let own = (header.head.replaced_bytes > 0).then(OnceCell::new);
         let make = async |signer: Signer<'_>| {
-            let mut body = Signed::new(&header.head, replica, message);
-            sign(&ring, signer, &mut body, form, &self.hash, context.parts.clock.now()).await
+            let mut body = SignedMessage::new(&header.head, replica, message);
+            sign(&ring, signer, &mut body, form, &self.hash, context.deps.clock.now()).await
         };
         let slot = form.index();
         let is_ours = |domain: &&str| routing.signs_for(domain) && !ring.of(domain).is_empty();
@@ -169,46 +169,51 @@ async fn for_member(
     message: &QueuedMessage,
     delivery: &Delivery,
     more: &[String],
-    (head, form, hash): (&Head, Form, &SharedHash),
+    (head, form, hash): (&OutgoingHeader, Form, &SharedHash),
 ) -> Result<Bytes, LogError> {
     let Some(first) = delivery.addresses.first() else { return Ok(Bytes::new()) };
     let number = first.recipients.first().and_then(|number| usize::try_from(*number).ok());
     let member = number.and_then(|number| message.recipients.get(number));
     let member = member.filter(|_| first.tagged_sender.is_some());
     let member = member.map(|member| member.recipient.address.as_str());
-    let fields = Bytes::from(context.parts.lists.member_fields(&first.return_path, member));
+    let fields = Bytes::from(context.deps.lists.member_fields(&first.return_path, member));
     // The list has addressed the post to itself. The return path may still be the poster's.
     let list = message.envelope.recipients.first().map_or("", |list| list.address.as_str());
     let domain = AddrSpec::new(list).canonical_domain();
-    let ring = context.parts.keys.current().await;
-    let now = context.parts.clock.now();
-    let mut body = Signed::new(&head.clone().after(fields.clone()), replica, message);
+    let ring = context.deps.keys.current().await;
+    let now = context.deps.clock.now();
+    let mut body =
+        SignedMessage::new(&head.clone().with_fields_before(fields.clone()), replica, message);
     let signature = sign(&ring, Signer::Dkim(&domain, more), &mut body, form, hash, now).await?;
     Ok(if signature.is_empty() { fields } else { [signature, fields].concat().into() })
 }
 
 /// A message as it is sent, beginning with its signature fields.
-pub(crate) struct Signed {
+pub(crate) struct SignedMessage {
     /// The fields that are still to be returned, and the bytes that are still to be skipped.
-    head: Head,
+    head: OutgoingHeader,
     body: BodyReader,
 }
 
-impl Signed {
-    pub(crate) fn new(head: &Head, replica: &Arc<Replica>, message: &QueuedMessage) -> Self {
+impl SignedMessage {
+    pub(crate) fn new(
+        head: &OutgoingHeader,
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+    ) -> Self {
         Self { head: head.clone(), body: BodyReader::new(Arc::clone(replica), message) }
     }
 }
 
 #[async_trait]
-impl BodySource for Signed {
+impl BodySource for SignedMessage {
     async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
         if !self.head.fields.is_empty() {
             return Ok(Some(std::mem::take(&mut self.head.fields)));
         }
         while let Some(mut bytes) = self.body.next().await? {
-            let skipped = self.head.replaced.min(bytes.len());
-            self.head.replaced -= skipped;
+            let skipped = self.head.replaced_bytes.min(bytes.len());
+            self.head.replaced_bytes -= skipped;
             bytes.advance(skipped);
             if !bytes.is_empty() {
                 return Ok(Some(bytes));

@@ -15,7 +15,7 @@ use crate::{
         attempt::{
             dsn_options::{is_one_of_several, sender_for},
             plan::Address,
-            result::{Early, Result as Judged},
+            result::{AddressResult as Judged, RecordedEarly},
         },
         context::DeliveryContext,
     },
@@ -50,10 +50,10 @@ pub(crate) async fn redirect(
     }
     let mut redirected = Vec::new();
     let mut result = Ok(());
-    for (number, attempt) in chosen(message, recipients) {
+    for (number, attempt) in open_recipients(message, recipients) {
         // The due time stays: a redirection is no reason to hurry.
         let due = attempt.next_due;
-        result = done(replica.redirect(message.id, number, to, due, OPERATE_TIMEOUT).await);
+        result = into_result(replica.redirect(message.id, number, to, due, OPERATE_TIMEOUT).await);
         if result.is_err() {
             break;
         }
@@ -83,8 +83,9 @@ pub(crate) async fn give_up(
         Verb::ExpireSilently => (false, "expired in the quarantine"),
         _ => (false, "dropped by an administrator"),
     };
-    let results: Vec<Judged> =
-        chosen(message, recipients).map(|(number, _)| judged(message, number, text)).collect();
+    let results: Vec<Judged> = open_recipients(message, recipients)
+        .map(|(number, _)| operator_result(message, number, text))
+        .collect();
     let of_result = |result: &Judged| Delivered {
         recipient: result.address.recipients.first().copied().unwrap_or_default(),
         address: result.address.key.clone(),
@@ -96,14 +97,14 @@ pub(crate) async fn give_up(
     let mut outcome = Outcome {
         message: message.id,
         results: results.iter().map(of_result).collect(),
-        finished: chosen(message, recipients).map(|(number, _)| number).collect(),
+        finished: open_recipients(message, recipients).map(|(number, _)| number).collect(),
         creates: Vec::new(),
         warned: false,
         partial: false,
     };
-    let routing = context.parts.router.current();
-    let attempted = context.attempted(message, &*routing);
-    match context.parts.lists.notice(replica, message, &wanted.verb).await? {
+    let routing = context.deps.router.current();
+    let attempted = context.attempt_context(message, &*routing);
+    match context.deps.lists.notice(replica, message, &wanted.verb).await? {
         Some(notices) => outcome.creates.extend(notices),
         None if tells => {
             let added = context.add_reports(replica, &attempted, &results, &mut outcome).await;
@@ -111,7 +112,7 @@ pub(crate) async fn give_up(
         }
         None => {}
     }
-    let completes = attempted.completes(&outcome, &Early::default());
+    let completes = attempted.completes_message(&outcome, &RecordedEarly::default());
     let created = outcome.creates.clone();
     record(replica, outcome).await?;
     // Before `Completed`, because readers of the log expect nothing after it.
@@ -121,8 +122,8 @@ pub(crate) async fn give_up(
     }
     context.log_created(message.id, &created);
     if completes {
-        let now = context.parts.clock.now();
-        context.parts.log.completed(message.id, now.since(message.envelope.received));
+        let now = context.deps.clock.now();
+        context.deps.log.completed(message.id, now.since(message.envelope.received));
     }
     Ok(())
 }
@@ -130,7 +131,7 @@ pub(crate) async fn give_up(
 /// Records the outcome of an operator's verb.
 pub(crate) async fn record(replica: &Arc<Replica>, outcome: Outcome) -> Result<(), String> {
     replica.record(outcome, OPERATE_TIMEOUT).await.map(drop).map_err(|error| match error {
-        RecordError::Propose(error) => unsure(&error),
+        RecordError::Propose(error) => describe_unknown_result(&error),
         RecordError::Refused(_) => error.to_string(),
     })
 }
@@ -142,7 +143,7 @@ pub(crate) fn log_operator(
     wanted: &Wanted,
 ) {
     let about = wanted.verb.is_about_recipients();
-    let addresses: Vec<&str> = chosen(message, recipients)
+    let addresses: Vec<&str> = open_recipients(message, recipients)
         .filter(|_| about)
         .map(|(_, attempt)| attempt.recipient.address.as_str())
         .collect();
@@ -151,7 +152,7 @@ pub(crate) fn log_operator(
         _ => None,
     };
     metrics::counter!("ppsw_operated_messages_total", "verb" => wanted.verb.past()).increment(1);
-    context.parts.log.operated(&OperatorEvent {
+    context.deps.log.operated(&OperatorEvent {
         id: message.id,
         verb: wanted.verb.past(),
         by: &wanted.by,
@@ -162,7 +163,7 @@ pub(crate) fn log_operator(
 }
 
 /// Returns those of the given recipients that are still open.
-pub(crate) fn chosen<'a>(
+pub(crate) fn open_recipients<'a>(
     message: &'a QueuedMessage,
     recipients: &'a [u32],
 ) -> impl Iterator<Item = (u32, &'a ppsw_spool::queue::Attempt)> {
@@ -173,7 +174,7 @@ pub(crate) fn chosen<'a>(
 }
 
 /// Creates the result of a recipient that an operator gave up, as if it had been tried.
-fn judged(message: &QueuedMessage, number: u32, text: &str) -> Judged {
+fn operator_result(message: &QueuedMessage, number: u32, text: &str) -> Judged {
     let recipient = message.recipients.get(number as usize).map(|attempt| &attempt.recipient);
     let address = recipient.map(|to| to.address.clone()).unwrap_or_default();
     let rcpt = Rcpt { address: address.clone(), ..Rcpt::default() };
@@ -185,22 +186,22 @@ fn judged(message: &QueuedMessage, number: u32, text: &str) -> Judged {
         return_path: sender_for(message, number),
         tagged_sender: None,
         is_blind: false,
-        confirms: Vec::new(),
+        success_recipients: Vec::new(),
         is_one_of_several: is_one_of_several(message, number, &[]),
     };
     Judged::without_host(address, Verdict::Failed, text.to_owned())
 }
 
 /// Turns the queue's answer to a change into a result. A refusal is an error.
-pub(crate) fn done(answer: Result<Reply, ProposeError>) -> Result<(), String> {
+pub(crate) fn into_result(answer: Result<Reply, ProposeError>) -> Result<(), String> {
     match answer {
         Ok(Reply::Refused(why)) => Err(why),
         Ok(_) => Ok(()),
-        Err(error) => Err(unsure(&error)),
+        Err(error) => Err(describe_unknown_result(&error)),
     }
 }
 
-fn unsure(error: &ProposeError) -> String {
+fn describe_unknown_result(error: &ProposeError) -> String {
     match error {
         ProposeError::NotLeader { .. } => {
             "its partition has moved to another node; try again".to_owned()

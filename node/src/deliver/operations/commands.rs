@@ -13,7 +13,7 @@ use ppsw_spool::queue::{MessageState, QueuedMessage, Replica};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    actions::{done, give_up, log_operator, redirect},
+    actions::{give_up, into_result, log_operator, redirect},
     release::release_copy,
 };
 use crate::{
@@ -43,16 +43,18 @@ impl Deliverer {
         let stops = wanted.verb == Verb::Hold || wanted.verb.is_about_recipients();
         let _lock = self.dispatcher.claims.lock_for_operator((replica.id(), id), stops);
         let _claim = match wanted.verb {
-            _ if wanted.verb.is_about_recipients() => self.alone(replica, id, &wanted.verb).await?,
-            Verb::Hold => self.soon_alone(replica, id).await,
+            _ if wanted.verb.is_about_recipients() => {
+                self.claim_after_attempt(replica, id, &wanted.verb).await?
+            }
+            Verb::Hold => self.claim_briefly(replica, id).await,
             // Verbs that only change a date do not wait for an attempt that is running.
             _ => self.dispatcher.claims.claim(replica, id),
         };
         let message = replica.get(id).ok_or("it is no longer in the queue")?;
         let context = &self.dispatcher.context;
-        let now = context.parts.clock.now();
+        let now = context.deps.clock.now();
         let held = message.state == MessageState::Held;
-        let lock = context.lock_of(&message.envelope.origin.authenticated).filter(|_| !held);
+        let lock = context.user_lock(&message.envelope.origin.authenticated).filter(|_| !held);
         if let Some((why, _)) = lock
             && matches!(wanted.verb, Verb::Release | Verb::ReleaseQuarantined | Verb::Retry)
         {
@@ -72,15 +74,15 @@ impl Deliverer {
                 return Err("it is not held".to_owned());
             }
             Verb::Retry if held => return Err("it is held; use `release`".to_owned()),
-            Verb::Hold => done(replica.hold(id, OPERATE_TIMEOUT).await)?,
-            Verb::Retry => done(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?,
+            Verb::Hold => into_result(replica.hold(id, OPERATE_TIMEOUT).await)?,
+            Verb::Retry => into_result(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?,
             // Rules, filters and lists record why they hold a message.
             Verb::ReleaseQuarantined if message.envelope.quarantine.is_none() => {
                 return Err("an operator holds it, so only an operator can release it".to_owned());
             }
             Verb::Release | Verb::ReleaseQuarantined => {
-                done(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?;
-                self.dispatcher.containment.forgive(id);
+                into_result(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?;
+                self.dispatcher.containment.clear_crash_record(id);
             }
             Verb::ReleaseCopy | Verb::ReleaseCopyTo { .. } => {
                 return release_copy(context, replica, &message, recipients, wanted).await;
@@ -95,7 +97,7 @@ impl Deliverer {
             | Verb::ExpireSilently => {
                 give_up(context, replica, &message, recipients, wanted).await?;
                 if replica.get(id).is_none() {
-                    self.dispatcher.containment.forgive(id);
+                    self.dispatcher.containment.clear_crash_record(id);
                 }
                 return Ok(());
             }
@@ -107,8 +109,8 @@ impl Deliverer {
     /// Returns when the message will be given up, if that is known.
     pub fn expiry(&self, message: &QueuedMessage) -> Option<UnixMs> {
         let context = &self.dispatcher.context;
-        let routing = context.parts.router.current();
-        context.attempted(message, &*routing).expiry()
+        let routing = context.deps.router.current();
+        context.attempt_context(message, &*routing).expiry()
     }
 
     /// Returns the hosts that are down and the slowdowns that concern a name, or all if it is empty.
@@ -120,7 +122,7 @@ impl Deliverer {
     }
 
     /// Gives an attempt that has sent its final dot a moment to end, so that delivered mail is not reported as held.
-    async fn soon_alone(&self, replica: &Arc<Replica>, id: MessageId) -> Option<Claim> {
+    async fn claim_briefly(&self, replica: &Arc<Replica>, id: MessageId) -> Option<Claim> {
         let take = async {
             loop {
                 match self.dispatcher.claims.claim(replica, id) {
@@ -134,13 +136,13 @@ impl Deliverer {
 
     /// Waits until no attempt for the message runs, and prevents new ones while the claim is held.
     /// There is no claim if the verb goes ahead beside an attempt.
-    async fn alone(
+    async fn claim_after_attempt(
         &self,
         replica: &Arc<Replica>,
         id: MessageId,
         verb: &Verb,
     ) -> Result<Option<Claim>, String> {
-        let clock = &self.dispatcher.context.parts.clock;
+        let clock = &self.dispatcher.context.deps.clock;
         let suspects = &self.dispatcher.containment.suspects;
         let begun = clock.instant();
         let drops = *verb == Verb::Drop;
@@ -148,7 +150,7 @@ impl Deliverer {
         loop {
             if let Some(claim) = self.dispatcher.claims.claim(replica, id) {
                 if !drops {
-                    may_be_elsewhere(self, replica, id)?;
+                    refuse_during_takeover(self, replica, id)?;
                 }
                 return Ok(Some(claim));
             }
@@ -167,12 +169,12 @@ impl Deliverer {
 }
 
 /// Returns an error while the former leader may still be delivering the message after a takeover.
-fn may_be_elsewhere(
+fn refuse_during_takeover(
     deliverer: &Deliverer,
     replica: &Arc<Replica>,
     id: MessageId,
 ) -> Result<(), String> {
-    let now = deliverer.dispatcher.context.parts.clock.now();
+    let now = deliverer.dispatcher.context.deps.clock.now();
     match replica.get(id) {
         Some(message) if message.not_before > now => Err(format!(
             "the previous leader may still be delivering it; try again in {} s",

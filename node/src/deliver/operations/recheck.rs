@@ -36,7 +36,7 @@ pub(crate) struct Rechecker {
 }
 
 /// The result of a new check by the filters.
-enum Result {
+enum RecheckResult {
     /// All accept the message.
     Clean(String),
     /// People have to decide.
@@ -52,15 +52,15 @@ impl Rechecker {
             sleep(PERIOD).await;
             for partition in self.spool.partitions() {
                 if partition.may_deliver() {
-                    self.round(&partition).await;
+                    self.recheck_partition(&partition).await;
                 }
             }
         }
     }
 
     /// Checks all messages of a partition, until a filter is not available.
-    async fn round(&self, partition: &Partition) {
-        let waiting = partition.for_review().filter(|message| !unchecked(message).is_empty());
+    async fn recheck_partition(&self, partition: &Partition) {
+        let waiting = partition.for_review().filter(|message| !pending_filters(message).is_empty());
         let checked = stream::iter(waiting)
             .map(|message| async move { self.recheck(partition, &message).await })
             .buffer_unordered(CHECKED_AT_ONCE);
@@ -75,14 +75,14 @@ impl Rechecker {
             return true;
         };
         let result = match checked {
-            Result::Clean(reason) => {
+            RecheckResult::Clean(reason) => {
                 let wanted = Wanted { verb: Verb::Release, by: BY.to_owned(), reason };
                 self.deliverer.operate(partition, message.id, &[], &wanted).await
             }
-            Result::Suspicious(quarantine) => {
+            RecheckResult::Suspicious(quarantine) => {
                 let reason = quarantine.reason.clone();
                 let judged = partition.judge(message.id, &quarantine, OPERATE_TIMEOUT).await;
-                deliver::done(judged).map(|()| {
+                deliver::into_result(judged).map(|()| {
                     self.log.operated(&OperatorEvent {
                         id: message.id,
                         verb: Verb::Hold.past(),
@@ -93,7 +93,7 @@ impl Rechecker {
                     });
                 })
             }
-            Result::Later => return false,
+            RecheckResult::Later => return false,
         };
         if let Err(error) = result {
             // The next round tries it again.
@@ -102,39 +102,44 @@ impl Rechecker {
         true
     }
 
-    async fn check(&self, partition: &Partition, message: &QueuedMessage) -> Result {
+    async fn check(&self, partition: &Partition, message: &QueuedMessage) -> RecheckResult {
         let configuration = Arc::clone(&self.configuration.borrow());
         let needs = configuration.inspects_content(&message.envelope.origin.personality);
         let filters = needs.unwrap_or_default().filters;
         let facts = Arc::new(self.facts(message));
         let mut results = Vec::new();
-        for name in unchecked(message) {
+        for name in pending_filters(message) {
             let Some(filter) = filters.iter().find(|filter| filter.name == *name) else {
                 let reason = format!("{name}: not checked, and the policy has no such filter now");
-                return Result::Suspicious(Quarantine { reason, ..Quarantine::default() });
+                return RecheckResult::Suspicious(Quarantine { reason, ..Quarantine::default() });
             };
-            let Some(filter_result) = self.ask(filter, &facts, partition, message).await else {
-                return Result::Later;
+            let Some(filter_result) = self.ask_filters(filter, &facts, partition, message).await
+            else {
+                return RecheckResult::Later;
             };
             let waits = |edit: &Edit| matches!(edit, Edit::Hold { recheck: Some(_), .. });
             if matches!(filter_result.verdict, Verdict::Defer(_))
                 || filter_result.edits.iter().any(waits)
             {
-                return Result::Later;
+                return RecheckResult::Later;
             }
             let held = filter_result.edits.iter().any(|edit| matches!(edit, Edit::Hold { .. }));
             if filter_result.verdict != Verdict::Accept || filter_result.spam || held {
                 let reason = filter_result.why;
                 let score = filter_result.score;
-                return Result::Suspicious(Quarantine { reason, score, ..Quarantine::default() });
+                return RecheckResult::Suspicious(Quarantine {
+                    reason,
+                    score,
+                    ..Quarantine::default()
+                });
             }
             results.push(filter_result.why);
         }
-        Result::Clean(results.join("; "))
+        RecheckResult::Clean(results.join("; "))
     }
 
     /// Returns `None` if the message cannot be read now.
-    async fn ask(
+    async fn ask_filters(
         &self,
         filter: &Arc<Filter>,
         facts: &Arc<Facts>,
@@ -184,7 +189,7 @@ impl Rechecker {
 }
 
 /// Returns the filters that have to check a message before it is delivered.
-fn unchecked(message: &QueuedMessage) -> &[String] {
+fn pending_filters(message: &QueuedMessage) -> &[String] {
     match &message.envelope.quarantine {
         Some(quarantine) if message.state == MessageState::Held => &quarantine.unchecked,
         _ => &[],

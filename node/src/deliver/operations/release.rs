@@ -10,20 +10,20 @@ use ppsw_mail::message::Header;
 use ppsw_spool::log::LogError;
 use ppsw_spool::queue::{BodyReader, Delivered, Outcome, QueuedMessage, Replica, Verdict};
 
-use super::actions::{chosen, log_operator, record};
+use super::actions::{log_operator, open_recipients, record};
 use crate::{
     client::traits::BodySource,
-    deliver::{attempt::result::Early, content::derived::derive, context::DeliveryContext},
+    deliver::{attempt::result::RecordedEarly, content::derived::derive, context::DeliveryContext},
 };
 
 /// A message without the mark that we have added, which would send it to the spam folder.
-struct Unmarked {
+struct WithoutSpamMark {
     reader: BodyReader,
     has_begun: bool,
 }
 
 #[async_trait]
-impl BodySource for Unmarked {
+impl BodySource for WithoutSpamMark {
     async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
         let bytes = self.reader.next().await?;
         let is_first = !std::mem::replace(&mut self.has_begun, true);
@@ -50,15 +50,15 @@ pub(crate) async fn release_copy(
     if is_infected || !original.quarantine.as_ref().is_some_and(|quarantine| quarantine.is_spam) {
         return Err("it is not held as spam, so only an administrator can release it".to_owned());
     }
-    let open: Vec<_> = chosen(message, recipients).collect();
+    let open: Vec<_> = open_recipients(message, recipients).collect();
     if open.is_empty() {
         return Err("it has already been released".to_owned());
     }
-    let id = context.parts.queues.new_id().ok_or("this node cannot create messages")?;
+    let id = context.deps.queues.new_id().ok_or("this node cannot create messages")?;
     let mut envelope = Envelope {
         recipients: open.iter().map(|(_, attempt)| attempt.recipient.clone()).collect(),
         // The time in quarantine must not count against its retries.
-        received: context.parts.clock.now(),
+        received: context.deps.clock.now(),
         // The reader includes these fields.
         prepend: Bytes::new(),
         quarantine: None,
@@ -73,7 +73,7 @@ pub(crate) async fn release_copy(
     // Its recipient wants it, so it follows their forwarding like other mail.
     envelope.provenance.iter_mut().for_each(|provenance| provenance.filters = FilterVerdict::Clean);
     let mut content =
-        Unmarked { reader: BodyReader::new(Arc::clone(replica), message), has_begun: false };
+        WithoutSpamMark { reader: BodyReader::new(Arc::clone(replica), message), has_begun: false };
     let copy = derive(replica, id, envelope, &mut content).await?;
     let results = open.iter().map(|(number, attempt)| Delivered {
         recipient: *number,
@@ -91,14 +91,16 @@ pub(crate) async fn release_copy(
         warned: false,
         partial: false,
     };
-    let routing = context.parts.router.current();
-    let completes = context.attempted(message, &*routing).completes(&outcome, &Early::default());
+    let routing = context.deps.router.current();
+    let completes = context
+        .attempt_context(message, &*routing)
+        .completes_message(&outcome, &RecordedEarly::default());
     record(replica, outcome).await?;
     log_operator(context, message, recipients, wanted);
     context.log_created(message.id, &[copy]);
     if completes {
-        let now = context.parts.clock.now();
-        context.parts.log.completed(message.id, now.since(original.received));
+        let now = context.deps.clock.now();
+        context.deps.log.completed(message.id, now.since(original.received));
     }
     Ok(())
 }

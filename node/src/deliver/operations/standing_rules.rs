@@ -14,15 +14,15 @@ use ppsw_spool::{
 };
 use tracing::{info, warn};
 
-use super::actions::{done, give_up, log_operator, redirect};
+use super::actions::{give_up, into_result, log_operator, redirect};
 use crate::{
     deliver::{
         attempt::{
-            plan::{Decided, Decision, Plan},
+            plan::{Plan, UnsentAddress, UnsentReason},
             record::record,
             result::SUSPENDED_RETRY,
         },
-        context::{DeliveryContext, Ended},
+        context::{AttemptEnd, DeliveryContext},
         traits::Routing,
     },
     sys::limits::OPERATE_TIMEOUT,
@@ -40,12 +40,12 @@ pub(crate) const RESUMED_AT_ONCE: usize = 100;
 
 /// Applies the standing rule for a message, to which the caller has the exclusive right. Returns
 /// `None` if there is no rule.
-pub(crate) async fn obey(
+pub(crate) async fn apply_standing_rule(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
-) -> Option<Ended> {
-    let order = (context.parts.active_rules)().about(message, context.parts.clock.now())?;
+) -> Option<AttemptEnd> {
+    let order = (context.deps.active_rules)().about(message, context.deps.clock.now())?;
     let Order { rule, mut wanted, recipients } = order;
     if wanted.verb == Verb::Bounce && message.envelope.sender.is_empty() {
         // A bounce has no sender who could be told.
@@ -59,7 +59,7 @@ pub(crate) async fn obey(
             give_up(context, replica, message, &recipients, &wanted).await
         }
         Verb::Hold => {
-            let held = done(replica.hold(message.id, OPERATE_TIMEOUT).await);
+            let held = into_result(replica.hold(message.id, OPERATE_TIMEOUT).await);
             if held.is_ok() {
                 log_operator(context, message, &recipients, &wanted);
             }
@@ -75,10 +75,10 @@ pub(crate) async fn obey(
         }
     };
     match result {
-        Ok(()) => Some(Ended::Done),
+        Ok(()) => Some(AttemptEnd::Done),
         Err(why) => {
             warn!(id = %message.id, rule, "cannot apply a standing rule: {why}");
-            Some(Ended::Postponed)
+            Some(AttemptEnd::Postponed)
         }
     }
 }
@@ -89,12 +89,12 @@ pub(crate) async fn wait_for_unlock(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &QueuedMessage,
-) -> Option<Ended> {
+) -> Option<AttemptEnd> {
     let user = &message.envelope.origin.authenticated;
-    let (text, until) = context.lock_of(user)?;
+    let (text, until) = context.user_lock(user)?;
     // The lock may end before `follow_suspensions` sees it.
-    context.locked().insert(canonical_user(user));
-    let latest = context.parts.clock.now().plus(SUSPENDED_RETRY);
+    context.locked_users().insert(canonical_user(user));
+    let latest = context.deps.clock.now().plus(SUSPENDED_RETRY);
     let next_due = until.map_or(latest, |until| until.min(latest));
     let open = (0_u32..).zip(&message.recipients).filter(|(_, attempt)| attempt.is_open());
     let results = open.map(|(recipient, attempt)| Delivered {
@@ -113,23 +113,23 @@ pub(crate) async fn wait_for_unlock(
         warned: false,
         partial: false,
     };
-    Some(match record(replica, &*context.parts.forward, outcome).await {
-        Ok(()) => Ended::Done,
+    Some(match record(replica, &*context.deps.forward, outcome).await {
+        Ok(()) => AttemptEnd::Done,
         Err(why) => {
             warn!(id = %message.id, "cannot defer a message of a locked user: {why}");
-            Ended::Postponed
+            AttemptEnd::Postponed
         }
     })
 }
 
 /// Takes addresses with a suspended destination out of the transactions of a plan, and defers them.
-pub(crate) fn suspend(context: &DeliveryContext, plan: &mut Plan) {
-    let active_rules = (context.parts.active_rules)();
-    let now = context.parts.clock.now();
+pub(crate) fn defer_suspended(context: &DeliveryContext, plan: &mut Plan) {
+    let active_rules = (context.deps.active_rules)();
+    let now = context.deps.clock.now();
     if active_rules.suspending(now).is_empty() {
         return;
     }
-    let Plan { deliveries, decided, .. } = plan;
+    let Plan { deliveries, unsent, .. } = plan;
     deliveries.retain_mut(|delivery| {
         let hosts = &delivery.destination.hosts;
         let addresses = std::mem::take(&mut delivery.addresses);
@@ -138,11 +138,11 @@ pub(crate) fn suspend(context: &DeliveryContext, plan: &mut Plan) {
             let names = hosts.iter().map(|host| host.name.as_str());
             match active_rules.suspended(domain, names, now) {
                 Some(Suspension { rule, text, until }) => {
-                    context.suspended_by().insert(rule);
-                    decided.push(Decided {
+                    context.suspending_rules().insert(rule);
+                    unsent.push(UnsentAddress {
                         address,
                         text,
-                        decision: Decision::Suspended { rule, until },
+                        decision: UnsentReason::Suspended { rule, until },
                     });
                 }
                 None => delivery.addresses.push(address),
@@ -160,34 +160,36 @@ pub(crate) async fn follow_suspensions(context: &DeliveryContext) {
     let mut has_started = false;
     loop {
         ticks::pause(STANDING_POLL).await;
-        let now = context.parts.clock.now();
-        let active_rules = (context.parts.active_rules)();
+        let now = context.deps.clock.now();
+        let active_rules = (context.deps.active_rules)();
         let locked = active_rules.locks.users(now);
-        let ended: Vec<String> =
-            context.locked().extract_if(.., |user| context.lock_of(user).is_none()).collect();
+        let ended: Vec<String> = context
+            .locked_users()
+            .extract_if(.., |user| context.user_lock(user).is_none())
+            .collect();
         // Another node may have deferred the mail, and this one may lead it by the end.
-        context.locked().extend(locked);
-        pending.extend(ended.into_iter().map(|user| Resumption::new(Cause::Lock(user))));
+        context.locked_users().extend(locked);
+        pending.extend(ended.into_iter().map(|user| Resumption::new(DelayCause::Lock(user))));
         let mut suspending = active_rules.suspending(now);
-        suspending.extend(context.parts.router.current().grace_rule());
+        suspending.extend(context.deps.router.current().grace_rule());
         let ended: Vec<u64> =
-            context.suspended_by().extract_if(.., |rule| !suspending.contains(rule)).collect();
-        context.suspended_by().extend(suspending);
-        pending.extend(ended.into_iter().map(|rule| Resumption::new(Cause::Suspension(rule))));
-        let may_deliver = context.parts.queues.partitions().iter().any(|it| it.may_deliver());
+            context.suspending_rules().extract_if(.., |rule| !suspending.contains(rule)).collect();
+        context.suspending_rules().extend(suspending);
+        pending.extend(ended.into_iter().map(|rule| Resumption::new(DelayCause::Suspension(rule))));
+        let may_deliver = context.deps.queues.partitions().iter().any(|it| it.may_deliver());
         context.outages.poll(may_deliver, now);
         if may_deliver && !has_started {
             has_started = true;
-            let known = context.suspended_by().iter().copied().collect();
-            pending.push(Resumption::new(Cause::SuspensionExcept(known)));
+            let known = context.suspending_rules().iter().copied().collect();
+            pending.push(Resumption::new(DelayCause::SuspensionExcept(known)));
         }
-        let confirmed = (context.parts.confirmed_clock)();
+        let confirmed = (context.deps.confirmed_clock)();
         if confirmed > clock {
             clock = confirmed;
-            pending.push(Resumption::new(Cause::Clock(context.parts.router.current())));
+            pending.push(Resumption::new(DelayCause::Clock(context.deps.router.current())));
         }
         for resumption in &mut pending {
-            resumption.advance(context, now).await;
+            resumption.resume_partitions(context, now).await;
         }
         pending.retain(|resumption| resumption.polls < RESUMPTION_POLLS);
     }
@@ -199,7 +201,7 @@ const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 
 /// The reason why messages have waited.
 #[derive(Clone)]
-enum Cause {
+enum DelayCause {
     Lock(String),
     Suspension(u64),
     /// Any suspension but these has ended before this node could see it.
@@ -208,7 +210,7 @@ enum Cause {
     Clock(Arc<dyn Routing>),
 }
 
-impl Cause {
+impl DelayCause {
     fn has_delayed(&self, message: &QueuedMessage, now: UnixMs) -> bool {
         let mut open = message.recipients.iter().filter(|attempt| attempt.is_open());
         match self {
@@ -244,38 +246,38 @@ fn is_too_late(attempt: &Attempt, routing: &dyn Routing, age: Duration, now: Uni
 /// A cause of delay that has ended. It is remembered for a while, because a partition may be
 /// between two leaders at that moment.
 struct Resumption {
-    cause: Cause,
-    resumed: BTreeSet<PartitionId>,
+    cause: DelayCause,
+    resumed_partitions: BTreeSet<PartitionId>,
     polls: u32,
 }
 
 impl Resumption {
-    const fn new(cause: Cause) -> Self {
-        Self { cause, resumed: BTreeSet::new(), polls: 0 }
+    const fn new(cause: DelayCause) -> Self {
+        Self { cause, resumed_partitions: BTreeSet::new(), polls: 0 }
     }
 
     /// Makes the delayed mail due, once in each partition that this node may deliver.
-    async fn advance(&mut self, context: &DeliveryContext, now: UnixMs) {
+    async fn resume_partitions(&mut self, context: &DeliveryContext, now: UnixMs) {
         let mut count = 0;
-        for replica in context.parts.queues.partitions() {
-            if replica.may_deliver() && self.resumed.insert(replica.id()) {
+        for replica in context.deps.queues.partitions() {
+            if replica.may_deliver() && self.resumed_partitions.insert(replica.id()) {
                 count += resume(&replica, now, self.cause.clone()).await;
             }
         }
         match &self.cause {
             _ if self.polls > 0 && count == 0 => {}
-            Cause::Clock(_) | Cause::SuspensionExcept(_) if count == 0 => {}
-            Cause::SuspensionExcept(_) => info!(count, "suspension ended during a restart"),
-            Cause::Clock(_) => info!(count, "retrying mail that a wrong clock has deferred"),
-            Cause::Lock(user) => info!(user, count, "lock ended"),
-            Cause::Suspension(rule) => info!(rule, count, "suspension ended"),
+            DelayCause::Clock(_) | DelayCause::SuspensionExcept(_) if count == 0 => {}
+            DelayCause::SuspensionExcept(_) => info!(count, "suspension ended during a restart"),
+            DelayCause::Clock(_) => info!(count, "retrying mail that a wrong clock has deferred"),
+            DelayCause::Lock(user) => info!(user, count, "lock ended"),
+            DelayCause::Suspension(rule) => info!(rule, count, "suspension ended"),
         }
         self.polls += 1;
     }
 }
 
 /// Makes the queued messages of a partition due that `cause` has delayed, and returns their number.
-async fn resume(replica: &Arc<Replica>, now: UnixMs, cause: Cause) -> usize {
+async fn resume(replica: &Arc<Replica>, now: UnixMs, cause: DelayCause) -> usize {
     let looked = Arc::clone(replica);
     // A search through a long queue takes a while.
     let kept = tokio::task::spawn_blocking(move || {
@@ -300,7 +302,7 @@ pub(crate) async fn make_due(replica: &Replica, id: MessageId, now: UnixMs) {
     if !message.recipients.iter().any(|attempt| attempt.is_open() && attempt.next_due > now) {
         return;
     }
-    if let Err(why) = done(replica.release(id, Some(now), OPERATE_TIMEOUT).await) {
+    if let Err(why) = into_result(replica.release(id, Some(now), OPERATE_TIMEOUT).await) {
         info!(%id, "cannot schedule an immediate retry: {why}");
     }
 }

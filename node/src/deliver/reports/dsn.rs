@@ -20,14 +20,14 @@ use ppsw_spool::queue::{Created, Outcome, Verdict};
 use crate::{
     client::reply::printable,
     deliver::attempt::{
-        dsn_options::{Named, named, notify_of, sender_for},
-        result::{Attempted, Result},
+        dsn_options::{ReportedName, notify_of, reported_name, sender_for},
+        result::{AddressResult, AttemptContext},
     },
 };
 
 /// A report that somebody has asked for.
 #[derive(Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct RequestedReport {
     kind: Kind,
     to: String,
     recipients: Vec<Reported>,
@@ -37,9 +37,9 @@ pub(crate) struct Wanted {
 
 /// The facts about a message that only reports need.
 #[derive(Debug)]
-pub(crate) struct Original {
+pub(crate) struct ReturnedMessage {
     /// Its beginning, with the whole header unless that is too long.
-    pub(crate) start: Vec<u8>,
+    pub(crate) beginning: Vec<u8>,
     pub(crate) is_whole: bool,
     pub(crate) path: ReturnPath,
 }
@@ -47,15 +47,15 @@ pub(crate) struct Original {
 /// A report cannot be created, so the result that needs it must not be recorded.
 #[derive(Debug, thiserror::Error)]
 #[error("this node cannot create a report, because its number does not fit into message ids")]
-pub(crate) struct NoId;
+pub(crate) struct NoMessageId;
 
 /// The reports of an attempt while they are collected.
 #[derive(Default)]
-struct Collected {
+struct ReportCollector {
     /// By kind and addressee.
-    reports: BTreeMap<(Kind, String), Wanted>,
+    reports: BTreeMap<(Kind, String), RequestedReport>,
     /// A report names an alias once, however many of its members it is about.
-    named: BTreeSet<(Kind, String, String)>,
+    reported_aliases: BTreeSet<(Kind, String, String)>,
 }
 
 /// Returns the size of the largest message that a report returns with its body.
@@ -64,25 +64,32 @@ pub(crate) fn return_limit(options: &Options) -> usize {
     limit.min(RETURNED_MESSAGE_BYTES_MAX)
 }
 
-impl Collected {
-    fn add(&mut self, kind: Kind, to: &str, named: Named<'_>, number: u32, result: &Result) {
+impl ReportCollector {
+    fn add(
+        &mut self,
+        kind: Kind,
+        to: &str,
+        named: ReportedName<'_>,
+        number: u32,
+        result: &AddressResult,
+    ) {
         let identity = format!("{} {}", named.address, named.original);
-        if !self.named.insert((kind, to.to_owned(), identity)) {
+        if !self.reported_aliases.insert((kind, to.to_owned(), identity)) {
             return;
         }
-        let wanted = self.reports.entry((kind, to.to_owned())).or_insert_with(|| Wanted {
+        let wanted = self.reports.entry((kind, to.to_owned())).or_insert_with(|| RequestedReport {
             kind,
             to: to.to_owned(),
             recipients: Vec::new(),
             keys: Vec::new(),
         });
-        wanted.recipients.push(reported(kind, named, result));
+        wanted.recipients.push(describe_recipient(kind, named, result));
         wanted.keys.push((number, result.address.key.clone()));
     }
 }
 
 /// Describes a result to somebody who knows its address by this name.
-fn reported(kind: Kind, named: Named<'_>, result: &Result) -> Reported {
+fn describe_recipient(kind: Kind, named: ReportedName<'_>, result: &AddressResult) -> Reported {
     let reported = Reported {
         recipient: named.address.to_owned(),
         original: named.original.to_owned(),
@@ -114,10 +121,10 @@ fn reported(kind: Kind, named: Named<'_>, result: &Result) -> Reported {
     Reported { status: Status::LIST, reply: None, forwarding: Forwarding::ToSeveral, ..reported }
 }
 
-impl Attempted<'_> {
+impl AttemptContext<'_> {
     /// Returns the reports that are asked for (RFC 3461 §4.1), one for each kind and addressee.
-    /// [`Self::attach`] decides which of them are sent.
-    pub(crate) fn reports(&self, results: &[Result]) -> Vec<Wanted> {
+    /// [`Self::attach_reports`] decides which of them are sent.
+    pub(crate) fn reports(&self, results: &[AddressResult]) -> Vec<RequestedReport> {
         if self.is_bounce() {
             return Vec::new();
         }
@@ -125,15 +132,15 @@ impl Attempted<'_> {
         let sender = &message.envelope.sender;
         let warns = !message.warned && self.known_age() >= self.routing.options().delay_warning;
         let delayed = warns.then(|| Kind::Delayed { until: self.give_up_time(results) });
-        let mut collected = Collected::default();
+        let mut collected = ReportCollector::default();
         for result in results {
             let address = &result.address;
             if address.return_path.is_empty() || address.is_blind {
                 // Nobody wants reports after `errors-to=""`, and one would reveal a blind copy.
                 continue;
             }
-            for confirmed in &address.confirms {
-                let kind = match (&result.verdict, result.success) {
+            for confirmed in &address.success_recipients {
+                let kind = match (&result.verdict, result.success_report) {
                     (Verdict::Delivered, Some(_)) | (Verdict::Failed, _)
                         if confirmed.is_expanded =>
                     {
@@ -143,7 +150,7 @@ impl Attempted<'_> {
                     _ => continue,
                 };
                 let number = confirmed.recipient;
-                collected.add(kind, sender, named(message, number), number, result);
+                collected.add(kind, sender, reported_name(message, number), number, result);
             }
             let kind = match (&result.verdict, delayed) {
                 (Verdict::Failed, _) => Kind::Failed,
@@ -153,10 +160,10 @@ impl Attempted<'_> {
             let to = &address.return_path;
             for number in address.recipients.iter().copied() {
                 let (named, notify) = if *to == sender_for(message, number) {
-                    (named(message, number), notify_of(message, number))
+                    (reported_name(message, number), notify_of(message, number))
                 } else {
                     // The owner of an alias has to know which of its members has failed.
-                    (Named { address: &address.rcpt.address, original: "" }, "")
+                    (ReportedName { address: &address.rcpt.address, original: "" }, "")
                 };
                 if asks(notify, kind.event()) {
                     collected.add(kind, to, named, number, result);
@@ -167,9 +174,9 @@ impl Attempted<'_> {
     }
 
     /// Returns when the last of the deferred addresses will be given up.
-    fn give_up_time(&self, results: &[Result]) -> UnixMs {
+    fn give_up_time(&self, results: &[AddressResult]) -> UnixMs {
         let late = results.iter().filter(|it| matches!(it.verdict, Verdict::Deferred { .. }));
-        let expiry = |result: &Result| {
+        let expiry = |result: &AddressResult| {
             let to = &result.address.rcpt.address;
             self.routing.retry(to, &DeliveryError::default()).expires_after()
         };
@@ -177,20 +184,20 @@ impl Attempted<'_> {
     }
 
     /// Adds those reports to an outcome to which their addressees are entitled.
-    pub(crate) fn attach(
+    pub(crate) fn attach_reports(
         &self,
         outcome: &mut Outcome,
-        wanted: Vec<Wanted>,
-        original: &Original,
+        wanted: Vec<RequestedReport>,
+        original: &ReturnedMessage,
         new_id: &dyn Fn() -> Option<MessageId>,
-    ) -> std::result::Result<(), NoId> {
+    ) -> Result<(), NoMessageId> {
         let options = self.routing.options();
         let envelope = &self.message.envelope;
-        for Wanted { kind, to, recipients, keys } in wanted {
+        for RequestedReport { kind, to, recipients, keys } in wanted {
             if kind.event() == Event::Delay {
                 // Also if the sender gets no warning: this is decided once.
                 outcome.warned = true;
-                if !wants_warning(&original.start) {
+                if !wants_warning(&original.beginning) {
                     continue;
                 }
             }
@@ -198,13 +205,13 @@ impl Attempted<'_> {
             let path = if to == envelope.sender { original.path } else { ReturnPath::Plausible };
             let Some(extent) = entitlement(kind.event(), envelope, path) else { continue };
             let mut returned =
-                Returned::of(&original.start, original.is_whole, extent, return_limit(options));
+                Returned::of(&original.beginning, original.is_whole, extent, return_limit(options));
             // Mail that we have sent may have come back, and nobody else would remove our tag.
             let untagged = self.routing.configuration().and_then(|it| it.untagged(&to));
             let to = untagged.unwrap_or(to);
             let mut keys = keys.into_iter();
             for recipients in divide(&recipients) {
-                let id = new_id().ok_or(NoId)?;
+                let id = new_id().ok_or(NoMessageId)?;
                 let report = Report {
                     kind,
                     id,

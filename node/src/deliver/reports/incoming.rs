@@ -78,7 +78,7 @@ pub(crate) async fn read(
     }
     let author = envelope.provenance.as_ref().map_or("", |it| it.author.as_str());
     let sender =
-        text(AddrSpec::new(if author.is_empty() { &envelope.sender } else { author }).domain());
+        sanitise(AddrSpec::new(if author.is_empty() { &envelope.sender } else { author }).domain());
     let reports = blocking::run(move || in_message(&content)).await;
     if reports.is_empty() {
         tracing::info!(%id, "found no readable DMARC or TLS report in a message for one of the report_recipients");
@@ -89,14 +89,14 @@ pub(crate) async fn read(
             kind == SenderKind::Stranger && AddrSpec::new(to).canonical_domain() == report.domain
         };
         let parent = report.domain.split_once('.').map_or("", |(_, parent)| parent);
-        if routing.hosts(&report.domain)
-            || routing.hosts(parent)
+        if routing.is_own_domain(&report.domain)
+            || routing.is_own_domain(parent)
             || envelope.recipients.iter().any(|to| is_addressed(&to.address))
         {
             let sender = sender.clone();
             let is_verified = dmarc == Some(AuthResult::Pass);
             let arrived_ms = envelope.received.0;
-            context.parts.received_reports.add(pb::ReceivedReport {
+            context.deps.received_reports.add(pb::ReceivedReport {
                 sender,
                 is_verified,
                 arrived_ms,
@@ -133,19 +133,19 @@ fn in_message(message: &[u8]) -> Vec<pb::ReceivedReport> {
     }
     if !is_complete || !(1..=REPORTS_MAX).contains(&reports.len()) {
         reports.truncate(REPORTS_MAX);
-        reports.extend(unread(header));
+        reports.extend(unreadable_report_note(header));
     }
     reports
 }
 
 /// Returns a note in place of the report that the subject announces (RFC 7489 §7.2.1.1, RFC 8460
 /// §5.3), so that nobody takes the sums for complete.
-fn unread(header: &[u8]) -> Option<pb::ReceivedReport> {
+fn unreadable_report_note(header: &[u8]) -> Option<pb::ReceivedReport> {
     let header = String::from_utf8_lossy(header).to_ascii_lowercase();
     let domain = header.split_once("subject: report domain:")?.1.split_whitespace().next()?;
     let kind = if header.contains("tls-report-domain:") { "tls" } else { "dmarc" };
     let note = missing(kind, "a report was damaged or too large");
-    Some(received(kind, domain, "unread", [note].into_iter()))
+    Some(received_report(kind, domain, "unread", [note].into_iter()))
 }
 
 fn of_dmarc(xml: &str) -> Option<pb::ReceivedReport> {
@@ -158,9 +158,10 @@ fn of_dmarc(xml: &str) -> Option<pb::ReceivedReport> {
             (false, false) if record.spf_domain.is_empty() => {
                 (record.count, "SPF and DKIM fail".to_owned())
             }
-            (false, false) => {
-                (record.count, text(&format!("SPF and DKIM fail; sent as {}", record.spf_domain)))
-            }
+            (false, false) => (
+                record.count,
+                sanitise(&format!("SPF and DKIM fail; sent as {}", record.spf_domain)),
+            ),
         };
         let source = record.source.map_or_else(|| OTHERS.to_owned(), |it| it.to_string());
         pb::ReportedSource {
@@ -171,7 +172,7 @@ fn of_dmarc(xml: &str) -> Option<pb::ReceivedReport> {
             ..<_>::default()
         }
     });
-    Some(received(
+    Some(received_report(
         "dmarc",
         &report.domain,
         &format!("{} {}", report.id, report.organization),
@@ -188,7 +189,7 @@ fn of_tls(json: &str) -> Vec<pb::ReceivedReport> {
     else {
         return Vec::new();
     };
-    let string = |value: &Value| text(value.as_str().unwrap_or_default());
+    let string = |value: &Value| sanitise(value.as_str().unwrap_or_default());
     // The number of each domain's first policy, and the results of all its policies.
     let mut by_domain: BTreeMap<&str, (usize, Vec<pb::ReportedSource>)> = BTreeMap::new();
     let organization = string(&report["organization-name"]);
@@ -196,7 +197,7 @@ fn of_tls(json: &str) -> Vec<pb::ReceivedReport> {
         let Some(domain) = policy["policy"]["policy-domain"].as_str() else { continue };
         let details = policy["failure-details"].as_array().into_iter().flatten();
         let problems = details.map(|it| {
-            text(&format!(
+            sanitise(&format!(
                 "{} {}",
                 string(&it["result-type"]),
                 string(&it["receiving-mx-hostname"])
@@ -213,12 +214,12 @@ fn of_tls(json: &str) -> Vec<pb::ReceivedReport> {
     }
     let id = string(&report["report-id"]);
     let reports = by_domain.into_iter().map(|(domain, (number, sources))| {
-        received("tls", domain, &format!("{number} {id}"), sources.into_iter())
+        received_report("tls", domain, &format!("{number} {id}"), sources.into_iter())
     });
     reports.collect()
 }
 
-fn received(
+fn received_report(
     kind: &str,
     domain: &str,
     id: &str,
@@ -230,12 +231,12 @@ fn received(
         add_up(by_source.entry(one.source.clone()).or_default(), &one);
     }
     let sources = condense(by_source.into_values().collect(), SOURCES_MAX);
-    let domain = canonical(text(domain).trim_end_matches('.')).into_owned();
-    pb::ReceivedReport { domain, id: format!("{kind} {}", text(id)), sources, ..<_>::default() }
+    let domain = canonical(sanitise(domain).trim_end_matches('.')).into_owned();
+    pb::ReceivedReport { domain, id: format!("{kind} {}", sanitise(id)), sources, ..<_>::default() }
 }
 
 /// Makes a stranger's text short, and safe for a terminal.
-fn text(text: &str) -> String {
+fn sanitise(text: &str) -> String {
     text.trim()
         .chars()
         .filter(|it| *it == ' ' || it.is_ascii_graphic())

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::scheduler::{Event, Scheduler};
 use crate::{
     client::down::MessageKey,
-    deliver::context::{DeliveryContext, Ended},
+    deliver::context::{AttemptEnd, DeliveryContext},
 };
 
 /// How long a message is left alone after an attempt that has gone wrong.
@@ -35,7 +35,7 @@ pub(crate) struct Claim {
     claims: Arc<Claims>,
     pub(crate) replica: Arc<Replica>,
     pub(crate) id: MessageId,
-    pub(crate) ended: Ended,
+    pub(crate) ended: AttemptEnd,
     /// Once this is cancelled, the attempt sends no further final dot.
     pub(crate) stop: CancellationToken,
     /// The value of [`DeliveryContext::route_generation`] at the start.
@@ -95,7 +95,7 @@ impl Claims {
             claims: Arc::clone(self),
             replica: Arc::clone(replica),
             id,
-            ended: Ended::Done,
+            ended: AttemptEnd::Done,
             stop,
             route_generation: self.context.route_generation(),
         })
@@ -119,7 +119,7 @@ impl Claims {
     pub(crate) fn review_all(&self) {
         let mut scheduler = self.scheduler();
         self.context.advance_route_generation();
-        scheduler.review_all(self.context.parts.clock.instant());
+        scheduler.review_all(self.context.deps.clock.instant());
         self.wakeup.notify_one();
     }
 }
@@ -136,17 +136,17 @@ impl Claim {
     /// slot can become free between this and the start of the wait.
     fn next_event(&self) -> Option<Event> {
         let context = &self.claims.context;
-        let wants_slot = matches!(self.ended, Ended::Waiting(_));
+        let wants_slot = matches!(self.ended, AttemptEnd::Waiting(_));
         let is_in_line = context.destinations.end_attempt(self.id, wants_slot);
         let has_current_route = self.route_generation == context.route_generation();
         match self.ended {
-            Ended::Postponed => {
-                Some(Event::Backoff { until: context.parts.clock.instant() + BACKOFF })
+            AttemptEnd::Postponed => {
+                Some(Event::Backoff { until: context.deps.clock.instant() + BACKOFF })
             }
-            Ended::Waiting(delay) if is_in_line && has_current_route => {
-                Some(Event::Slot { review: context.parts.clock.instant() + delay })
+            AttemptEnd::Waiting(delay) if is_in_line && has_current_route => {
+                Some(Event::Slot { review: context.deps.clock.instant() + delay })
             }
-            Ended::Waiting(_) | Ended::Done => None,
+            AttemptEnd::Waiting(_) | AttemptEnd::Done => None,
         }
     }
 }

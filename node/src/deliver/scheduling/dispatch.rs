@@ -19,7 +19,7 @@ use crate::{
     client::{down::MessageKey, session::quit_all},
     deliver::{
         attempt::containment::Containment,
-        context::{DeliveryContext, Ended},
+        context::{AttemptEnd, DeliveryContext},
     },
     sys::contain::{Suspects, Work},
 };
@@ -64,8 +64,8 @@ impl Dispatcher {
     /// Starts attempts until the node stops, and then waits until all of them are recorded.
     pub(crate) async fn run(self: &Arc<Self>) {
         let mut watchers = Watchers::new();
-        while !self.context.stopped.load(Ordering::Acquire) {
-            let replicas = self.context.parts.queues.partitions();
+        while !self.context.is_stopping.load(Ordering::Acquire) {
+            let replicas = self.context.deps.queues.partitions();
             watchers.retain(|id, _| find(&replicas, *id).is_some());
             for replica in &replicas {
                 // Before the queue is read, so that no change is missed.
@@ -79,12 +79,12 @@ impl Dispatcher {
         }
         self.attempts.close();
         self.attempts.wait().await;
-        quit_all(self.context.transmitter.idle()).await;
+        quit_all(self.context.transmitter.take_idle_sessions()).await;
     }
 
     /// Claims all messages that may start now. Those that were not tried yet come first.
     fn round(self: &Arc<Self>, replicas: &[Arc<Replica>]) -> Vec<PendingAttempt> {
-        let clock = &*self.context.parts.clock;
+        let clock = &*self.context.deps.clock;
         let mut led = replicas.to_vec();
         led.retain(|replica| self.context.may_deliver(replica));
         for replica in &led {
@@ -124,7 +124,7 @@ impl Dispatcher {
         if limit == 0 || !scheduler.has_capacity() {
             return;
         }
-        let due = replica.lend(self.context.parts.clock.now(), turn, limit);
+        let due = replica.lend(self.context.deps.clock.now(), turn, limit);
         if due.len() == limit {
             // There may be more.
             self.claims.wakeup.notify_one();
@@ -151,7 +151,7 @@ impl Dispatcher {
             self.attempts.spawn(async move {
                 let Self { containment, context, .. } = &*dispatcher;
                 if !containment.hold_convicted(context, &claim.replica, id).await {
-                    claim.ended = Ended::Postponed;
+                    claim.ended = AttemptEnd::Postponed;
                 }
                 drop(claim);
             });
@@ -161,7 +161,7 @@ impl Dispatcher {
     /// Returns the turns that may start at the current load of the machine (`queue_only_load`,
     /// `deliver_queue_load_max`).
     fn turns_within_load(&self) -> Vec<Turn> {
-        let routing = self.context.parts.router.current();
+        let routing = self.context.deps.router.current();
         let options = routing.options();
         let mut turns = Vec::new();
         if self.is_load_within(options.queue_only_load) {
@@ -175,7 +175,7 @@ impl Dispatcher {
 
     fn is_load_within(&self, limit: Option<u32>) -> bool {
         let Some(limit) = limit else { return true };
-        let parts = &self.context.parts;
+        let parts = &self.context.deps;
         // An unknown load is below every limit.
         parts.load.hundredths(parts.clock.instant()).is_none_or(|load| load <= limit)
     }
@@ -187,7 +187,7 @@ impl Dispatcher {
         led: &[Arc<Replica>],
         keys: Vec<MessageKey>,
     ) {
-        if keys.is_empty() || self.context.stopped.load(Ordering::Acquire) {
+        if keys.is_empty() || self.context.is_stopping.load(Ordering::Acquire) {
             return;
         }
         let turns = self.turns_within_load();
@@ -219,7 +219,7 @@ impl Dispatcher {
             return None;
         }
         let claim = self.claims.claim_for_delivery(replica?, id, turn)?;
-        let work = self.containment.suspects.begin(id, self.context.parts.clock.instant())?;
+        let work = self.containment.suspects.begin(id, self.context.deps.clock.instant())?;
         Some(PendingAttempt { claim, work })
     }
 
@@ -236,7 +236,7 @@ impl Dispatcher {
     fn spawn(self: &Arc<Self>, PendingAttempt { mut claim, work }: PendingAttempt) {
         // Only now can no other attempt or command change the message.
         let Some(message) = claim.replica.get(claim.id) else { return };
-        let now = self.context.parts.clock.now();
+        let now = self.context.deps.clock.now();
         if message.state != MessageState::Queued || message.not_before > now {
             return;
         }
@@ -251,7 +251,7 @@ impl Dispatcher {
     }
 
     fn close_idle_connections(&self) {
-        let expired = self.context.transmitter.expired();
+        let expired = self.context.transmitter.take_expired_sessions();
         if !expired.is_empty() {
             self.attempts.spawn(quit_all(expired));
         }
@@ -261,7 +261,7 @@ impl Dispatcher {
     async fn wait_for_work(&self, replicas: &[Arc<Replica>], watchers: &mut Watchers) {
         let has_suspects = self.claims.scheduler().has_suspects();
         let mut pause = if has_suspects { SUSPECTS_INTERVAL } else { TIMER_INTERVAL };
-        let now = self.context.parts.clock.now();
+        let now = self.context.deps.clock.now();
         for replica in replicas {
             // A message that is already due waits for room, and the end of an attempt wakes us.
             if replica.may_deliver()
@@ -313,7 +313,7 @@ impl Round<'_> {
             }
             return;
         };
-        let Some(work) = containment.suspects.begin(id, context.parts.clock.instant()) else {
+        let Some(work) = containment.suspects.begin(id, context.deps.clock.instant()) else {
             scheduler.wait(key, turn, Event::Trial);
             return;
         };

@@ -9,7 +9,7 @@ use ppsw_spool::{
 };
 use tokio::{sync::mpsc, task::JoinSet, time::sleep};
 
-use super::{destinations::Calls, dispatch::Dispatcher};
+use super::{destinations::Wakeups, dispatch::Dispatcher};
 use crate::{
     client::down::MessageKey,
     deliver::operations::standing_rules::{RESUMED_AT_ONCE, make_due},
@@ -23,28 +23,38 @@ const PROBE_POLL: Duration = Duration::from_millis(500);
 const WAKE_POLLS: u32 = 25;
 
 /// Never returns.
-pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
+pub(crate) async fn run(dispatcher: &Arc<Dispatcher>) {
     let (woken, to_wake) = mpsc::unbounded_channel();
-    tokio::join!(follow_calls(dispatcher, woken), wake_all(dispatcher, to_wake), probe(dispatcher));
+    tokio::join!(
+        start_granted_messages(dispatcher, woken),
+        retry_all_now(dispatcher, to_wake),
+        probe_hosts(dispatcher)
+    );
 }
 
-async fn wake_all(dispatcher: &Arc<Dispatcher>, mut to_wake: mpsc::UnboundedReceiver<MessageKey>) {
+async fn retry_all_now(
+    dispatcher: &Arc<Dispatcher>,
+    mut to_wake: mpsc::UnboundedReceiver<MessageKey>,
+) {
     let mut waking = JoinSet::new();
     while let Some(message) = to_wake.recv().await {
         if waking.len() >= RESUMED_AT_ONCE {
             waking.join_next().await;
         }
         let dispatcher = Arc::clone(dispatcher);
-        waking.spawn(async move { wake(&dispatcher, message).await });
+        waking.spawn(async move { retry_now(&dispatcher, message).await });
     }
 }
 
-async fn follow_calls(dispatcher: &Arc<Dispatcher>, to_wake: mpsc::UnboundedSender<MessageKey>) {
+async fn start_granted_messages(
+    dispatcher: &Arc<Dispatcher>,
+    to_wake: mpsc::UnboundedSender<MessageKey>,
+) {
     let context = &dispatcher.context;
     let mut known = None;
-    let parts = &context.parts;
+    let parts = &context.deps;
     loop {
-        let Calls { called, woken } = context.destinations.calls().await;
+        let Wakeups { granted, early_retries } = context.destinations.next_wakeups().await;
         let mut led = parts.queues.partitions();
         led.retain(|replica| context.may_deliver(replica));
         let partitions: Vec<_> = led.iter().map(|replica| replica.id()).collect();
@@ -55,32 +65,34 @@ async fn follow_calls(dispatcher: &Arc<Dispatcher>, to_wake: mpsc::UnboundedSend
             dispatcher.claims.review_all();
             known = Some(current);
         }
-        for message in woken.into_iter().chain(context.transmitter.down_hosts().returned()) {
+        for message in
+            early_retries.into_iter().chain(context.transmitter.down_hosts().take_mail_to_retry())
+        {
             // The receiver lives as long as this loop.
             let _ = to_wake.send(message);
         }
-        dispatcher.start_with_slots(&led, called).await;
+        dispatcher.start_with_slots(&led, granted).await;
     }
 }
 
-fn leader_of(dispatcher: &Dispatcher, (partition, _): MessageKey) -> Option<Arc<Replica>> {
-    let mut replicas = dispatcher.context.parts.queues.partitions().into_iter();
+fn led_replica_of(dispatcher: &Dispatcher, (partition, _): MessageKey) -> Option<Arc<Replica>> {
+    let mut replicas = dispatcher.context.deps.queues.partitions().into_iter();
     replicas.find(|replica| replica.id() == partition && replica.may_deliver())
 }
 
 /// Makes a deferred message due. The claim keeps an operator from holding it meanwhile, which this would undo.
-async fn wake(dispatcher: &Arc<Dispatcher>, message @ (_, id): MessageKey) {
-    let Some(replica) = leader_of(dispatcher, message) else { return };
+async fn retry_now(dispatcher: &Arc<Dispatcher>, message @ (_, id): MessageKey) {
+    let Some(replica) = led_replica_of(dispatcher, message) else { return };
     for _ in 0..WAKE_POLLS {
         if let Some(_claim) = dispatcher.claims.claim_for_delivery(&replica, id, Turn::First) {
-            return make_due(&replica, id, dispatcher.context.parts.clock.now()).await;
+            return make_due(&replica, id, dispatcher.context.deps.clock.now()).await;
         }
         sleep(FENCE_POLL).await;
     }
-    dispatcher.context.destinations.wake(vec![message]);
+    dispatcher.context.destinations.retry_early(vec![message]);
 }
 
-async fn probe(dispatcher: &Arc<Dispatcher>) {
+async fn probe_hosts(dispatcher: &Arc<Dispatcher>) {
     let mut probes = JoinSet::new();
     loop {
         ticks::pause(PROBE_POLL).await;
@@ -92,12 +104,12 @@ async fn probe(dispatcher: &Arc<Dispatcher>) {
         }
         for check in dispatcher.context.transmitter.begin_checks() {
             let dispatcher = Arc::clone(dispatcher);
-            probes.spawn(async move { dispatcher.context.transmitter.check(check).await });
+            probes.spawn(async move { dispatcher.context.transmitter.check_detour(check).await });
         }
     }
 }
 
 fn is_queued(dispatcher: &Dispatcher, message: MessageKey) -> bool {
-    let found = leader_of(dispatcher, message).and_then(|replica| replica.get(message.1));
+    let found = led_replica_of(dispatcher, message).and_then(|replica| replica.get(message.1));
     found.is_some_and(|message| message.state == MessageState::Queued)
 }

@@ -216,7 +216,7 @@ async fn bad_day(seed: u64) {
     assert_eq!(arrived.len(), delivered.len(), "seed {seed}: duplicates");
     for (number, (sent, mail)) in &healthy {
         let took = arrived.get(number).map(|at| *at - *sent);
-        let slowed = || site.setting.deliverer.destinations().slowed();
+        let slowed = || site.setting.deliverer.destinations().slowed_destinations();
         assert!(
             took.is_some_and(|took| took <= PROMISE),
             "seed {seed}: {mail:?} at {sent:?} took {took:?}; {troubles:#?} {:#?}",

@@ -22,8 +22,8 @@ use super::{
 };
 use crate::{
     client::{
-        connect::{Connector, Dialler, Exit, Stream, TcpConnector},
-        envelope::{Mail, RecipientResult, Sent},
+        connect::{Connector, Dialler, ExitNode, Stream, TcpConnector},
+        envelope::{DeliveryAnswer, Mail, RecipientResult},
     },
     deliver::transports::smtp::Transmitter,
 };
@@ -87,7 +87,7 @@ impl Connector for Network {
     }
     async fn connect_from(
         &self,
-        exit: &Exit,
+        exit: &ExitNode,
         _: SocketAddr,
     ) -> io::Result<(Box<dyn Stream>, String)> {
         let view = if exit.node == 2 { &self.other } else { &self.third };
@@ -118,7 +118,7 @@ impl Node {
         Self { network, clock, transmitter, host: [192, 0, 2, 25].into() }
     }
 
-    async fn transmit(&self, to: &[&str]) -> Vec<Sent> {
+    async fn transmit(&self, to: &[&str]) -> Vec<DeliveryAnswer> {
         let host = Host {
             name: "mx.y".into(),
             addresses: vec![self.host],
@@ -132,7 +132,7 @@ impl Node {
             transmit(&self.transmitter, &there, &Mail::default(), to, BODY, &Switch::default())
                 .await;
         // Each transaction then shows as a connection.
-        drop(self.transmitter.idle());
+        drop(self.transmitter.take_idle_sessions());
         sent
     }
 
@@ -152,7 +152,7 @@ impl Node {
         for _ in 0..seconds {
             self.clock.0.fetch_add(1_000, Ordering::SeqCst);
             for check in self.transmitter.begin_checks() {
-                self.transmitter.check(check).await;
+                self.transmitter.check_detour(check).await;
             }
         }
     }

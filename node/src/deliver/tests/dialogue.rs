@@ -29,7 +29,7 @@ use super::server::{At, Script, Server};
 use crate::{
     client::{
         connect::{Connector, Dialler, Stream, TcpConnector},
-        envelope::{Mail, Rcpt, RecipientResult, Sent},
+        envelope::{DeliveryAnswer, Mail, Rcpt, RecipientResult},
         traits::{BodySource, Fence},
     },
     deliver::transports::smtp::{Transmission, Transmitter},
@@ -124,7 +124,7 @@ pub(super) async fn transmit(
     rcpts: &[&str],
     body: &[u8],
     fence: &dyn Fence,
-) -> Vec<Sent> {
+) -> Vec<DeliveryAnswer> {
     let recipients: Vec<Rcpt> =
         rcpts.iter().map(|a| Rcpt { address: (*a).into(), ..Rcpt::default() }).collect();
     let body = Bytes::copy_from_slice(body);
@@ -241,8 +241,8 @@ async fn lost_connection_defers_at_every_stage() {
 
 #[tokio::test]
 async fn answers_tell_the_cause_to_the_retry_rules() {
-    let cause = |sent: &Sent| match sent.answer {
-        RecipientResult::Deferred { cause, .. } => (cause, sent.mx),
+    let cause = |sent: &DeliveryAnswer| match sent.answer {
+        RecipientResult::Deferred { cause, .. } => (cause, sent.is_mx),
         _ => panic!("{sent:?}"),
     };
     let reply = |to, code, full| Cause::Reply { to, code, full };

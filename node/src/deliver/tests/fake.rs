@@ -119,7 +119,7 @@ impl Routing for Table {
     fn options(&self) -> &Options {
         &self.options
     }
-    fn hosts(&self, domain: &str) -> bool {
+    fn is_own_domain(&self, domain: &str) -> bool {
         domain == OWN_DOMAIN
     }
     fn retry(&self, _: &str, _: &DeliveryError) -> RetryRule {
@@ -249,8 +249,8 @@ impl Setting {
             log,
             programs: Programs {
                 host: "us.example".to_owned(),
-                dir: dir.path().join("programs"),
-                smtp: None,
+                input_dir: dir.path().join("programs"),
+                local_smtp: None,
                 is_confined: false,
             },
             received_reports: Default::default(),

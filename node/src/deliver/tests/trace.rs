@@ -34,7 +34,7 @@ async fn seen(script: Script, client: ClientOptions) -> Vec<String> {
     let tracer = Tracer::default();
     let recipient = TraceRequest { recipient: "b@y".into(), ..TraceRequest::default() };
     let mut pages = tracer.watch(&recipient).unwrap();
-    let us = transmitter().watched(tracer);
+    let us = transmitter().with_tracer(tracer);
     let mut to = destination(&[&server], protocol);
     to.client = client;
     let mail = Mail { sender: "s@x".into(), ..Mail::default() };

@@ -12,7 +12,7 @@ use super::{
     world::{CLOSED, SILENT, Seen, Site, ip, pass, routes, via},
 };
 use crate::deliver::{
-    Pacing, attempt::loops::LoopGuard, scheduling::destinations::pools::UNPROVEN_MAX,
+    RateSharing, attempt::loops::LoopGuard, scheduling::destinations::pools::UNPROVEN_MAX,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -183,7 +183,7 @@ async fn slowdown_spares_a_node_with_another_address() {
         let mut refuses = was_refused;
         let second =
             Site::new(users("", &far()), move |_, _| reply(std::mem::take(&mut refuses), text));
-        let [one, two] = [(&first, 1), (&second, 2)].map(|(site, node)| Pacing {
+        let [one, two] = [(&first, 1), (&second, 2)].map(|(site, node)| RateSharing {
             queues: site.setting.deliverer.destinations().clone(),
             node,
             public_addresses: Vec::new(),
@@ -252,7 +252,7 @@ async fn slowdown_reaches_nodes_with_the_same_address_but_not_our_own_domain_unt
     let first =
         Site::new(table(), |step, _| reply(step == Step::Connect, "421 4.7.28 Unusual rate"));
     let second = Site::new(table(), |_, _| None);
-    let [one, two] = [(&first, 1), (&second, 2)].map(|(site, node)| Pacing {
+    let [one, two] = [(&first, 1), (&second, 2)].map(|(site, node)| RateSharing {
         queues: site.setting.deliverer.destinations().clone(),
         node,
         public_addresses: vec!["192.0.2.1".to_owned()],

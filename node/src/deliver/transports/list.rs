@@ -9,7 +9,7 @@ use tracing::error;
 
 use crate::{
     client::{
-        envelope::{RecipientResult, Sent},
+        envelope::{DeliveryAnswer, RecipientResult},
         tls::Encryption,
         traits::Fence,
     },
@@ -18,56 +18,56 @@ use crate::{
             lease::Lease,
             plan::{Delivery, Plan},
             record::record_here,
-            result::{Attempted, Early, Result, success_of},
+            result::{AddressResult, AttemptContext, RecordedEarly, success_report_kind},
         },
         context::DeliveryContext,
-        traits::{Processed, Routing},
+        traits::{ListResult, Routing},
     },
 };
 
 /// Gives a message to the list program for the only address of a delivery, and queues what it
 /// makes.
-pub(crate) async fn list(
+pub(crate) async fn deliver_to_list(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &QueuedMessage,
     routing: &dyn Routing,
     delivery: &Delivery,
     fence: &Lease<'_>,
-) -> Vec<Sent> {
+) -> Vec<DeliveryAnswer> {
     let Some(address) = delivery.addresses.first() else { return Vec::new() };
-    let clock = &context.parts.clock;
+    let clock = &context.deps.clock;
     let begin = clock.instant();
     let begun = tokio::select! {
         begun = fence.begun() => begun,
         () = fence.broken() => false,
     };
     if !begun || !fence.is_open() || !fence.holds() {
-        return vec![Sent::new(RecipientResult::Fenced)];
+        return vec![DeliveryAnswer::new(RecipientResult::Fenced)];
     }
-    let Processed { answer, made } =
-        context.parts.lists.process(replica, message, &address.rcpt.address).await;
-    let time = clock.instant().saturating_duration_since(begin);
+    let ListResult { answer, new_messages } =
+        context.deps.lists.process(replica, message, &address.rcpt.address).await;
+    let duration = clock.instant().saturating_duration_since(begin);
     let text = match answer {
-        RecipientResult::Delivered(what) if !made.is_empty() => what.text,
+        RecipientResult::Delivered(what) if !new_messages.is_empty() => what.text,
         // A failure to read or write may only mean that another node leads by now.
-        _ if !fence.holds() => return vec![Sent::new(RecipientResult::Fenced)],
-        answer => return vec![Sent { time, ..Sent::new(answer) }],
+        _ if !fence.holds() => return vec![DeliveryAnswer::new(RecipientResult::Fenced)],
+        answer => return vec![DeliveryAnswer { duration, ..DeliveryAnswer::new(answer) }],
     };
-    let result = Result {
+    let result = AddressResult {
         router: delivery.destination.router.clone(),
         transport: delivery.destination.transport.clone(),
-        time,
+        duration,
         status: Status::SUCCESS,
-        success: Some(success_of(delivery.destination.protocol)),
-        ..Result::without_host(address.clone(), Verdict::Delivered, text)
+        success_report: Some(success_report_kind(delivery.destination.protocol)),
+        ..AddressResult::without_host(address.clone(), Verdict::Delivered, text)
     };
-    let attempted = context.attempted(message, routing);
+    let attempted = context.attempt_context(message, routing);
     let answer = tokio::select! {
-        answer = queue(context, replica, &attempted, result, made) => answer,
+        answer = queue_list_messages(context, replica, &attempted, result, new_messages) => answer,
         () = fence.broken() => RecipientResult::Fenced,
     };
-    vec![Sent { time, notifies: true, ..Sent::new(answer) }]
+    vec![DeliveryAnswer { duration, sends_dsn: true, ..DeliveryAnswer::new(answer) }]
 }
 
 /// Queues the messages that a list has made, in the same log entry that marks its address as done.
@@ -76,16 +76,16 @@ pub(crate) async fn list(
 ///
 /// The outcome is never forwarded to a new leader: nothing has left the cluster yet, so that node
 /// can simply start again.
-async fn queue(
+async fn queue_list_messages(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
-    attempted: &Attempted<'_>,
-    result: Result,
+    attempted: &AttemptContext<'_>,
+    result: AddressResult,
     made: Vec<Created>,
 ) -> RecipientResult {
     let id = attempted.message.id;
     let results = [result];
-    let outcome = attempted.outcome(&Plan::default(), &results, &Early::default());
+    let outcome = attempted.outcome(&Plan::default(), &results, &RecordedEarly::default());
     let mut outcome = Outcome { creates: made, partial: true, ..outcome };
     let refused = |why: String| {
         error!(%id, "cannot queue the messages that a list generated: {why}");
@@ -101,24 +101,24 @@ async fn queue(
     }
     context.log(attempted, &results);
     context.log_created(id, &outcome.creates);
-    let [Result { address, text, .. }] = results;
-    context.logged.lock().insert((id, address.key));
+    let [AddressResult { address, text, .. }] = results;
+    context.logged_deliveries.lock().insert((id, address.key));
     RecipientResult::Delivered(text.into())
 }
 
-impl Sent {
+impl DeliveryAnswer {
     /// An answer that came from no host.
     pub(crate) fn new(answer: RecipientResult) -> Self {
         Self {
             answer,
             host: None,
-            mx: None,
+            is_mx: None,
             is_unreached: false,
-            time: Duration::ZERO,
-            notifies: false,
+            duration: Duration::ZERO,
+            sends_dsn: false,
             encryption: Encryption::default(),
             output: String::new(),
-            others: Vec::new(),
+            other_host_replies: Vec::new(),
         }
     }
 }

@@ -22,17 +22,17 @@ use tokio::{
 };
 use tracing::debug;
 
-use super::program::{End, Order, Run};
+use super::program::{ProgramExit, ProgramRequest, ProgramResult};
 use crate::{
     client::{
         diagnostic::Diagnostic,
-        envelope::{RecipientResult, Sent},
+        envelope::{DeliveryAnswer, RecipientResult},
         reply::printable,
         traits::{BodySource, Fence},
     },
     deliver::{
         attempt::{lease::Lease, plan::Delivery},
-        content::signing::Signed,
+        content::signing::SignedMessage,
         context::{DeliveryContext, Programs},
     },
     sys::files,
@@ -55,48 +55,48 @@ enum PipeError {
 }
 
 /// Runs a program for the only address of a delivery.
-pub(crate) async fn pipe(
+pub(crate) async fn deliver_to_program(
     context: &DeliveryContext,
-    body: Signed,
+    body: SignedMessage,
     message: &QueuedMessage,
     delivery: &Delivery,
     program: &Program,
     fence: &Lease<'_>,
-) -> Vec<Sent> {
-    let clock = &context.parts.clock;
+) -> Vec<DeliveryAnswer> {
+    let clock = &context.deps.clock;
     let begin = clock.instant();
     let (answer, output) = match run(context, body, message, delivery, program, fence).await {
-        Ok(run) => run.judged(&delivery.destination.transport, program),
+        Ok(run) => run.to_answer(&delivery.destination.transport, program),
         Err(PipeError::Fenced) => (RecipientResult::Fenced, String::new()),
         Err(PipeError::Unread(why)) => (RecipientResult::Unread(why), String::new()),
         Err(PipeError::Later(why)) => {
             let text = format!("{}: {why}", delivery.destination.transport);
-            (RecipientResult::later(text), String::new())
+            (RecipientResult::deferred(text), String::new())
         }
     };
-    let time = clock.instant().saturating_duration_since(begin);
-    let sent = Sent { time, output, ..Sent::new(answer) };
+    let duration = clock.instant().saturating_duration_since(begin);
+    let sent = DeliveryAnswer { duration, output, ..DeliveryAnswer::new(answer) };
     vec![sent; delivery.addresses.len()]
 }
 
 async fn run(
     context: &DeliveryContext,
-    mut body: Signed,
+    mut body: SignedMessage,
     message: &QueuedMessage,
     delivery: &Delivery,
     program: &Program,
     fence: &Lease<'_>,
-) -> Result<Run, PipeError> {
-    let programs = &context.parts.programs;
-    let order = order(message, program);
-    let elsewhere = program.via.as_deref().filter(|node| !context.parts.forward.is_here(node));
+) -> Result<ProgramResult, PipeError> {
+    let programs = &context.deps.programs;
+    let order = program_request(message, program);
+    let elsewhere = program.via.as_deref().filter(|node| !context.deps.forward.is_here(node));
     let prepared = match elsewhere {
         Some(_) => None,
         None => Some(programs.prepare(&order).await.map_err(PipeError::Later)?),
     };
     let strips = delivery.destination.strip_nul && message.envelope.nul_count > 0;
     let input = tokio::select! {
-        input = input(&programs.dir, program, &mut body, strips) => input,
+        input = write_input_file(&programs.input_dir, program, &mut body, strips) => input,
         () = fence.broken() => Err(PipeError::Fenced),
     };
     let input = match input {
@@ -107,7 +107,7 @@ async fn run(
     debug!(id = %message.id, transport = delivery.destination.transport, "starting a program");
     match (prepared, elsewhere) {
         (Some(prepared), _) => {
-            may_start(fence).await?;
+            wait_for_attempt_mark(fence).await?;
             Programs::run(prepared, input, &order).await.map_err(PipeError::Later)
         }
         (None, node) => {
@@ -117,7 +117,7 @@ async fn run(
 }
 
 /// Waits until the attempt mark is in the log.
-async fn may_start(fence: &Lease<'_>) -> Result<(), PipeError> {
+async fn wait_for_attempt_mark(fence: &Lease<'_>) -> Result<(), PipeError> {
     let begun = tokio::select! {
         begun = fence.begun() => begun,
         () = fence.broken() => false,
@@ -129,13 +129,13 @@ async fn may_start(fence: &Lease<'_>) -> Result<(), PipeError> {
 }
 
 /// Describes the program with what is known about the message.
-fn order(message: &QueuedMessage, program: &Program) -> Order {
+fn program_request(message: &QueuedMessage, program: &Program) -> ProgramRequest {
     let known = program.environment.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
     let of_message = [
         ("SENDER".to_owned(), message.envelope.sender.clone()),
         ("MESSAGE_ID".to_owned(), message.id.to_string()),
     ];
-    Order {
+    ProgramRequest {
         words: program.words.clone(),
         user: program.user.clone(),
         timeout: program.timeout,
@@ -149,10 +149,10 @@ fn order(message: &QueuedMessage, program: &Program) -> Order {
 async fn run_elsewhere(
     context: &DeliveryContext,
     node: &str,
-    order: &Order,
+    order: &ProgramRequest,
     input: std::fs::File,
     fence: &Lease<'_>,
-) -> Result<Run, PipeError> {
+) -> Result<ProgramResult, PipeError> {
     let (sender, pieces) = mpsc::channel(2);
     let feed = async move {
         let mut input = tokio::fs::File::from_std(input);
@@ -166,7 +166,7 @@ async fn run_elsewhere(
             })?;
             piece.truncate(length);
             if length == 0 {
-                may_start(fence).await?;
+                wait_for_attempt_mark(fence).await?;
                 let _ = sender.send(pb::ProgramPiece { start: true, ..next }).await;
                 break;
             }
@@ -174,30 +174,30 @@ async fn run_elsewhere(
         }
         Ok(())
     };
-    let (fed, ended) = tokio::join!(feed, context.parts.forward.run_program(node, pieces));
+    let (fed, ended) = tokio::join!(feed, context.deps.forward.run_program(node, pieces));
     fed?;
-    ended.map(Run::from_proto).map_err(PipeError::Later)
+    ended.map(ProgramResult::from_proto).map_err(PipeError::Later)
 }
 
 /// Writes the message to an unnamed file with the line ends of this machine, ready to be read from
 /// its beginning.
-async fn input(
+async fn write_input_file(
     dir: &Path,
     program: &Program,
     body: &mut dyn BodySource,
-    strips: bool,
+    strips_nul: bool,
 ) -> Result<std::fs::File, PipeError> {
     let cannot = |error: std::io::Error| {
         PipeError::Later(format!("cannot write the message to a file: {error}"))
     };
     let mut file = tokio::fs::File::from_std(files::anonymous(dir).map_err(cannot)?);
-    let mut lines = Lines { strips, held: false };
+    let mut lines = LineEndConverter { strips_nul, has_pending_cr: false };
     file.write_all(program.prefix.as_bytes()).await.map_err(cannot)?;
     loop {
         let chunk = body.next().await.map_err(|error| PipeError::Unread(error.to_string()))?;
         let bytes = match &chunk {
-            Some(chunk) => lines.of(chunk),
-            None => lines.end(),
+            Some(chunk) => lines.convert(chunk),
+            None => lines.finish(),
         };
         file.write_all(&bytes).await.map_err(cannot)?;
         if chunk.is_none() {
@@ -212,21 +212,21 @@ async fn input(
 }
 
 /// Converts CRLF to LF, and removes NUL bytes if `strips` is set.
-struct Lines {
-    strips: bool,
+struct LineEndConverter {
+    strips_nul: bool,
     /// The last byte was a CR, which may be half of a line end.
-    held: bool,
+    has_pending_cr: bool,
 }
 
-impl Lines {
-    fn of(&mut self, chunk: &[u8]) -> Vec<u8> {
+impl LineEndConverter {
+    fn convert(&mut self, chunk: &[u8]) -> Vec<u8> {
         let mut out = Vec::with_capacity(chunk.len() + 1);
-        for byte in chunk.iter().copied().filter(|byte| !self.strips || *byte != 0) {
-            if std::mem::take(&mut self.held) && byte != b'\n' {
+        for byte in chunk.iter().copied().filter(|byte| !self.strips_nul || *byte != 0) {
+            if std::mem::take(&mut self.has_pending_cr) && byte != b'\n' {
                 out.push(b'\r');
             }
             if byte == b'\r' {
-                self.held = true;
+                self.has_pending_cr = true;
             } else {
                 out.push(byte);
             }
@@ -234,24 +234,24 @@ impl Lines {
         out
     }
 
-    fn end(&mut self) -> Vec<u8> {
-        if std::mem::take(&mut self.held) { vec![b'\r'] } else { Vec::new() }
+    fn finish(&mut self) -> Vec<u8> {
+        if std::mem::take(&mut self.has_pending_cr) { vec![b'\r'] } else { Vec::new() }
     }
 }
 
-impl Run {
+impl ProgramResult {
     /// Translates the exit status into an answer, and returns the output that goes into a bounce.
-    fn judged(&self, transport: &str, program: &Program) -> (RecipientResult, String) {
+    fn to_answer(&self, transport: &str, program: &Program) -> (RecipientResult, String) {
         let name = program.words.first().map_or("", String::as_str);
         let output = String::from_utf8_lossy(&self.output).into_owned();
         let first = output.lines().map(str::trim).find(|line| !line.is_empty());
         let said = first.map_or_else(String::new, |line| format!(": {line}"));
         let status = first.and_then(Status::find);
         let why = |text: String| Diagnostic { text: printable(&text), status, reply: None };
-        let later = |text: String| (RecipientResult::later(why(text)), String::new());
+        let later = |text: String| (RecipientResult::deferred(why(text)), String::new());
         let code = match self.end {
-            End::Exited(code) => code,
-            End::TimedOut => {
+            ProgramExit::Exited(code) => code,
+            ProgramExit::TimedOut => {
                 let time = Duration::from_secs(program.timeout.as_secs());
                 let time = format_duration(time);
                 return later(format!(
@@ -259,7 +259,7 @@ impl Run {
                 ));
             }
             // Somebody killed it, perhaps during a shutdown: it has not decided about the message.
-            End::Killed(signal) => {
+            ProgramExit::Killed(signal) => {
                 return later(format!(
                     "child process of {transport} transport was ended by signal {signal} (command: {name}){said}"
                 ));
@@ -270,18 +270,21 @@ impl Run {
         }
         let text = format!(
             "child process of {transport} transport returned {code}{} (command: {name}){said}",
-            meaning(code)
+            exit_code_meaning(code)
         );
         if program.temp_errors.contains(&code) {
             return later(text);
         }
-        let returned =
-            if program.return_fail_output { cut(&output).to_owned() } else { String::new() };
+        let returned = if program.return_fail_output {
+            truncate_output(&output).to_owned()
+        } else {
+            String::new()
+        };
         (RecipientResult::Failed(why(text)), returned)
     }
 }
 
-fn cut(output: &str) -> &str {
+fn truncate_output(output: &str) -> &str {
     let mut end = output.len().min(PIPE_RETURN_BYTES_MAX);
     while !output.is_char_boundary(end) {
         end -= 1;
@@ -290,7 +293,7 @@ fn cut(output: &str) -> &str {
 }
 
 /// Meaning of an exit code, by `sysexits.h` and the shell.
-fn meaning(code: i32) -> &'static str {
+fn exit_code_meaning(code: i32) -> &'static str {
     match code {
         64 => " (could mean usage or syntax error)",
         65 => " (could mean error in input data)",
@@ -326,12 +329,12 @@ mod tests {
             (vec![b"a\nb"], b"a\nb"),
             (vec![], b""),
         ] {
-            let mut lines = Lines { strips: false, held: false };
-            let mut out: Vec<u8> = chunks.iter().flat_map(|chunk| lines.of(chunk)).collect();
-            out.extend(lines.end());
+            let mut lines = LineEndConverter { strips_nul: false, has_pending_cr: false };
+            let mut out: Vec<u8> = chunks.iter().flat_map(|chunk| lines.convert(chunk)).collect();
+            out.extend(lines.finish());
             assert_eq!(out, expected, "{chunks:?}");
         }
-        let mut lines = Lines { strips: true, held: false };
-        assert_eq!(lines.of(b"a\0\r\0\nb"), b"a\nb");
+        let mut lines = LineEndConverter { strips_nul: true, has_pending_cr: false };
+        assert_eq!(lines.convert(b"a\0\r\0\nb"), b"a\nb");
     }
 }

@@ -39,7 +39,7 @@ const PATH: &str = "/bin:/usr/bin";
 
 /// A program to run. Has everything that does not depend on the machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Order {
+pub(crate) struct ProgramRequest {
     /// The program and its arguments.
     pub(crate) words: Vec<String>,
     pub(crate) user: Option<String>,
@@ -50,7 +50,7 @@ pub(crate) struct Order {
 
 /// How a program ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum ProgramExit {
     Exited(i32),
     /// By this signal.
     Killed(i32),
@@ -59,12 +59,12 @@ pub(crate) enum End {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Run {
-    pub(crate) end: End,
+pub(crate) struct ProgramResult {
+    pub(crate) end: ProgramExit,
     pub(crate) output: Vec<u8>,
 }
 
-impl Order {
+impl ProgramRequest {
     pub(crate) fn to_proto(&self) -> pb::ProgramOrder {
         pb::ProgramOrder {
             words: self.words.clone(),
@@ -86,22 +86,22 @@ impl Order {
     }
 }
 
-impl Run {
+impl ProgramResult {
     fn to_proto(&self) -> pb::ProgramEnd {
         let output = self.output.clone().into();
         let end = pb::ProgramEnd { output, ..pb::ProgramEnd::default() };
         match self.end {
-            End::Exited(code) => pb::ProgramEnd { code: Some(code), ..end },
-            End::Killed(signal) => pb::ProgramEnd { signal, ..end },
-            End::TimedOut => pb::ProgramEnd { timed_out: true, ..end },
+            ProgramExit::Exited(code) => pb::ProgramEnd { code: Some(code), ..end },
+            ProgramExit::Killed(signal) => pb::ProgramEnd { signal, ..end },
+            ProgramExit::TimedOut => pb::ProgramEnd { timed_out: true, ..end },
         }
     }
 
     pub(crate) fn from_proto(ended: pb::ProgramEnd) -> Self {
         let end = match ended {
-            pb::ProgramEnd { code: Some(code), .. } => End::Exited(code),
-            pb::ProgramEnd { timed_out: true, .. } => End::TimedOut,
-            pb::ProgramEnd { signal, .. } => End::Killed(signal),
+            pb::ProgramEnd { code: Some(code), .. } => ProgramExit::Exited(code),
+            pb::ProgramEnd { timed_out: true, .. } => ProgramExit::TimedOut,
+            pb::ProgramEnd { signal, .. } => ProgramExit::Killed(signal),
         };
         Self { end, output: ended.output.into() }
     }
@@ -112,14 +112,14 @@ impl Programs {
     ///
     /// # Errors
     /// The change that an administrator must make.
-    pub(crate) async fn prepare(&self, order: &Order) -> Result<Prepared, String> {
+    pub(crate) async fn prepare(&self, order: &ProgramRequest) -> Result<Prepared, String> {
         if self.is_confined {
             return Err("a node of `ppswd dev --policy` runs no programs".to_owned());
         }
         let mut environment = BTreeMap::from_iter(order.environment.clone());
         let of_node = [("HOST", self.host.as_str()), ("PATH", PATH), ("SHELL", "/bin/sh")];
         environment.extend(of_node.map(|(name, value)| (name.to_owned(), value.to_owned())));
-        environment.extend(self.smtp.map(|smtp| ("PPSW_SMTP".to_owned(), smtp.to_string())));
+        environment.extend(self.local_smtp.map(|smtp| ("PPSW_SMTP".to_owned(), smtp.to_string())));
         let purpose = Purpose::Pipe { user: order.user.clone() };
         Launch { words: order.words.clone(), environment, purpose }.prepare().await
     }
@@ -128,7 +128,11 @@ impl Programs {
     ///
     /// # Errors
     /// Why it cannot run.
-    pub(crate) async fn run(program: Prepared, input: File, order: &Order) -> Result<Run, String> {
+    pub(crate) async fn run(
+        program: Prepared,
+        input: File,
+        order: &ProgramRequest,
+    ) -> Result<ProgramResult, String> {
         let cannot = |error: io::Error| {
             let name = order.words.first().map_or("", String::as_str);
             format!("cannot run {name}: {error}")
@@ -150,7 +154,7 @@ impl Programs {
         mut chunks: BoxStream<'static, pb::ProgramPiece>,
     ) -> Result<pb::ProgramEnd, String> {
         let cannot = |error: io::Error| format!("cannot write the message to a file: {error}");
-        let file = files::anonymous(&self.dir).map_err(cannot)?;
+        let file = files::anonymous(&self.input_dir).map_err(cannot)?;
         let mut file = tokio::fs::File::from_std(file);
         let mut order = None;
         loop {
@@ -166,7 +170,7 @@ impl Programs {
         }
         file.flush().await.map_err(cannot)?;
         file.rewind().await.map_err(cannot)?;
-        let order = Order::from_proto(order.ok_or("no program was named")?);
+        let order = ProgramRequest::from_proto(order.ok_or("no program was named")?);
         let input = file.into_std().await;
         let run = Self::run(self.prepare(&order).await?, input, &order).await?;
         Ok(run.to_proto())
@@ -175,20 +179,25 @@ impl Programs {
 
 /// Waits for the end of a program. When its time is over, kills it with all processes that it has
 /// started.
-async fn wait(mut process: Process, output: Receiver, order: &Order) -> io::Result<Run> {
+async fn wait(
+    mut process: Process,
+    output: Receiver,
+    order: &ProgramRequest,
+) -> io::Result<ProgramResult> {
     let kept: Arc<Mutex<Vec<u8>>> = Arc::default();
     let reading = read(output, Arc::clone(&kept), order.max_output);
     let mut reading = tokio::spawn(reading);
     let end = match timeout(order.timeout, process.wait()).await {
         Ok(status) => {
             let status = status?;
-            status
-                .code()
-                .map_or_else(|| End::Killed(status.signal().unwrap_or_default()), End::Exited)
+            status.code().map_or_else(
+                || ProgramExit::Killed(status.signal().unwrap_or_default()),
+                ProgramExit::Exited,
+            )
         }
         Err(_) => {
             process.kill().await?;
-            End::TimedOut
+            ProgramExit::TimedOut
         }
     };
     // A process that it has started may keep the pipe open: do not wait for that.
@@ -196,7 +205,7 @@ async fn wait(mut process: Process, output: Receiver, order: &Order) -> io::Resu
         reading.abort();
     }
     let output = std::mem::take(&mut *kept.locked());
-    Ok(Run { end, output })
+    Ok(ProgramResult { end, output })
 }
 
 /// Reads to the end, but keeps only the first `most` bytes.

@@ -19,9 +19,9 @@ use crate::{
 
 /// Limits for one request to a CA.
 pub(crate) const FETCH: FetchLimits = FetchLimits {
-    connect: Duration::from_secs(10),
-    whole: Duration::from_secs(60),
-    bytes: 64 << 10,
+    connect_timeout: Duration::from_secs(10),
+    total_timeout: Duration::from_secs(60),
+    bytes_max: 64 << 10,
 };
 
 /// Pause between two looks for certificates that are due.

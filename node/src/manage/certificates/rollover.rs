@@ -135,8 +135,9 @@ fn judge(
         let records = records.to_vec();
         dane::accepts(&Dane { base: host.to_owned(), records, domains: Vec::new() }, chain, now)
     };
-    let (fitting, others): (Vec<Tlsa>, Vec<Tlsa>) =
-        dane::decisive(&published).into_iter().partition(|it| accept(slice::from_ref(it), new));
+    let (fitting, others): (Vec<Tlsa>, Vec<Tlsa>) = dane::decisive_records(&published)
+        .into_iter()
+        .partition(|it| accept(slice::from_ref(it), new));
     // Waiting protects only a certificate that works now, through records that caches may have without the new ones.
     let is_protected =
         old.is_empty() || old.iter().any(|old| accept(&others, old) && !accept(&fitting, old));

@@ -286,7 +286,7 @@ fn compare(site: &Site, dane: &Dane, name: &str, now: UnixTime) -> Option<Findin
         return Some(site.ok_for_all(&format!(
             "The TLSA records of {host} match the certificates of all nodes."
         )));
-    } else if dane::decisive(&dane.records).len() < usable {
+    } else if dane::decisive_records(&dane.records).len() < usable {
         Finding::error(format!(
             "No TLSA record of {host} matches the certificate of node {refused}. Senders ignore SHA-256 beside SHA-512."
         ))

@@ -51,9 +51,9 @@ impl Domains {
     pub fn new(parts: DomainDeps) -> Self {
         let DomainDeps { plane, configuration, dns, clock, log, host_name, settings, web } = parts;
         let fetch_limits = FetchLimits {
-            connect: settings.connect_time,
-            whole: settings.fetch_time,
-            bytes: settings.size_max,
+            connect_timeout: settings.connect_time,
+            total_timeout: settings.fetch_time,
+            bytes_max: settings.size_max,
         };
         let post = Mail {
             own: OwnMail { spool: plane.spool(), log, clock: clock.clone() },

@@ -60,7 +60,7 @@ fn shrinks_much(live: Size, new: Size) -> bool {
 
 /// Describes a failed fetch for the managers.
 pub(crate) fn unfetched(error: &FetchError) -> pb::Problem {
-    problem(error.kind(), &error.essence(), error.to_string())
+    problem(error.kind(), &error.stable_description(), error.to_string())
 }
 
 /// Creates a problem. `essence` is the part that stays the same when the problem occurs again. The

@@ -12,9 +12,9 @@ use crate::client::https::{Call as _, Fetch as _, FetchLimits, Fetched, HttpsFet
 
 /// Somebody waits for these answers, which are short.
 const FETCH_LIMITS: FetchLimits = FetchLimits {
-    connect: Duration::from_secs(10),
-    whole: Duration::from_secs(20),
-    bytes: 1 << 20,
+    connect_timeout: Duration::from_secs(10),
+    total_timeout: Duration::from_secs(20),
+    bytes_max: 1 << 20,
 };
 
 pub(super) struct ProviderWeb {

@@ -21,7 +21,7 @@ use ppsw_proto::control as pb;
 use tokio::sync::{Semaphore, watch};
 
 use crate::{
-    client::{secured::Publications, sts::StsPolicies},
+    client::{secured::TlsPolicySources, sts::StsPolicies},
     smtp::FrontEnd,
 };
 
@@ -85,7 +85,7 @@ impl Explainer {
         let asked = self.sts.as_ref().filter(|_| request.tls);
         let Some(sts) = asked else { return wire::route(targets, stops) };
         let mut reply = wire::route(targets.clone(), stops);
-        tls::add(Publications { dns, sts }, targets, &mut reply).await;
+        tls::add(TlsPolicySources { dns, sts }, targets, &mut reply).await;
         reply
     }
 

@@ -4,16 +4,16 @@ use ppsw_mail::AddrSpec;
 use ppsw_policy::route::{Destination, Host, RouteResult, Target, Tls};
 use ppsw_proto::control::{self as pb, route_target::Fate};
 
-use crate::client::secured::Publications;
+use crate::client::secured::TlsPolicySources;
 
 /// Adds what the domains of `targets` publish, and what is accepted, to the hosts in `reply`.
 pub(super) async fn add(
-    publications: Publications<'_>,
+    publications: TlsPolicySources<'_>,
     targets: Vec<Target>,
     reply: &mut pb::RouteReply,
 ) {
     let mut secured = [targets.clone()];
-    publications.secure(&mut secured, false).await;
+    publications.apply_tls_policies(&mut secured, false).await;
     let [secured] = secured;
     for ((target, routed), secured) in reply.targets.iter_mut().zip(&targets).zip(&secured) {
         let Some(Fate::Deliver(to)) = &mut target.fate else { continue };

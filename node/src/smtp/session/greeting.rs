@@ -289,7 +289,7 @@ impl Session {
         if let Some((account, password)) = credentials.as_application(&self.front, &policy).await
             && password
                 .validity
-                .admits(self.dialogue.connection.client.ip(), self.front.clock.now().0)
+                .allows_client(self.dialogue.connection.client.ip(), self.front.clock.now().0)
         {
             return self
                 .authenticated(mechanism, account, Proof::Application(Arc::new(password)))

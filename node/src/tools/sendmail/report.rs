@@ -78,8 +78,10 @@ mod tests {
 
     #[test]
     fn bounce_returns_the_message_to_senders_who_want_it() {
-        let refused =
-            [Refusal { address: "b@x".into(), why: Diagnostic::coded("550 5.1.1 unknown") }];
+        let refused = [Refusal {
+            address: "b@x".into(),
+            why: Diagnostic::from_coded_text("550 5.1.1 unknown"),
+        }];
         let text = |message: &Message| {
             let content = bounce(message, &refused, "d", UnixMs(0), UnixMs(0));
             content.map(|content| String::from_utf8(content).unwrap())

@@ -18,9 +18,9 @@ use crate::{
         connect::TcpConnector,
         diagnostic::Diagnostic,
         envelope::{Mail, Rcpt, RecipientResult},
-        session::{ConnectionKey, Remote, Session},
-        traits::{Fence, Whole},
-        transaction::{self, After},
+        session::{ConnectionKey, RemoteServer, Session},
+        traits::{Fence, InMemoryBody},
+        transaction::{self, SessionState},
     },
     observe::trace::Tracer,
 };
@@ -181,13 +181,14 @@ impl Attempt<'_> {
             original: String::new(),
         };
         let recipients: Vec<Rcpt> = answers.waiting.iter().map(rcpt).collect();
-        let (mut body, client) = (Whole(Some(self.content.clone())), ClientOptions::default());
+        let (mut body, client) =
+            (InMemoryBody(Some(self.content.clone())), ClientOptions::default());
         let upload = Duration::from_secs(mail.size / BYTES_PER_SECOND);
         let fence = Deadline(Instant::now() + self.limit + upload);
         let sent = transaction::send(&mut session, &client, &mail, &recipients, &mut body, &fence);
         let outcome =
             timeout_at(fence.0 + self.last_reply, sent).await.map_err(|_| Failure::Silent)?;
-        if outcome.after == After::Reusable {
+        if outcome.after == SessionState::Reusable {
             // The answers count even if the node says nothing more.
             _ = timeout(Duration::from_secs(1), session.quit()).await;
         }
@@ -212,7 +213,8 @@ impl Attempt<'_> {
     async fn open(&self, to: SocketAddr) -> Result<Session, Failure> {
         let line = ConnectionKey::anonymous(to, Tls::May);
         let (tracer, connector) = (Tracer::default(), TcpConnector::default());
-        let remote = Remote { line: &line, name: self.name, token: None, tracer: &tracer };
+        let remote =
+            RemoteServer { connection: &line, name: self.name, token: None, tracer: &tracer };
         // A node that is down must not cost a long wait in the second attempt.
         let opened = Session::open(&connector, remote, self.name, BRIEF);
         let opened = timeout(self.limit, opened).await.map_err(|_| Failure::Silent)?;

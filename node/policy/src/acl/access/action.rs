@@ -13,15 +13,15 @@ pub(crate) enum Action<'a> {
     /// Ends the current list of rules, which accepts.
     Permit,
     Dunno,
-    Reject(Wording<'a>),
-    Defer(Wording<'a>),
+    Reject(RefusalText<'a>),
+    Defer(RefusalText<'a>),
     /// Refuses with this reply code.
-    Reply(u16, Wording<'a>),
-    DeferIfPermit(Wording<'a>),
-    DeferIfReject(Wording<'a>),
+    Reply(u16, RefusalText<'a>),
+    DeferIfPermit(RefusalText<'a>),
+    DeferIfReject(RefusalText<'a>),
     Effect(Effect<'a>),
     Prepend(Field<'a>),
-    /// Names of ACLs and built-in restrictions; see [`names`].
+    /// Names of ACLs and built-in restrictions; see [`item_names`].
     Restrictions(&'a str),
 }
 
@@ -37,7 +37,7 @@ pub(crate) enum Effect<'a> {
 
 /// The text of a refusal, and the enhanced status code that preceded it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Wording<'a> {
+pub(crate) struct RefusalText<'a> {
     pub(crate) status: Option<Enhanced>,
     pub(crate) text: &'a str,
 }
@@ -122,18 +122,18 @@ impl<'a> Action<'a> {
             ("", _) => return Err(BadAction::Empty),
             ("OK" | "RELAY", _) => Self::Permit,
             ("DUNNO", _) => Self::Dunno,
-            ("REJECT", _) => Self::Reject(Wording::parse(rest)),
-            ("DEFER", _) => Self::Defer(Wording::parse(rest)),
-            ("DEFER_IF_PERMIT", _) => Self::DeferIfPermit(Wording::parse(rest)),
-            ("DEFER_IF_REJECT", _) => Self::DeferIfReject(Wording::parse(rest)),
+            ("REJECT", _) => Self::Reject(RefusalText::parse(rest)),
+            ("DEFER", _) => Self::Defer(RefusalText::parse(rest)),
+            ("DEFER_IF_PERMIT", _) => Self::DeferIfPermit(RefusalText::parse(rest)),
+            ("DEFER_IF_REJECT", _) => Self::DeferIfReject(RefusalText::parse(rest)),
             ("PREPEND", _) => Self::Prepend(Field::parse(rest)?),
             ("FILTER", _) => return Err(BadAction::Filter),
             ("HANGUP", _) => return Err(BadAction::Hangup),
             // Programs for POP before SMTP write the time of the login.
             _ if is_number && rest.is_empty() => Self::Permit,
-            (_, Some(code)) => Self::Reply(code, Wording::parse(rest)),
+            (_, Some(code)) => Self::Reply(code, RefusalText::parse(rest)),
             _ => {
-                let mut lists = items(text).filter(|(name, _)| asks_dns_list(name));
+                let mut lists = list_items(text).filter(|(name, _)| asks_dns_list(name));
                 if let Some((_, bad)) = lists.find(|(_, list)| dns_list(list).is_none()) {
                     return Err(BadAction::DnsList(bad.to_owned()));
                 }
@@ -149,7 +149,7 @@ impl<'a> Action<'a> {
             matches!(Restriction::named(name), None | Some(Permit | PermitAuthenticated))
         };
         match self {
-            Self::Restrictions(list) => names(list).any(may_accept),
+            Self::Restrictions(list) => item_names(list).any(may_accept),
             action => action == Self::Permit,
         }
     }
@@ -173,7 +173,7 @@ impl<'a> Effect<'a> {
     }
 }
 
-impl<'a> Wording<'a> {
+impl<'a> RefusalText<'a> {
     pub(super) fn parse(text: &'a str) -> Self {
         let (word, rest) = first_word(text);
         let status = Enhanced::parse(word);
@@ -202,7 +202,7 @@ pub(super) fn first_word(text: &str) -> (&str, &str) {
 
 /// Splits a list whose items are separated by commas or blanks. Each name comes with its argument,
 /// which is empty unless it is a restriction that takes one.
-pub(crate) fn items(list: &str) -> impl Iterator<Item = (&str, &str)> {
+pub(crate) fn list_items(list: &str) -> impl Iterator<Item = (&str, &str)> {
     let mut words = list.split([',', ' ', '\t']).filter(|name| !name.is_empty());
     std::iter::from_fn(move || {
         let name = words.next()?;
@@ -211,9 +211,9 @@ pub(crate) fn items(list: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-/// Returns the names of [`items`].
-pub(crate) fn names(list: &str) -> impl Iterator<Item = &str> {
-    items(list).map(|(name, _)| name)
+/// Returns the names of [`list_items`].
+pub(crate) fn item_names(list: &str) -> impl Iterator<Item = &str> {
+    list_items(list).map(|(name, _)| name)
 }
 
 fn asks_dns_list(name: &str) -> bool {
@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn actions_are_read_as_postfix_reads_them() {
-        let wording = |status, text| Wording { status: Enhanced::parse(status), text };
+        let wording = |status, text| RefusalText { status: Enhanced::parse(status), text };
         for (text, expected) in [
             ("ok, really", Action::Restrictions("ok, really")),
             ("Ok because", Action::Permit),

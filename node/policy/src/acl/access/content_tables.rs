@@ -60,7 +60,7 @@ impl ContentTables {
     }
 
     /// Returns the tables for a field or line of a section, or else of the message's own header.
-    pub(crate) fn of(&self, section: Option<Section>, text: &[u8]) -> Option<&Search> {
+    pub(crate) fn tables_for(&self, section: Option<Section>, text: &[u8]) -> Option<&Search> {
         match section {
             Some(Section::Body) => self.body.as_ref(),
             Some(_) if !self.part_headers => None,

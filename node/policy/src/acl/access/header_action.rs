@@ -2,7 +2,7 @@
 
 use ppsw_mail::message::{name_and_value, verbatim_field};
 
-use super::action::{BadAction, Effect, Field, Wording, first_word};
+use super::action::{BadAction, Effect, Field, RefusalText, first_word};
 
 /// The fields that belong to the class `mime` in every header.
 const MIME_FIELDS: [&str; 6] = [
@@ -24,7 +24,7 @@ pub(crate) enum HeaderAction<'a> {
     Dunno,
     /// Leaves the remaining fields unchecked.
     Pass,
-    Reject(Wording<'a>),
+    Reject(RefusalText<'a>),
     Effect(Effect<'a>),
     /// Removes the field.
     Ignore,
@@ -45,7 +45,7 @@ impl<'a> HeaderAction<'a> {
         Ok(match keyword.as_str() {
             "DUNNO" | "OK" => Self::Dunno,
             "PASS" => Self::Pass,
-            "REJECT" => Self::Reject(Wording::parse(rest)),
+            "REJECT" => Self::Reject(RefusalText::parse(rest)),
             "IGNORE" => Self::Ignore,
             "STRIP" => Self::Strip(rest),
             "REPLACE" => Self::Replace(Field::parse(rest)?),
@@ -93,6 +93,6 @@ pub(crate) fn as_key(field: &[u8]) -> String {
 }
 
 /// Returns the beginning of a key as one line, for the log.
-pub(crate) fn quoted(key: &str) -> String {
+pub(crate) fn key_for_log(key: &str) -> String {
     key.chars().take(QUOTED_CHARS_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

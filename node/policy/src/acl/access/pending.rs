@@ -12,8 +12,8 @@ const EDITS_MAX: usize = 1_000;
 #[derive(Clone, Debug, Default)]
 pub struct Pending {
     /// Those from before `MAIL`, which concern every message of the connection.
-    lasting: Option<Box<Actions>>,
-    current: Option<Box<Actions>>,
+    for_connection: Option<Box<Actions>>,
+    for_message: Option<Box<Actions>>,
     /// Lets policy services recognize the requests that concern the same message.
     instance: Option<u64>,
 }
@@ -34,19 +34,19 @@ impl Pending {
     }
 
     pub(crate) fn current(&self) -> Option<&Actions> {
-        self.current.as_deref()
+        self.for_message.as_deref()
     }
 
     pub(crate) fn forget_message(&mut self) {
-        self.current.clone_from(&self.lasting);
+        self.for_message.clone_from(&self.for_connection);
         self.instance = None;
     }
 
     pub(crate) fn record(&mut self, stage: Stage, change: impl Fn(&mut Actions)) {
         if stage < Stage::Mail {
-            change(self.lasting.get_or_insert_default());
+            change(self.for_connection.get_or_insert_default());
         }
-        change(self.current.get_or_insert_default());
+        change(self.for_message.get_or_insert_default());
     }
 
     pub(crate) fn instance(&mut self) -> u64 {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ppsw_mail::canonical;
 
-use crate::{acl::dns_list::Filter, language::list::domain_literal};
+use crate::{acl::dns_list::AnswerFilter, language::list::domain_literal};
 
 /// Longest label and longest name in the DNS (RFC 1035 §2.3.4).
 const LABEL_BYTES_MAX: usize = 63;
@@ -26,25 +26,25 @@ pub(crate) enum Restriction {
     InvalidHelo,
     NonFqdnHelo,
     UnknownHelo,
-    NonFqdn(Party),
-    UnknownDomain(Party),
+    NonFqdn(EnvelopeRole),
+    UnknownDomain(EnvelopeRole),
     /// Asks the DNS list that the next word names.
-    Listed(Listed),
+    Listed(DnsListKey),
 }
 
 /// The fact that a restriction looks up in a DNS list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Listed {
+pub(crate) enum DnsListKey {
     Address,
     Name,
     ReverseName,
     Helo,
-    Domain(Party),
+    Domain(EnvelopeRole),
 }
 
 /// One of the addresses of an envelope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Party {
+pub(crate) enum EnvelopeRole {
     Sender,
     Recipient,
 }
@@ -68,16 +68,16 @@ pub(crate) const RESTRICTIONS: [(&str, Restriction); 27] = [
     ("reject_non_fqdn_hostname", Restriction::NonFqdnHelo),
     ("reject_unknown_helo_hostname", Restriction::UnknownHelo),
     ("reject_unknown_hostname", Restriction::UnknownHelo),
-    ("reject_non_fqdn_sender", Restriction::NonFqdn(Party::Sender)),
-    ("reject_non_fqdn_recipient", Restriction::NonFqdn(Party::Recipient)),
-    ("reject_unknown_sender_domain", Restriction::UnknownDomain(Party::Sender)),
-    ("reject_unknown_recipient_domain", Restriction::UnknownDomain(Party::Recipient)),
-    ("reject_rbl_client", Restriction::Listed(Listed::Address)),
-    ("reject_rhsbl_client", Restriction::Listed(Listed::Name)),
-    ("reject_rhsbl_reverse_client", Restriction::Listed(Listed::ReverseName)),
-    ("reject_rhsbl_helo", Restriction::Listed(Listed::Helo)),
-    ("reject_rhsbl_sender", Restriction::Listed(Listed::Domain(Party::Sender))),
-    ("reject_rhsbl_recipient", Restriction::Listed(Listed::Domain(Party::Recipient))),
+    ("reject_non_fqdn_sender", Restriction::NonFqdn(EnvelopeRole::Sender)),
+    ("reject_non_fqdn_recipient", Restriction::NonFqdn(EnvelopeRole::Recipient)),
+    ("reject_unknown_sender_domain", Restriction::UnknownDomain(EnvelopeRole::Sender)),
+    ("reject_unknown_recipient_domain", Restriction::UnknownDomain(EnvelopeRole::Recipient)),
+    ("reject_rbl_client", Restriction::Listed(DnsListKey::Address)),
+    ("reject_rhsbl_client", Restriction::Listed(DnsListKey::Name)),
+    ("reject_rhsbl_reverse_client", Restriction::Listed(DnsListKey::ReverseName)),
+    ("reject_rhsbl_helo", Restriction::Listed(DnsListKey::Helo)),
+    ("reject_rhsbl_sender", Restriction::Listed(DnsListKey::Domain(EnvelopeRole::Sender))),
+    ("reject_rhsbl_recipient", Restriction::Listed(DnsListKey::Domain(EnvelopeRole::Recipient))),
 ];
 
 impl Restriction {
@@ -88,10 +88,10 @@ impl Restriction {
 }
 
 /// Splits `zone` or `zone=answers`, the argument of a restriction that asks a DNS list.
-pub(crate) fn dns_list(text: &str) -> Option<(&str, Filter)> {
+pub(crate) fn dns_list(text: &str) -> Option<(&str, AnswerFilter)> {
     let (zone, filter) = match text.split_once('=') {
-        Some((zone, answers)) => (zone, Filter::of_pattern(answers)?),
-        None => (text, Filter::All),
+        Some((zone, answers)) => (zone, AnswerFilter::of_pattern(answers)?),
+        None => (text, AnswerFilter::All),
     };
     is_fqdn(zone).then_some((zone, filter))
 }

@@ -6,9 +6,9 @@ use kdl::KdlEntry;
 use miette::SourceSpan;
 
 use super::{
-    action::{Action, names},
+    action::{Action, item_names},
     content_tables::{self, ContentTables},
-    restriction::{Party, RESTRICTIONS, Restriction},
+    restriction::{EnvelopeRole, RESTRICTIONS, Restriction},
     service::PolicyService,
 };
 use crate::{
@@ -35,7 +35,7 @@ pub(crate) struct Check {
     /// Refusals are only logged.
     pub(crate) warns_only: bool,
     /// The indexes of the ACLs that its actions name, as far as they are known beforehand.
-    pub(crate) classes: Vec<usize>,
+    pub(crate) called_acls: Vec<usize>,
     /// Its tables accept some clients by their names.
     pub(crate) accepts_names: bool,
 }
@@ -56,7 +56,7 @@ impl Check {
 pub(crate) enum Source {
     Table(Key, Search),
     /// The tables name the users who own each sender address.
-    SenderLogins(Search, Mismatch),
+    SenderLogins(Search, SenderLoginCheck),
     Service(PolicyService),
     Action(Box<str>),
     Content(ContentTables),
@@ -70,9 +70,9 @@ pub(crate) enum Key {
     Client,
     ReverseClient,
     Helo,
-    Address(Party),
+    Address(EnvelopeRole),
     /// The mail hosts of the domain of an address.
-    Mx(Party),
+    Mx(EnvelopeRole),
     Login,
 }
 
@@ -85,7 +85,7 @@ impl Key {
 
 /// The senders that `sender-logins` refuses unless they belong to the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Mismatch {
+pub(crate) enum SenderLoginCheck {
     /// All senders of users, and the listed senders of other clients.
     Any,
     /// Listed senders.
@@ -96,11 +96,11 @@ pub(crate) enum Mismatch {
     Unauthenticated,
 }
 
-const MISMATCHES: [(&str, Mismatch); 4] = [
-    ("any", Mismatch::Any),
-    ("known", Mismatch::Known),
-    ("authenticated", Mismatch::Authenticated),
-    ("unauthenticated", Mismatch::Unauthenticated),
+const MISMATCHES: [(&str, SenderLoginCheck); 4] = [
+    ("any", SenderLoginCheck::Any),
+    ("known", SenderLoginCheck::Known),
+    ("authenticated", SenderLoginCheck::Authenticated),
+    ("unauthenticated", SenderLoginCheck::Unauthenticated),
 ];
 
 /// The settings that only `check` rules have. All but the last are sources.
@@ -156,15 +156,15 @@ pub(crate) fn compile(
     let source = if is_content {
         Source::Content(ContentTables::compile(&sources, compiler))
     } else {
-        source(setting, compiler)?
+        compile_source(setting, compiler)?
     };
-    if let Some(needed) = stage.and_then(|stage| lacks(&source, stage)) {
+    if let Some(needed) = stage.and_then(|stage| missing_fact(&source, stage)) {
         let what = format!("{:?} needs {needed}, which this stage does not have", setting.name);
         compiler.errors.at(setting.span, what);
     }
-    let classes = classes(&source, compiler);
+    let classes = called_acls(&source, compiler);
     let accepts_names = accepts_names(&source, compiler);
-    Some(Box::new(Check { source, warns_only, classes, accepts_names }))
+    Some(Box::new(Check { source, warns_only, called_acls: classes, accepts_names }))
 }
 
 fn accepts_names(source: &Source, compiler: &Compiler<'_>) -> bool {
@@ -178,21 +178,21 @@ fn accepts_names(source: &Source, compiler: &Compiler<'_>) -> bool {
         .any(|(key, action, _)| Action::parse(action).is_ok_and(Action::may_accept) && is_name(key))
 }
 
-fn source(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Source> {
+fn compile_source(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Source> {
     let (key, order): (Key, fn(Parents) -> Order) = match setting.name {
         "client-access" => (Key::Client, Order::Host),
         "reverse-client-access" => (Key::ReverseClient, Order::Host),
         "helo-access" => (Key::Helo, Order::Domain),
-        "sender-access" => (Key::Address(Party::Sender), Order::Access),
-        "sender-mx-access" => (Key::Mx(Party::Sender), Order::Host),
-        "recipient-mx-access" => (Key::Mx(Party::Recipient), Order::Host),
-        "recipient-access" => (Key::Address(Party::Recipient), Order::Access),
+        "sender-access" => (Key::Address(EnvelopeRole::Sender), Order::Access),
+        "sender-mx-access" => (Key::Mx(EnvelopeRole::Sender), Order::Host),
+        "recipient-mx-access" => (Key::Mx(EnvelopeRole::Recipient), Order::Host),
+        "recipient-access" => (Key::Address(EnvelopeRole::Recipient), Order::Access),
         "login-access" => (Key::Login, |_| Order::Exact),
         "sender-logins" => {
             setting.only(&["mismatch"], &mut compiler.errors);
-            let mismatch = mismatch(setting, compiler)?;
+            let mismatch = compile_mismatch(setting, compiler)?;
             return Some(Source::SenderLogins(
-                search(setting, Order::Address, compiler)?,
+                compile_search(setting, Order::Address, compiler)?,
                 mismatch,
             ));
         }
@@ -201,26 +201,33 @@ fn source(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Source> 
             let names = setting.text("the names of tables", &mut compiler.errors)?;
             return compiler.patterns(names, setting.span).map(Source::MilterFields);
         }
-        "policy-service" => return service(setting, compiler).map(Source::Service),
+        "policy-service" => return compile_service(setting, compiler).map(Source::Service),
         _ => {
             setting.only(&[], &mut compiler.errors);
             let entry = setting.value("an action", &mut compiler.errors)?;
-            return action(entry, compiler).map(|text| Source::Action(text.into()));
+            return check_action(entry, compiler).map(|text| Source::Action(text.into()));
         }
     };
     setting.only(&["dotted"], &mut compiler.errors);
     let is_dotted = setting.option("dotted").is_some_and(|entry| flag(entry, &mut compiler.errors));
     let parents = if is_dotted { Parents::Dotted } else { Parents::Bare };
-    Some(Source::Table(key, search(setting, order(parents), compiler)?))
+    Some(Source::Table(key, compile_search(setting, order(parents), compiler)?))
 }
 
-fn search(setting: &Setting<'_>, order: Order, compiler: &mut Compiler<'_>) -> Option<Search> {
+fn compile_search(
+    setting: &Setting<'_>,
+    order: Order,
+    compiler: &mut Compiler<'_>,
+) -> Option<Search> {
     let tables = setting.text("the names of tables", &mut compiler.errors)?;
     compiler.search(order, tables, setting.span)
 }
 
-fn mismatch(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Mismatch> {
-    let Some(entry) = setting.option("mismatch") else { return Some(Mismatch::Any) };
+fn compile_mismatch(
+    setting: &Setting<'_>,
+    compiler: &mut Compiler<'_>,
+) -> Option<SenderLoginCheck> {
+    let Some(entry) = setting.option("mismatch") else { return Some(SenderLoginCheck::Any) };
     let word = text(entry, "a word", &mut compiler.errors)?;
     let found = MISMATCHES.into_iter().find(|(name, _)| *name == word);
     if found.is_none() {
@@ -230,7 +237,7 @@ fn mismatch(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Mismat
     found.map(|(_, mismatch)| mismatch)
 }
 
-fn service(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<PolicyService> {
+fn compile_service(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<PolicyService> {
     setting.only(&["timeout", "default-action", "context"], &mut compiler.errors);
     let server = setting.text("HOST:PORT or the path of a socket", &mut compiler.errors)?;
     // Postfix's form `inet:HOST:PORT` would pass for the name of a host.
@@ -246,7 +253,7 @@ fn service(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<PolicyS
         }
     }
     let default_action = match setting.option("default-action") {
-        Some(entry) => action(entry, compiler)?,
+        Some(entry) => check_action(entry, compiler)?,
         None => DEFAULT_ACTION,
     };
     let context = match setting.option("context") {
@@ -259,14 +266,14 @@ fn service(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<PolicyS
 }
 
 /// Checks an action that is written in the policy.
-fn action<'a>(entry: &'a KdlEntry, compiler: &mut Compiler<'_>) -> Option<&'a str> {
+fn check_action<'a>(entry: &'a KdlEntry, compiler: &mut Compiler<'_>) -> Option<&'a str> {
     let written = text(entry, "an action", &mut compiler.errors)?;
     match Action::parse(written) {
         Ok(Action::Restrictions(list)) => {
             let acls = &compiler.acl_names;
             let is_unknown =
                 |name: &&str| Restriction::named(name).is_none() && !acls.contains_key(*name);
-            for name in names(list).filter(is_unknown) {
+            for name in item_names(list).filter(is_unknown) {
                 let known = RESTRICTIONS.iter().map(|(name, _)| *name);
                 let known = known.chain(acls.keys().map(String::as_str));
                 compiler.errors.unknown(entry.span(), "action, restriction or acl", name, known);
@@ -290,17 +297,19 @@ pub(crate) fn lone_code(action: &str) -> Option<String> {
 }
 
 /// Names the fact that a source needs, if a stage lacks it.
-fn lacks(source: &Source, stage: Stage) -> Option<&'static str> {
+fn missing_fact(source: &Source, stage: Stage) -> Option<&'static str> {
     let needs_party = |party| match party {
-        Party::Sender => (!(Stage::Mail..=Stage::Data).contains(&stage)).then_some("a sender"),
-        Party::Recipient => {
+        EnvelopeRole::Sender => {
+            (!(Stage::Mail..=Stage::Data).contains(&stage)).then_some("a sender")
+        }
+        EnvelopeRole::Recipient => {
             (!(Stage::Rcpt..=Stage::Data).contains(&stage)).then_some("a recipient")
         }
     };
     let needs_helo = (stage == Stage::Connect).then_some("a HELO name");
     match source {
         Source::Table(Key::Address(party) | Key::Mx(party), _) => needs_party(*party),
-        Source::SenderLogins(..) => needs_party(Party::Sender),
+        Source::SenderLogins(..) => needs_party(EnvelopeRole::Sender),
         Source::Table(Key::Helo, _) => needs_helo,
         Source::Table(Key::Login, _) => (stage < Stage::Mail).then_some("a login"),
         Source::Content(_) | Source::MilterFields(_) => {
@@ -308,26 +317,28 @@ fn lacks(source: &Source, stage: Stage) -> Option<&'static str> {
         }
         Source::Action(action) => {
             let Ok(Action::Restrictions(list)) = Action::parse(action) else { return None };
-            names(list).filter_map(Restriction::named).find_map(|restriction| match restriction {
-                Restriction::NonFqdn(party) | Restriction::UnknownDomain(party) => {
-                    needs_party(party)
-                }
-                Restriction::MultiRecipientBounce => needs_party(Party::Recipient),
-                Restriction::InvalidHelo | Restriction::NonFqdnHelo | Restriction::UnknownHelo => {
-                    needs_helo
-                }
-                _ => None,
-            })
+            item_names(list).filter_map(Restriction::named).find_map(
+                |restriction| match restriction {
+                    Restriction::NonFqdn(party) | Restriction::UnknownDomain(party) => {
+                        needs_party(party)
+                    }
+                    Restriction::MultiRecipientBounce => needs_party(EnvelopeRole::Recipient),
+                    Restriction::InvalidHelo
+                    | Restriction::NonFqdnHelo
+                    | Restriction::UnknownHelo => needs_helo,
+                    _ => None,
+                },
+            )
         }
         Source::Table(Key::Client | Key::ReverseClient, _) | Source::Service(_) => None,
     }
 }
 
-fn classes(source: &Source, compiler: &Compiler<'_>) -> Vec<usize> {
+fn called_acls(source: &Source, compiler: &Compiler<'_>) -> Vec<usize> {
     let mut found = BTreeSet::new();
     let mut add = |action: &str| {
         if let Ok(Action::Restrictions(list)) = Action::parse(action) {
-            let classes = names(list).filter(|name| Restriction::named(name).is_none());
+            let classes = item_names(list).filter(|name| Restriction::named(name).is_none());
             found.extend(classes.filter_map(|name| compiler.acl_names.get(name).copied()));
         }
     };

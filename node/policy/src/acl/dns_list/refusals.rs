@@ -16,10 +16,10 @@ const PERIOD: Duration = Duration::from_secs(3_600);
 /// reported.
 const LISTS_MAX: usize = 256;
 
-static NOTED: Mutex<Noted> = Mutex::new(Noted(BTreeMap::new()));
+static NOTED: Mutex<LastReports> = Mutex::new(LastReports(BTreeMap::new()));
 
 /// Maps each list to the time of its last report.
-struct Noted(BTreeMap<Box<str>, Instant>);
+struct LastReports(BTreeMap<Box<str>, Instant>);
 
 /// Whether this answer means "query refused" instead of "listed". Spamhaus and others send it to
 /// public resolvers and to clients with too many queries.
@@ -28,7 +28,7 @@ pub(super) const fn is_refusal(answer: Ipv4Addr) -> bool {
 }
 
 /// Counts and logs a refusal, unless the list was reported recently.
-pub(super) fn note(list: &str, answer: Ipv4Addr) {
+pub(super) fn report_refusal(list: &str, answer: Ipv4Addr) {
     let now = SystemClock.instant();
     if !NOTED.locked().is_due(list, now) {
         return;
@@ -42,7 +42,7 @@ pub(super) fn note(list: &str, answer: Ipv4Addr) {
     );
 }
 
-impl Noted {
+impl LastReports {
     /// Whether a refusal of this list must be reported now.
     fn is_due(&mut self, list: &str, now: Instant) -> bool {
         let is_recent = |noted: &Instant| now.saturating_duration_since(*noted) < PERIOD;
@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn lists_are_reported_hourly_and_their_number_is_bounded() {
-        let mut noted = Noted(BTreeMap::new());
+        let mut noted = LastReports(BTreeMap::new());
         let start = SystemClock.instant();
         assert!(noted.is_due("a.example", start));
         assert!(noted.is_due("b.example", start));

@@ -8,9 +8,9 @@ use super::Evaluation;
 use crate::{
     acl::{
         access::{
-            action::{Action, Refusal, names},
-            restriction::Party,
-            source::{Key, Mismatch, Source},
+            action::{Action, Refusal, item_names},
+            restriction::EnvelopeRole,
+            source::{Key, SenderLoginCheck, Source},
         },
         decision::{Stage, Verdict},
         rule::Rule,
@@ -26,43 +26,48 @@ pub(super) const UNKNOWN: &str = "unknown";
 
 impl Evaluation<'_> {
     /// Returns the verdict of a `check` rule whose conditions hold.
-    pub(super) async fn check(&mut self, rule: &Rule) -> Option<Verdict> {
+    pub(super) async fn evaluate_check_rule(&mut self, rule: &Rule) -> Option<Verdict> {
         let check = rule.check.as_deref()?;
         if check.accepts_names && self.lacks_name() {
             self.assume_no_name();
         }
-        let warned = self.checking.warns_only;
-        self.checking.warns_only |= check.warns_only;
+        let warned = self.check_state.warns_only;
+        self.check_state.warns_only |= check.warns_only;
         let verdict = match &check.source {
-            Source::Table(key, search) => self.access(rule, *key, search).await,
+            Source::Table(key, search) => self.look_up_access_table(rule, *key, search).await,
             Source::SenderLogins(search, mismatch) => self.sender_login(rule, search, *mismatch),
             Source::Content(tables) => self.content_checks(rule, tables).await,
             Source::MilterFields(search) => self.milter_header_checks(rule, search).await,
             Source::Service(service) => match self.ask_service(service).await {
-                Some(action) => self.act(rule, &action, self.latest_fact()).await,
+                Some(action) => self.apply_action(rule, &action, self.latest_fact()).await,
                 None => None,
             },
-            Source::Action(action) => self.act(rule, action, self.latest_fact()).await,
+            Source::Action(action) => self.apply_action(rule, action, self.latest_fact()).await,
         };
-        self.checking.warns_only = warned;
+        self.check_state.warns_only = warned;
         verdict
     }
 
     /// Returns the fact that a reply names if no table has been searched for one.
     fn latest_fact(&self) -> Key {
         match self.stage {
-            Stage::Rcpt => Key::Address(Party::Recipient),
-            Stage::Mail | Stage::Predata | Stage::Data => Key::Address(Party::Sender),
+            Stage::Rcpt => Key::Address(EnvelopeRole::Recipient),
+            Stage::Mail | Stage::Predata | Stage::Data => Key::Address(EnvelopeRole::Sender),
             Stage::Helo => Key::Helo,
             _ => Key::Client,
         }
     }
 
-    async fn access(&mut self, rule: &Rule, key: Key, search: &Search) -> Option<Verdict> {
+    async fn look_up_access_table(
+        &mut self,
+        rule: &Rule,
+        key: Key,
+        search: &Search,
+    ) -> Option<Verdict> {
         if let Some(action) = self.guessed_action(rule, key, search) {
-            return self.act(rule, &action, key).await;
+            return self.apply_action(rule, &action, key).await;
         }
-        let keys = self.keys(key).await;
+        let keys = self.lookup_keys(key).await;
         let tables = &self.acls.definitions.tables;
         let lacks_name = key == Key::Client && self.lacks_name();
         // An entry for clients without a name must not admit one whose name was not checked.
@@ -73,7 +78,7 @@ impl Evaluation<'_> {
             tables.search(search, text).filter(|hit| applies(text, &hit.found.value))
         };
         let Some(hit) = keys.iter().find_map(find) else {
-            self.note(|| format!("no entry for {}", keys.join(" or ")));
+            self.explain_effect(|| format!("no entry for {}", keys.join(" or ")));
             return None;
         };
         let table = hit.table;
@@ -82,14 +87,20 @@ impl Evaluation<'_> {
             // With its name, the client would not have matched, so no refusal may be permanent.
             self.assume_no_name();
         }
-        self.note(|| format!("{table}, line {}: {} {}", found.line, found.key, found.value));
-        match self.act(rule, &found.value, key).await {
+        self.explain_effect(|| {
+            format!("{table}, line {}: {} {}", found.line, found.key, found.value)
+        });
+        match self.apply_action(rule, &found.value, key).await {
             Some(Verdict::Accept) if !key.may_permit() => {
-                Some(self.misconfigured(&format!("{table}, line {} must not accept", found.line)))
+                Some(self.defer_as_misconfigured(&format!(
+                    "{table}, line {} must not accept",
+                    found.line
+                )))
             }
             // The entry is meant for the domain, not for the one to which the local part leads.
             Some(Verdict::Accept)
-                if key == Key::Address(Party::Recipient) && keys.iter().any(|to| has_route(to)) =>
+                if key == Key::Address(EnvelopeRole::Recipient)
+                    && keys.iter().any(|to| has_route(to)) =>
             {
                 None
             }
@@ -98,7 +109,7 @@ impl Evaluation<'_> {
     }
 
     /// Returns the texts to search for, in order.
-    async fn keys(&self, key: Key) -> Vec<String> {
+    async fn lookup_keys(&self, key: Key) -> Vec<String> {
         match key {
             Key::ReverseClient => {
                 let name = self.reverse_name().await.unwrap_or_else(|_| UNKNOWN.to_owned());
@@ -109,7 +120,7 @@ impl Evaluation<'_> {
         }
     }
 
-    /// Like [`Self::keys`], but empty for the keys that have to be looked up in the DNS.
+    /// Like [`Self::lookup_keys`], but empty for the keys that have to be looked up in the DNS.
     pub(in crate::acl) fn given_keys(&self, key: Key) -> Vec<String> {
         let one = |text: Option<&str>| text.map(str::to_owned).into_iter().collect();
         match key {
@@ -118,7 +129,7 @@ impl Evaluation<'_> {
                 vec![name.to_owned(), self.connection.client.ip().to_canonical().to_string()]
             }
             Key::Helo => one(self.connection.helo.as_deref()),
-            Key::Address(party) => one(self.party(party)),
+            Key::Address(party) => one(self.envelope_address(party)),
             Key::Login => one(self.connection.authenticated.as_deref()),
             Key::ReverseClient | Key::Mx(_) => Vec::new(),
         }
@@ -135,8 +146,8 @@ impl Evaluation<'_> {
     }
 
     /// Returns the name of each mail host of a party, followed by its addresses.
-    async fn mail_hosts(&self, party: Party) -> Vec<String> {
-        let mailbox = AddrSpec::new(self.party(party).unwrap_or_default());
+    async fn mail_hosts(&self, party: EnvelopeRole) -> Vec<String> {
+        let mailbox = AddrSpec::new(self.envelope_address(party).unwrap_or_default());
         if let Some(address) = domain_literal(mailbox.domain()) {
             return vec![address.to_string()];
         }
@@ -161,23 +172,29 @@ impl Evaluation<'_> {
     }
 
     /// Refuses a sender that does not belong to the user.
-    fn sender_login(&mut self, rule: &Rule, search: &Search, which: Mismatch) -> Option<Verdict> {
-        let sender = self.party(Party::Sender).filter(|sender| !sender.is_empty())?;
+    fn sender_login(
+        &mut self,
+        rule: &Rule,
+        search: &Search,
+        which: SenderLoginCheck,
+    ) -> Option<Verdict> {
+        let sender =
+            self.envelope_address(EnvelopeRole::Sender).filter(|sender| !sender.is_empty())?;
         let owners = self.acls.definitions.tables.search(search, sender).map(|hit| hit.found.value);
         let why = match (self.connection.authenticated.as_deref(), owners, which) {
             (None, None, _)
-            | (None, _, Mismatch::Authenticated)
-            | (Some(_), _, Mismatch::Unauthenticated)
-            | (Some(_), None, Mismatch::Known) => return None,
+            | (None, _, SenderLoginCheck::Authenticated)
+            | (Some(_), _, SenderLoginCheck::Unauthenticated)
+            | (Some(_), None, SenderLoginCheck::Known) => return None,
             (None, Some(_), _) => "not logged in".to_owned(),
             (Some(user), Some(owners), _)
-                if names(&owners).any(|owner| folded(owner) == folded(user)) =>
+                if item_names(&owners).any(|owner| folded(owner) == folded(user)) =>
             {
                 return None;
             }
             (Some(user), ..) => format!("not owned by user {user}"),
         };
-        let text = self.rejected(Key::Address(Party::Sender), &why);
+        let text = self.postfix_rejection_text(Key::Address(EnvelopeRole::Sender), &why);
         self.reject(rule, Refusal::new(553, "5.7.1", text).with(rule.codes))
     }
 }

@@ -67,7 +67,7 @@ fn is_mark(edit: &Edit) -> bool {
 }
 
 /// Compares a score in hundredths of a point with a threshold in points.
-fn exceeds(score: i32, threshold: i32) -> bool {
+fn score_exceeds(score: i32, threshold: i32) -> bool {
     score > threshold.saturating_mul(100)
 }
 
@@ -75,21 +75,21 @@ impl Evaluation<'_> {
     /// Returns the verdict on a recipient or a message that the rules have accepted.
     pub(super) async fn personal_verdict(&mut self) -> Verdict {
         if let Some(password) = self.connection.application.clone()
-            && let Some(verdict) = self.limit_of(&password).await
+            && let Some(verdict) = self.check_password_rate(&password).await
         {
-            return self.overrule(BY_PASSWORD, verdict);
+            return self.override_verdict(BY_PASSWORD, verdict);
         }
         let refusal = match self.stage {
             Stage::Rcpt => self.load_choices(),
             _ => self.judge_message(),
         };
         match refusal {
-            Some(text) => self.overrule(BY_RECIPIENT, Verdict::Deny(text.to_owned())),
+            Some(text) => self.override_verdict(BY_RECIPIENT, Verdict::Deny(text.to_owned())),
             None => Verdict::Accept,
         }
     }
 
-    async fn limit_of(&mut self, password: &ApplicationPassword) -> Option<Verdict> {
+    async fn check_password_rate(&mut self, password: &ApplicationPassword) -> Option<Verdict> {
         let Transaction { sender, authors, rewritten_authors, .. } = self.transaction;
         let refusal = |address: &str| {
             Some(Verdict::Deny(format!("This application password may not send as {address}")))
@@ -102,12 +102,12 @@ impl Evaluation<'_> {
             let is_allowed = |author: &&String| {
                 let change =
                     rewritten_authors.iter().find(|it| it.new.eq_ignore_ascii_case(author));
-                self.allows(password, author)
-                    || change.is_some_and(|it| self.allows(password, &it.old))
+                self.password_allows_sender(password, author)
+                    || change.is_some_and(|it| self.password_allows_sender(password, &it.old))
             };
             return refusal(authors.addresses().iter().find(|author| !is_allowed(author))?);
         }
-        if !sender.is_empty() && !self.allows(password, sender) {
+        if !sender.is_empty() && !self.password_allows_sender(password, sender) {
             return refusal(sender);
         }
         let is_over = match password.rate() {
@@ -127,7 +127,7 @@ impl Evaluation<'_> {
 
     /// Whether a password may send as an address. A name with the site's delimiter in it may be
     /// another person's.
-    fn allows(&self, password: &ApplicationPassword, address: &str) -> bool {
+    fn password_allows_sender(&self, password: &ApplicationPassword, address: &str) -> bool {
         let (local, domain) = AddrSpec::new(address).parts_or("");
         let owner = |address: &str| self.context.verifier.owner_of(address);
         let is_suffixed = |(base, _): (&str, &str)| {
@@ -162,7 +162,8 @@ impl Evaluation<'_> {
             return Some(NOT_FROM_SENDER);
         }
         let score = self.score?;
-        let is_over = |threshold: Option<i32>| threshold.is_some_and(|max| exceeds(score, max));
+        let is_over =
+            |threshold: Option<i32>| threshold.is_some_and(|max| score_exceeds(score, max));
         if !choices.thresholds().into_iter().any(|(_, threshold)| is_over(threshold)) {
             return None;
         }
@@ -173,14 +174,14 @@ impl Evaluation<'_> {
         if is_over(choices.hold) {
             let reason = format!("it looks like spam ({} points)", f64::from(score) / 100.0);
             let is_spam = !self.suspects_virus;
-            self.edit(Edit::Hold { reason, score: Some(score), recheck: None, is_spam });
+            self.add_edit(Edit::Hold { reason, score: Some(score), recheck: None, is_spam });
         } else if !self.decision.edits.iter().any(is_mark) {
-            self.edit(Edit::AddField { name: MARK.to_owned(), value: "Yes".to_owned() });
+            self.add_edit(Edit::AddField { name: MARK.to_owned(), value: "Yes".to_owned() });
         }
         None
     }
 
-    fn overrule(&mut self, rule: &'static str, verdict: Verdict) -> Verdict {
+    fn override_verdict(&mut self, rule: &'static str, verdict: Verdict) -> Verdict {
         let place = Place { line: 0, text: rule.into() };
         if let Some(notes) = &mut self.notes {
             let place = place.clone();
@@ -227,7 +228,7 @@ impl Evaluation<'_> {
             }
             result.edits.retain(|edit| !matches!(edit, Edit::Hold { is_spam: true, .. }));
             result.score = None;
-        } else if choices.junk.is_none_or(|max| exceeds(score, max)) {
+        } else if choices.junk.is_none_or(|max| score_exceeds(score, max)) {
             return;
         }
         result.spam &= result.verdict != Verdict::Accept;

@@ -6,9 +6,9 @@ use super::{Evaluation, POLICY_LOG_LINES_MAX};
 use crate::{
     acl::{
         access::{
-            action::{Action, BadAction, Effect, Refusal, Wording, items},
+            action::{Action, BadAction, Effect, Refusal, RefusalText, list_items},
             pending::add_edit,
-            restriction::{Party, Restriction},
+            restriction::{EnvelopeRole, Restriction},
             source::Key,
         },
         decision::{Edit, EnvelopeAddress, Stage, Verdict},
@@ -19,10 +19,16 @@ use crate::{
 
 impl Evaluation<'_> {
     /// Carries out an action. `about` is the fact that has led to it. `None`: the next rule runs.
-    pub(super) async fn act(&mut self, rule: &Rule, action: &str, about: Key) -> Option<Verdict> {
-        let refusal = |reply, wording: Wording<'_>, default: &str| {
+    pub(super) async fn apply_action(
+        &mut self,
+        rule: &Rule,
+        action: &str,
+        about: Key,
+    ) -> Option<Verdict> {
+        let refusal = |reply, wording: RefusalText<'_>, default: &str| {
             let codes = Codes { reply: None, enhanced: wording.status };
-            Refusal::new(reply, "5.7.1", self.rejected(about, wording.or(default))).with(codes)
+            Refusal::new(reply, "5.7.1", self.postfix_rejection_text(about, wording.or(default)))
+                .with(codes)
         };
         match Action::parse(action) {
             Ok(Action::Permit) => Some(Verdict::Accept),
@@ -48,28 +54,30 @@ impl Evaluation<'_> {
                 self.defer_if_reject(refusal)
             }
             Ok(Action::Effect(effect)) => {
-                let (name, kind) = self.described(about);
-                self.effect(effect, &format!("{kind} <{name}>"))
+                let (name, kind) = self.describe_subject(about);
+                self.apply_effect(effect, &format!("{kind} <{name}>"))
             }
             Ok(Action::Prepend(field)) => {
                 let name = field.name.to_owned();
                 let value = field.value.to_owned();
-                self.order(&Edit::AddField { name, value });
+                self.schedule_edit(&Edit::AddField { name, value });
                 None
             }
-            Ok(Action::Restrictions(list)) => self.restrictions(rule, list, about).await,
-            Err(bad) => Some(self.misconfigured(&bad.to_string())),
+            Ok(Action::Restrictions(list)) => self.apply_restrictions(rule, list, about).await,
+            Err(bad) => Some(self.defer_as_misconfigured(&bad.to_string())),
         }
     }
 
-    async fn restrictions(&mut self, rule: &Rule, list: &str, about: Key) -> Option<Verdict> {
-        for (name, argument) in items(list) {
+    async fn apply_restrictions(&mut self, rule: &Rule, list: &str, about: Key) -> Option<Verdict> {
+        for (name, argument) in list_items(list) {
             let verdict = match (Restriction::named(name), self.acls.get(name)) {
-                (Some(restriction), _) => self.restrict(rule, restriction, argument, about).await,
-                (None, Some(acl)) => self.class(acl).await,
-                (None, None) => {
-                    Some(self.misconfigured(&BadAction::Unknown(name.to_owned()).to_string()))
+                (Some(restriction), _) => {
+                    self.apply_restriction(rule, restriction, argument, about).await
                 }
+                (None, Some(acl)) => self.run_restriction_class(acl).await,
+                (None, None) => Some(
+                    self.defer_as_misconfigured(&BadAction::Unknown(name.to_owned()).to_string()),
+                ),
             };
             if verdict.is_some() {
                 return verdict;
@@ -79,19 +87,20 @@ impl Evaluation<'_> {
     }
 
     /// Applies an action that concerns the whole message. `cause` describes what has matched.
-    pub(super) fn effect(&mut self, effect: Effect<'_>, cause: &str) -> Option<Verdict> {
+    pub(super) fn apply_effect(&mut self, effect: Effect<'_>, cause: &str) -> Option<Verdict> {
         let with = |text: &str| match text {
             "" => cause.to_owned(),
             text => format!("{cause}: {text}"),
         };
-        if matches!(effect, Effect::Discard(_) | Effect::Redirect(_)) && self.withholds() {
+        if matches!(effect, Effect::Discard(_) | Effect::Redirect(_)) && self.must_withhold_action()
+        {
             return Some(self.defer_for_name());
         }
         match effect {
             Effect::Log(text) => self.log(&with(text)),
             Effect::Hold(text) => {
                 let reason = bounded(if text.is_empty() { cause } else { text });
-                self.order(&Edit::Hold {
+                self.schedule_edit(&Edit::Hold {
                     reason,
                     score: self.score,
                     recheck: None,
@@ -100,13 +109,13 @@ impl Evaluation<'_> {
             }
             Effect::Redirect(address) => {
                 self.log(&format!("redirecting to {address} because of {cause}"));
-                self.order(&Edit::Redirect(address.to_owned()));
+                self.schedule_edit(&Edit::Redirect(address.to_owned()));
             }
             Effect::Bcc(address) => {
                 // The sender must not learn of the copy.
                 let address = address.to_owned();
                 let parameters = vec!["NOTIFY=NEVER".to_owned()];
-                self.order(&Edit::AddRecipient(EnvelopeAddress { address, parameters }));
+                self.schedule_edit(&Edit::AddRecipient(EnvelopeAddress { address, parameters }));
             }
             Effect::Discard(text) => {
                 self.log(&format!("discarding because of {}", with(text)));
@@ -121,7 +130,7 @@ impl Evaluation<'_> {
     }
 
     /// Orders a change of the message, which may not have arrived yet.
-    fn order(&mut self, edit: &Edit) {
+    fn schedule_edit(&mut self, edit: &Edit) {
         if self.stage == Stage::Data {
             add_edit(&mut self.decision.edits, edit);
         } else {
@@ -139,36 +148,36 @@ impl Evaluation<'_> {
                 Codes::split(&text).unwrap_or_else(|| (Codes::default(), text.as_str()));
             refusal = Refusal { text: text.to_owned(), ..refusal.with(codes) };
         }
-        if self.checking.warns_only {
+        if self.check_state.warns_only {
             self.log(&format!("would refuse: {} {}", refusal.reply, refusal.text));
             return None;
         }
-        Some(self.verdict_of(refusal))
+        Some(self.verdict_of_refusal(refusal))
     }
 
     pub(super) fn defer_if_permit(&mut self, refusal: Refusal) -> Option<Verdict> {
-        if self.checking.warns_only {
+        if self.check_state.warns_only {
             self.log(&format!("would defer: {}", refusal.text));
             return None;
         }
-        self.checking.if_permit.get_or_insert_with(|| Box::new(refusal));
+        self.check_state.defer_if_permit.get_or_insert_with(|| Box::new(refusal));
         self.is_deferred_anyway().then_some(Verdict::Accept)
     }
 
     pub(super) fn defer_if_reject(&mut self, refusal: Refusal) -> Option<Verdict> {
-        self.checking.if_reject.get_or_insert_with(|| Box::new(refusal));
+        self.check_state.defer_if_reject.get_or_insert_with(|| Box::new(refusal));
         self.is_deferred_anyway().then_some(Verdict::Accept)
     }
 
     /// Whether the remaining rules of the ACL cannot change the result.
     const fn is_deferred_anyway(&self) -> bool {
-        self.checking.if_permit.is_some() && self.checking.if_reject.is_some()
+        self.check_state.defer_if_permit.is_some() && self.check_state.defer_if_reject.is_some()
     }
 
     /// Defers the command because an action cannot be carried out. Only the log has the reason.
-    pub(super) fn misconfigured(&mut self, why: &str) -> Verdict {
+    pub(super) fn defer_as_misconfigured(&mut self, why: &str) -> Verdict {
         self.log(&format!("invalid action: {why}"));
-        self.verdict_of(Refusal::new(451, "4.3.5", "Server configuration error".to_owned()))
+        self.verdict_of_refusal(Refusal::new(451, "4.3.5", "Server configuration error".to_owned()))
     }
 
     pub(super) fn log(&mut self, text: &str) {
@@ -178,19 +187,19 @@ impl Evaluation<'_> {
     }
 
     /// Adds a line to the explanation of the current rule, if one was requested.
-    pub(super) fn note(&mut self, text: impl FnOnce() -> String) {
+    pub(super) fn explain_effect(&mut self, text: impl FnOnce() -> String) {
         if let Some(notes) = &mut self.notes {
             notes.effects.push(bounded(&text()));
         }
     }
 
     /// Words a refusal as Postfix does, because programs that read logs and bounces know that form.
-    pub(super) fn rejected(&self, about: Key, text: &str) -> String {
-        let (name, kind) = self.described(about);
+    pub(super) fn postfix_rejection_text(&self, about: Key, text: &str) -> String {
+        let (name, kind) = self.describe_subject(about);
         bounded(&format!("<{name}>: {kind} rejected: {text}"))
     }
 
-    fn described(&self, about: Key) -> (String, &'static str) {
+    fn describe_subject(&self, about: Key) -> (String, &'static str) {
         let connection = &*self.connection;
         let own = |text: Option<&str>| text.unwrap_or_default().to_owned();
         match about {
@@ -199,11 +208,11 @@ impl Evaluation<'_> {
                 (format!("{name}[{}]", connection.client.ip().to_canonical()), "Client host")
             }
             Key::Helo => (own(connection.helo.as_deref()), "Helo command"),
-            Key::Address(Party::Sender) | Key::Mx(Party::Sender) => {
+            Key::Address(EnvelopeRole::Sender) | Key::Mx(EnvelopeRole::Sender) => {
                 (self.transaction.sender.clone(), "Sender address")
             }
-            Key::Address(Party::Recipient) | Key::Mx(Party::Recipient) => {
-                (own(self.party(Party::Recipient)), "Recipient address")
+            Key::Address(EnvelopeRole::Recipient) | Key::Mx(EnvelopeRole::Recipient) => {
+                (own(self.envelope_address(EnvelopeRole::Recipient)), "Recipient address")
             }
             Key::Login => (own(connection.authenticated.as_deref()), "SASL login name"),
         }
@@ -211,13 +220,15 @@ impl Evaluation<'_> {
 
     /// Returns an address of the envelope, if this stage has it. After `RCPT`, the recipient is
     /// known only if there is no other.
-    pub(super) fn party(&self, party: Party) -> Option<&str> {
+    pub(super) fn envelope_address(&self, party: EnvelopeRole) -> Option<&str> {
         let transaction = self.transaction;
         match party {
             _ if !(Stage::Mail..=Stage::Data).contains(&self.stage) => None,
-            Party::Sender => Some(&transaction.sender),
-            Party::Recipient if self.stage <= Stage::Rcpt => transaction.recipient.as_deref(),
-            Party::Recipient => transaction
+            EnvelopeRole::Sender => Some(&transaction.sender),
+            EnvelopeRole::Recipient if self.stage <= Stage::Rcpt => {
+                transaction.recipient.as_deref()
+            }
+            EnvelopeRole::Recipient => transaction
                 .last_recipient
                 .as_deref()
                 .filter(|_| transaction.recipients_accepted == 1),

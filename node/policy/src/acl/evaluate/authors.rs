@@ -6,7 +6,7 @@ use super::{Evaluation, Truth};
 use crate::{
     acl::{
         author::User,
-        condition::{Condition, Member, Verify},
+        condition::{Condition, ListSubject, Verify},
         connection::{DkimSwitch, STRANGERS},
         rule::{Rule, Step, Test},
     },
@@ -75,10 +75,10 @@ impl Evaluation<'_> {
     fn names_client(&self, test: &Test) -> bool {
         !test.negated
             && match &test.condition {
-                Condition::InList(Member::Client, list) => !STRANGERS
+                Condition::InList(ListSubject::Client, list) => !STRANGERS
                     .iter()
-                    .any(|other| self.holds(list, Subject::Host(*other, None, None))),
-                Condition::InList(Member::Certificate, _)
+                    .any(|other| self.is_in_list(list, Subject::Host(*other, None, None))),
+                Condition::InList(ListSubject::Certificate, _)
                 | Condition::Verify(Verify::Certificate, _)
                 | Condition::ClientParameter(_) => true,
                 _ => false,

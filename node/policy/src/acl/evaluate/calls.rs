@@ -2,7 +2,7 @@
 
 use ppsw_mail::smtp::codes::{Class, Codes};
 
-use super::{Evaluation, Truth, waiver::Waiver};
+use super::{Evaluation, Truth, waiver::ClientNameWaiver};
 use crate::{
     acl::{
         access::{action::Refusal, pending::Pending},
@@ -20,20 +20,20 @@ const CLASS_CALLS_MAX: u32 = 1_000;
 
 /// The state of `check` rules during one stage.
 #[derive(Debug, Default)]
-pub(super) struct Checking {
+pub(super) struct CheckState {
     /// Replaces an acceptance by the stage (`DEFER_IF_PERMIT`).
-    pub(super) if_permit: Option<Box<Refusal>>,
+    pub(super) defer_if_permit: Option<Box<Refusal>>,
     /// The rule that has ordered that.
-    pub(super) deferring: Option<Box<Place>>,
+    pub(super) deferring_rule: Option<Box<Place>>,
     /// Replaces a permanent refusal by the current ACL (`DEFER_IF_REJECT`).
-    pub(super) if_reject: Option<Box<Refusal>>,
+    pub(super) defer_if_reject: Option<Box<Refusal>>,
     /// A rule of the current ACL depends on the client's name, which is not available.
     pub(super) needs_name: bool,
     /// The current rule might not have run, or not in this way, if that name were known.
     pub(super) is_speculative: bool,
     /// The current `warn` rule has assumed that the client has no name.
     pub(super) warns_without_name: bool,
-    pub(super) waiver: Waiver,
+    pub(super) waiver: ClientNameWaiver,
     /// A speculative rule wanted to take the message from a recipient, so the command is deferred.
     pub(super) is_withheld: bool,
     /// The message is discarded, so no further rule runs.
@@ -43,8 +43,8 @@ pub(super) struct Checking {
     /// Refusals are only logged.
     pub(super) warns_only: bool,
     /// The number of header fields and lines that were looked up.
-    pub(super) lookups: usize,
-    calls: u32,
+    pub(super) lookup_count: usize,
+    call_count: u32,
 }
 
 /// Returns the decision of a stage in which no rule runs.
@@ -71,28 +71,32 @@ pub(super) fn without_rules(
 
 impl Evaluation<'_> {
     /// Takes over the actions that earlier stages have left for this one.
-    pub(super) fn resume(&mut self) {
+    pub(super) fn resume_pending_actions(&mut self) {
         if self.connection.has_speculative_state {
-            self.speculate();
+            self.begin_speculation();
         }
         let Some(actions) = self.connection.pending.current() else { return };
         match self.stage {
-            Stage::Rcpt => self.checking.if_permit = actions.deferral.clone().map(Box::new),
+            Stage::Rcpt => {
+                self.check_state.defer_if_permit = actions.deferral.clone().map(Box::new)
+            }
             Stage::Data => self.decision.edits.clone_from(&actions.edits),
             _ => {}
         }
     }
 
     /// Returns the verdict of the stage, given that of its rules.
-    pub(super) fn conclude(&mut self, verdict: Option<Verdict>) -> Verdict {
+    pub(super) fn stage_verdict(&mut self, verdict: Option<Verdict>) -> Verdict {
         match self.end_rules(verdict) {
-            _ if self.checking.is_withheld => self.defer_for_name(),
-            Verdict::Deny(text) if self.checking.hangs_up => Verdict::Drop(text),
+            _ if self.check_state.is_withheld => self.defer_for_name(),
+            Verdict::Deny(text) if self.check_state.hangs_up => Verdict::Drop(text),
             verdict @ (Verdict::Accept | Verdict::Discard) => {
-                let Some(deferral) = self.checking.if_permit.take() else { return verdict };
+                let Some(deferral) = self.check_state.defer_if_permit.take() else {
+                    return verdict;
+                };
                 if self.stage >= Stage::Rcpt {
-                    self.decision.rule = self.checking.deferring.take().map(|place| *place);
-                    return self.verdict_of(*deferral);
+                    self.decision.rule = self.check_state.deferring_rule.take().map(|place| *place);
+                    return self.verdict_of_refusal(*deferral);
                 }
                 // The rules for recipients may still refuse for good.
                 self.connection.pending.record(self.stage, |actions| {
@@ -108,24 +112,26 @@ impl Evaluation<'_> {
     fn end_rules(&mut self, verdict: Option<Verdict>) -> Verdict {
         let verdict = verdict.unwrap_or_else(|| {
             self.record_no_rule();
-            Verdict::Deny(self.refuse(None, Class::Never))
+            Verdict::Deny(self.refusal_text(None, Class::Never))
         });
-        match (verdict, self.checking.if_reject.take()) {
+        match (verdict, self.check_state.defer_if_reject.take()) {
             (Verdict::Deny(_) | Verdict::Drop(_) | Verdict::Discard, _)
-                if self.checking.needs_name =>
+                if self.check_state.needs_name =>
             {
                 self.defer_for_name()
             }
-            (Verdict::Deny(_) | Verdict::Drop(_), Some(deferral)) => self.verdict_of(*deferral),
+            (Verdict::Deny(_) | Verdict::Drop(_), Some(deferral)) => {
+                self.verdict_of_refusal(*deferral)
+            }
             (verdict, _) => verdict,
         }
     }
 
     /// Returns the verdict for a refusal, and sets its codes.
-    pub(super) fn verdict_of(&mut self, refusal: Refusal) -> Verdict {
+    pub(super) fn verdict_of_refusal(&mut self, refusal: Refusal) -> Verdict {
         self.codes = refusal.codes();
         // RFC 7504 §3.
-        self.checking.hangs_up = refusal.reply == 521;
+        self.check_state.hangs_up = refusal.reply == 521;
         match refusal.class() {
             Class::Later => Verdict::Defer(refusal.text),
             Class::Never => Verdict::Deny(refusal.text),
@@ -133,23 +139,23 @@ impl Evaluation<'_> {
     }
 
     /// Evaluates the condition `acl`.
-    pub(super) async fn acl(&mut self, index: usize) -> Truth {
+    pub(super) async fn evaluate_acl_call(&mut self, index: usize) -> Truth {
         let Some(acl) = self.acls.list.get(index) else { return Truth::Later };
         let Body::Rules(rules) = &acl.body else { return Truth::Later };
         if self.depth >= limits::POLICY_DEPTH_MAX {
             self.decision.log.push(format!("acl {:?}: calls are nested too deeply", acl.name));
             return Truth::Later;
         }
-        let outer = self.checking.if_reject.take();
-        let outer_needs_name = std::mem::take(&mut self.checking.needs_name);
-        let was_speculative = self.checking.is_speculative;
+        let outer = self.check_state.defer_if_reject.take();
+        let outer_needs_name = std::mem::take(&mut self.check_state.needs_name);
+        let was_speculative = self.check_state.is_speculative;
         self.depth += 1;
-        let verdict = self.rules(rules).await;
+        let verdict = self.evaluate_rules(rules).await;
         self.depth -= 1;
         let verdict = self.end_rules(verdict);
-        self.checking.if_reject = outer;
-        self.checking.is_speculative = was_speculative;
-        let needs_name = std::mem::replace(&mut self.checking.needs_name, outer_needs_name);
+        self.check_state.defer_if_reject = outer;
+        self.check_state.is_speculative = was_speculative;
+        let needs_name = std::mem::replace(&mut self.check_state.needs_name, outer_needs_name);
         match verdict {
             Verdict::Defer(_) if needs_name => {
                 (self.reason, self.codes) = (None, Codes::default());
@@ -160,7 +166,7 @@ impl Evaluation<'_> {
                 Truth::Yes
             }
             // No result of a condition can stand for this verdict, so it ends the callers too.
-            Verdict::Discard if self.withholds() => Truth::Later,
+            Verdict::Discard if self.must_withhold_action() => Truth::Later,
             Verdict::Discard => {
                 self.end_with_discard();
                 Truth::Yes
@@ -170,7 +176,7 @@ impl Evaluation<'_> {
                 Truth::No
             }
             Verdict::Drop(text) => {
-                self.checking.hangs_up = true;
+                self.check_state.hangs_up = true;
                 self.reason = Some(text);
                 Truth::No
             }
@@ -185,7 +191,7 @@ impl Evaluation<'_> {
     pub(super) fn discard(&mut self) -> Verdict {
         // These stages have no message yet, so the verdict has to wait for one.
         if self.stage < Stage::Mail {
-            if self.withholds() {
+            if self.must_withhold_action() {
                 return self.defer_for_name();
             }
             self.connection.pending.record(self.stage, |actions| actions.discards = true);
@@ -196,22 +202,24 @@ impl Evaluation<'_> {
     /// Makes the rules that have called the current one discard too.
     pub(super) fn end_with_discard(&mut self) {
         // The stages before `MAIL` also guard logins, so their rules are not skipped.
-        self.checking.discards = self.stage >= Stage::Mail;
+        self.check_state.discards = self.stage >= Stage::Mail;
     }
 
     /// Runs the ACL that an action names, as if its rules stood in the place of the current one.
-    pub(super) async fn class(&mut self, acl: &Acl) -> Option<Verdict> {
+    pub(super) async fn run_restriction_class(&mut self, acl: &Acl) -> Option<Verdict> {
         let name = &acl.name;
         let Body::Rules(rules) = &acl.body else {
-            return Some(self.misconfigured(&format!("acl {name:?} has stages")));
+            return Some(self.defer_as_misconfigured(&format!("acl {name:?} has stages")));
         };
-        self.checking.calls += 1;
-        if self.depth >= limits::POLICY_DEPTH_MAX || self.checking.calls > CLASS_CALLS_MAX {
-            return Some(self.misconfigured(&format!("acl {name:?}: calls are nested too deeply")));
+        self.check_state.call_count += 1;
+        if self.depth >= limits::POLICY_DEPTH_MAX || self.check_state.call_count > CLASS_CALLS_MAX {
+            return Some(
+                self.defer_as_misconfigured(&format!("acl {name:?}: calls are nested too deeply")),
+            );
         }
         let noted = self.begin_note();
         self.depth += 1;
-        let verdict = self.rules(rules).await;
+        let verdict = self.evaluate_rules(rules).await;
         self.depth -= 1;
         if let Some(mut outer) = noted {
             let (answer, why) = match &verdict {
@@ -225,7 +233,7 @@ impl Evaluation<'_> {
         }
         match verdict {
             Some(Verdict::Deny(text) | Verdict::Defer(text) | Verdict::Drop(text))
-                if self.checking.warns_only =>
+                if self.check_state.warns_only =>
             {
                 self.log(&format!("would refuse: {text}"));
                 None

@@ -35,9 +35,9 @@ impl Evaluation<'_> {
     /// Whether a list contains the client. `None`: that depends on a name that is not known.
     pub(super) fn has_client(&self, list: &List) -> Option<bool> {
         if self.lacks_name() {
-            list.holds_for_any_name(self.host(), &self.world())
+            list.holds_for_any_name(self.client_subject(), &self.template_context())
         } else {
-            Some(self.holds(list, self.host()))
+            Some(self.is_in_list(list, self.client_subject()))
         }
     }
 
@@ -51,25 +51,27 @@ impl Evaluation<'_> {
         } else if !self.waives_name().await {
             return Truth::NeedsName;
         }
-        Truth::of(self.holds(list, self.host()))
+        Truth::of(self.is_in_list(list, self.client_subject()))
     }
 
     /// Evaluates a condition with `{client_name}`, or with a variable that depends on the name. The
     /// name is empty there, which must not make a rule accept.
     pub(super) async fn text_without_name(&mut self, condition: &Condition) -> Truth {
-        if self.checking.waiver.is_in_accept_rule && self.awaits_name() && !self.waives_name().await
+        if self.check_state.waiver.is_in_accept_rule
+            && self.awaits_name()
+            && !self.waives_name().await
         {
             return Truth::NeedsName;
         }
-        Truth::of(self.plain(condition))
+        Truth::of(self.evaluate_simple_condition(condition))
     }
 
     /// Notes that the current rule goes on as if the client had no name.
     pub(super) const fn assume_no_name(&mut self) {
         if self.awaits_name() {
-            self.speculate();
+            self.begin_speculation();
         } else {
-            self.checking.warns_without_name = true;
+            self.check_state.warns_without_name = true;
         }
     }
 
@@ -81,7 +83,7 @@ impl Evaluation<'_> {
 
     /// Notes what a rule has done on the assumption that the client has no name.
     pub(super) fn end_rule(&mut self, rule: &Rule) {
-        if !self.checking.warns_without_name {
+        if !self.check_state.warns_without_name {
             return;
         }
         // A variable that stays unset for lack of the name misleads later rules too.
@@ -98,16 +100,16 @@ impl Evaluation<'_> {
         }
         // Only the outermost `warn` rule ends the assumption.
         if self.awaits_name() {
-            self.checking.warns_without_name = false;
+            self.check_state.warns_without_name = false;
             if self.connection.has_speculative_state {
-                self.speculate();
+                self.begin_speculation();
             }
         }
     }
 
     /// Returns the verdict of a rule that depends on the name.
-    pub(super) async fn undecided(&mut self, rule: &Rule) -> Option<Verdict> {
-        self.speculate();
+    pub(super) async fn verdict_without_name(&mut self, rule: &Rule) -> Option<Verdict> {
+        self.begin_speculation();
         let is_harmless = |step| matches!(step, &Step::Test(_) | &Step::Log(_) | &Step::Control(_));
         // A later rule may accept the client too, and then its name does not matter.
         let is_skipped = rule.verb == Verb::Accept
@@ -116,9 +118,9 @@ impl Evaluation<'_> {
     }
 
     /// Notes that the rules from here on depend on the name.
-    pub(super) const fn speculate(&mut self) {
-        self.checking.needs_name = true;
-        self.checking.is_speculative = true;
+    pub(super) const fn begin_speculation(&mut self) {
+        self.check_state.needs_name = true;
+        self.check_state.is_speculative = true;
     }
 
     /// Notes that a rule has stored something for later ones, which are then as speculative as it is.
@@ -128,21 +130,21 @@ impl Evaluation<'_> {
 
     /// Call this before the message is discarded or redirected. If it returns true, the command is
     /// deferred instead.
-    pub(super) const fn withholds(&mut self) -> bool {
-        self.checking.is_withheld |= self.is_speculative();
-        self.checking.is_withheld
+    pub(super) const fn must_withhold_action(&mut self) -> bool {
+        self.check_state.is_withheld |= self.is_speculative();
+        self.check_state.is_withheld
     }
 
     const fn is_speculative(&self) -> bool {
-        self.checking.is_speculative
-            || self.checking.warns_without_name
-            || self.checking.waiver.is_used
+        self.check_state.is_speculative
+            || self.check_state.warns_without_name
+            || self.check_state.waiver.is_used
             || self.connection.has_speculative_state
     }
 
     pub(super) fn defer_for_name(&mut self) -> Verdict {
         self.reason = Some(NAME_UNAVAILABLE.to_owned());
         self.codes = Codes::of(DIRECTORY);
-        Verdict::Defer(self.refuse(None, Class::Later))
+        Verdict::Defer(self.refusal_text(None, Class::Later))
     }
 }

@@ -7,7 +7,7 @@ use ppsw_mail::{AddrSpec, smtp::codes::Codes};
 use super::{Evaluation, Truth};
 use crate::{
     acl::{
-        condition::{Condition, Member, Verify},
+        condition::{Condition, ListSubject, Verify},
         connection::Service,
         rule::Test,
     },
@@ -19,7 +19,7 @@ use crate::{
 };
 
 impl Evaluation<'_> {
-    pub(super) async fn condition(&mut self, condition: &Condition) -> Truth {
+    pub(super) async fn evaluate_condition(&mut self, condition: &Condition) -> Truth {
         match condition {
             Condition::RateOver(..) | Condition::Greylist(_) if self.context.is_simulation => {
                 Truth::No
@@ -30,7 +30,7 @@ impl Evaluation<'_> {
                 Truth::Yes
             }
             Condition::QueueOver(_) if self.context.is_simulation => Truth::No,
-            Condition::InList(Member::Client, list) if self.lacks_name() => {
+            Condition::InList(ListSubject::Client, list) if self.lacks_name() => {
                 Box::pin(self.hosts_without_name(list)).await
             }
             Condition::Lookup(text) | Condition::HasLines(text) | Condition::Matches(text, _)
@@ -46,9 +46,9 @@ impl Evaluation<'_> {
             // Boxed, so that this rare case does not enlarge the future of every condition.
             Condition::AuthorIsUser => Box::pin(self.author_is_user()).await,
             Condition::SenderIsUser => Box::pin(self.sender_is_user()).await,
-            Condition::Any(tests) => self.group(tests, Truth::Yes).await,
-            Condition::All(tests) => self.group(tests, Truth::No).await,
-            Condition::Acl(index) => self.acl(*index).await,
+            Condition::Any(tests) => self.evaluate_group(tests, Truth::Yes).await,
+            Condition::All(tests) => self.evaluate_group(tests, Truth::No).await,
+            Condition::Acl(index) => self.evaluate_acl_call(*index).await,
             Condition::Verify(verify, callout) => {
                 let (truth, by_host) = self.verify(*verify, callout.as_ref()).await;
                 self.codes = self.codes_of(*verify, callout.is_some(), truth, by_host).await;
@@ -74,16 +74,17 @@ impl Evaluation<'_> {
                 Truth::of(words.contains(&reputation.word()))
             }
             Condition::Greylist(time) => self.greylist(*time),
-            Condition::Checked(check, words) => self.checked(*check, words).await,
-            Condition::Content(content) => self.contains(content),
-            Condition::Passes(filters) => self.passes(filters).await,
+            Condition::Checked(check, words) => self.evaluate_check(*check, words).await,
+            Condition::Content(content) => self.content_matches(content),
+            Condition::Passes(filters) => self.passes_filters(filters).await,
             Condition::Malware(filters) => {
-                self.has(filters, |filter_result| filter_result.malware).await
+                self.any_filter_has(filters, |filter_result| filter_result.malware).await
             }
             Condition::ScoreOver(score, filters) => {
                 let Some(score) = self.score_limit(score) else { return Truth::No };
-                let truth =
-                    self.has(filters, |filter_result| filter_result.score > Some(score)).await;
+                let truth = self
+                    .any_filter_has(filters, |filter_result| filter_result.score > Some(score))
+                    .await;
                 if truth == Truth::Yes {
                     self.decision.bad_mail.get_or_insert(ClientEvent::Spam);
                 }
@@ -104,16 +105,16 @@ impl Evaluation<'_> {
             | Condition::HeloEquals(_)
             | Condition::Matches(..)
             | Condition::BareRecipient
-            | Condition::DeferralPending => Truth::of(self.plain(condition)),
+            | Condition::DeferralPending => Truth::of(self.evaluate_simple_condition(condition)),
         }
     }
 
     /// Evaluates conditions until one has the result `decisive`.
-    async fn group(&mut self, tests: &[Test], decisive: Truth) -> Truth {
-        let mut result = decisive.opposite();
+    async fn evaluate_group(&mut self, tests: &[Test], decisive: Truth) -> Truth {
+        let mut result = decisive.negated();
         for test in tests {
-            let truth = self.test(test).await;
-            if truth == decisive || truth == Truth::Later || self.checking.discards {
+            let truth = self.evaluate_test(test).await;
+            if truth == decisive || truth == Truth::Later || self.check_state.discards {
                 return truth;
             }
             if truth == Truth::NeedsName {
@@ -124,12 +125,12 @@ impl Evaluation<'_> {
     }
 
     /// Evaluates a condition that asks nobody and counts nothing.
-    pub(in crate::acl) fn plain(&self, condition: &Condition) -> bool {
+    pub(in crate::acl) fn evaluate_simple_condition(&self, condition: &Condition) -> bool {
         let connection = &*self.connection;
         let helo = connection.helo.as_deref().unwrap_or("");
         match condition {
             Condition::InList(member, list) => {
-                self.any_subject(*member, |subject| self.holds(list, subject))
+                self.any_subject(*member, |subject| self.is_in_list(list, subject))
             }
             Condition::Service(services) => services.contains(&connection.service),
             Condition::Encrypted => connection.tls.is_some(),
@@ -159,7 +160,7 @@ impl Evaluation<'_> {
                 .is_some_and(|text| !text.is_empty() && text.eq_ignore_ascii_case(helo)),
             Condition::Matches(text, regex) => text.fill(self).is_some_and(|t| regex.is_match(&t)),
             Condition::BareRecipient => self.transaction.recipient_was_bare,
-            Condition::DeferralPending => self.checking.if_permit.is_some(),
+            Condition::DeferralPending => self.check_state.defer_if_permit.is_some(),
             // `condition` handles these.
             Condition::Any(_)
             | Condition::All(_)
@@ -181,25 +182,25 @@ impl Evaluation<'_> {
     }
 
     /// Whether a subject that `member` stands for has a property. A stage may have none.
-    fn any_subject(&self, member: Member, mut has: impl FnMut(Subject<'_>) -> bool) -> bool {
+    fn any_subject(&self, member: ListSubject, mut has: impl FnMut(Subject<'_>) -> bool) -> bool {
         let connection = &*self.connection;
         let sender = &self.transaction.sender;
         match member {
-            Member::Client => has(self.host()),
-            Member::Helo => has(Subject::Domain(connection.helo.as_deref().unwrap_or(""))),
-            Member::User => {
+            ListSubject::Client => has(self.client_subject()),
+            ListSubject::Helo => has(Subject::Domain(connection.helo.as_deref().unwrap_or(""))),
+            ListSubject::User => {
                 connection.authenticated.as_deref().map(Subject::LocalPart).is_some_and(has)
             }
-            Member::Certificate => connection
+            ListSubject::Certificate => connection
                 .verified_certificate()
                 .is_some_and(|own| own.names.iter().any(|name| has(Subject::Domain(name)))),
-            Member::Sender => has(Subject::Address(sender)),
-            Member::SenderDomain => has(Subject::Domain(AddrSpec::new(sender).domain())),
-            Member::Domain => self.recipient().is_some_and(|(_, it)| has(Subject::Domain(it))),
-            Member::LocalPart => {
+            ListSubject::Sender => has(Subject::Address(sender)),
+            ListSubject::SenderDomain => has(Subject::Domain(AddrSpec::new(sender).domain())),
+            ListSubject::Domain => self.recipient().is_some_and(|(_, it)| has(Subject::Domain(it))),
+            ListSubject::LocalPart => {
                 self.recipient().is_some_and(|(it, _)| has(Subject::LocalPart(it)))
             }
-            Member::Author => {
+            ListSubject::Author => {
                 let mut authors = self.transaction.authors.addresses().iter();
                 authors.any(|author| has(Subject::Address(author)))
             }
@@ -207,18 +208,18 @@ impl Evaluation<'_> {
     }
 
     /// Whether one item of a list matches.
-    pub(in crate::acl) fn matches_item(&self, member: Member, matcher: &Matcher) -> bool {
-        self.any_subject(member, |subject| matcher.matches(subject, &self.world()))
+    pub(in crate::acl) fn matches_item(&self, member: ListSubject, matcher: &Matcher) -> bool {
+        self.any_subject(member, |subject| matcher.matches(subject, &self.template_context()))
     }
 
     /// Describes the facts behind the result of a condition.
-    pub(super) fn why(&self, condition: &Condition) -> String {
+    pub(super) fn explain_condition(&self, condition: &Condition) -> String {
         let connection = &*self.connection;
         let client = connection.client.ip().to_canonical();
         let helo = connection.helo.as_deref().unwrap_or("");
         let reason = || self.reason.clone().unwrap_or_default().replace('\n', " | ");
         match condition {
-            Condition::InList(member, list) => self.why_listed(*member, list),
+            Condition::InList(member, list) => self.explain_list_match(*member, list),
             Condition::Service(_) => match connection.service {
                 Service::Smtp => "smtp".to_owned(),
                 Service::Submission => "submission".to_owned(),
@@ -249,9 +250,12 @@ impl Evaluation<'_> {
             },
             Condition::Matches(text, _) => format!("the text is {:?}", text.fill_reply(self)),
             Condition::BareRecipient => String::new(),
-            Condition::DeferralPending => {
-                self.checking.if_permit.as_ref().map(|reply| reply.text.clone()).unwrap_or_default()
-            }
+            Condition::DeferralPending => self
+                .check_state
+                .defer_if_permit
+                .as_ref()
+                .map(|reply| reply.text.clone())
+                .unwrap_or_default(),
             Condition::HasLines(name) => {
                 let name = name.fill(self).unwrap_or_default();
                 let lines = self.acls.definitions.tables.lines(&name).map_or(0, <[String]>::len);
@@ -278,7 +282,7 @@ impl Evaluation<'_> {
             Condition::Verify(Verify::ReverseHost, _) => {
                 connection.client_name.clone().unwrap_or_else(|| format!("{client} has no name"))
             }
-            Condition::DnsLists(..) => match &self.listed {
+            Condition::DnsLists(..) => match &self.dns_list_hit {
                 Some((zone, text)) if self.reason.is_some() => format!("listed at {zone}: {text}"),
                 _ => "listed nowhere".to_owned(),
             },
@@ -298,9 +302,9 @@ impl Evaluation<'_> {
     }
 
     /// Describes why a list does or does not contain a member of the session.
-    fn why_listed(&self, member: Member, list: &List) -> String {
+    fn explain_list_match(&self, member: ListSubject, list: &List) -> String {
         let connection = &*self.connection;
-        if member == Member::User {
+        if member == ListSubject::User {
             return match &connection.authenticated {
                 Some(user) => format!("the user is {user}"),
                 None => "nobody authenticated".to_owned(),
@@ -314,7 +318,7 @@ impl Evaluation<'_> {
                         if connection.is_name_unavailable { "DNS failure" } else { "no name" };
                     format!("{} ({})", client.to_canonical(), name.unwrap_or(missing))
                 }
-                Subject::Address(sender) if member == Member::Sender => format!("<{sender}>"),
+                Subject::Address(sender) if member == ListSubject::Sender => format!("<{sender}>"),
                 Subject::Address(text) | Subject::Domain(text) | Subject::LocalPart(text) => {
                     text.to_owned()
                 }
@@ -322,7 +326,7 @@ impl Evaluation<'_> {
             places.push(self.place_in(list, subject, &shown));
             false
         });
-        if member == Member::Certificate && places.is_empty() {
+        if member == ListSubject::Certificate && places.is_empty() {
             return self.certificate_shown();
         }
         places.join("; ")
@@ -330,7 +334,7 @@ impl Evaluation<'_> {
 
     /// Describes the item of a list that matched.
     fn place_in(&self, list: &List, subject: Subject<'_>, shown: &str) -> String {
-        match list.decider(subject, &self.world()) {
+        match list.decider(subject, &self.template_context()) {
             Some(item) => format!("{shown}: {item}"),
             None => format!("{shown} matches no item"),
         }

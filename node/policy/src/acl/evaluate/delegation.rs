@@ -3,7 +3,7 @@
 use super::{Evaluation, access::UNKNOWN};
 use crate::acl::{
     access::{
-        restriction::Party,
+        restriction::EnvelopeRole,
         service::{PolicyService, ServiceAnswer},
     },
     decision::Stage,
@@ -23,7 +23,7 @@ impl Evaluation<'_> {
         let server = &service.server;
         match answer {
             ServiceAnswer::Action(action) => {
-                self.note(|| format!("{server} answers {action}"));
+                self.explain_effect(|| format!("{server} answers {action}"));
                 Some(action)
             }
             ServiceAnswer::Failed(why) => {
@@ -32,7 +32,7 @@ impl Evaluation<'_> {
                 Some(action.clone())
             }
             ServiceAnswer::NotAsked => {
-                self.note(|| format!("{server} is not asked, which counts as DUNNO"));
+                self.explain_effect(|| format!("{server} is not asked, which counts as DUNNO"));
                 None
             }
         }
@@ -78,7 +78,7 @@ impl Evaluation<'_> {
             ("server_port", &connection.server.port().to_string()),
             ("helo_name", connection.helo.as_deref().unwrap_or_default()),
             ("sender", &transaction.sender),
-            ("recipient", self.party(Party::Recipient).unwrap_or_default()),
+            ("recipient", self.envelope_address(EnvelopeRole::Recipient).unwrap_or_default()),
             ("recipient_count", &count.to_string()),
             ("queue_id", &transaction.id.map(|id| id.to_string()).unwrap_or_default()),
             ("instance", &format!("{instance:x}")),

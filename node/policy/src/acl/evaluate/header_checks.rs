@@ -14,7 +14,7 @@ use crate::{
         access::{
             action::{Effect, Refusal},
             content_tables::ContentTables,
-            header_action::{HeaderAction, as_key, quoted},
+            header_action::{HeaderAction, as_key, key_for_log},
         },
         decision::{Edit, Verdict},
         field_change::FieldChange,
@@ -28,13 +28,13 @@ const LOOKUPS_AT_ONCE: usize = 100;
 
 /// A text that is looked up.
 #[derive(Clone, Copy)]
-enum Item<'a> {
+enum LookupItem<'a> {
     Field(&'a [u8]),
     Line(&'a [u8]),
 }
 
 /// The result of the action for one field.
-enum Outcome {
+enum FieldOutcome {
     Keep,
     /// These bytes take the place of the field.
     Change(Vec<u8>),
@@ -55,14 +55,14 @@ impl Evaluation<'_> {
         let mut ended = None;
         'headers: for (is_trace, header) in [(true, trace), (false, header)] {
             for field in fields(header) {
-                let Some(search) = tables.of(None, field.bytes) else { continue };
-                match self.look_up(rule, search, Item::Field(field.bytes)).await {
-                    Outcome::Keep => {}
-                    Outcome::Change(new) if is_trace => self.edit(Edit::ReplaceTrace(new)),
-                    Outcome::Change(new) => {
+                let Some(search) = tables.tables_for(None, field.bytes) else { continue };
+                match self.look_up(rule, search, LookupItem::Field(field.bytes)).await {
+                    FieldOutcome::Keep => {}
+                    FieldOutcome::Change(new) if is_trace => self.add_edit(Edit::ReplaceTrace(new)),
+                    FieldOutcome::Change(new) => {
                         changes.insert(field.bytes.to_vec(), new);
                     }
-                    Outcome::End(verdict) => {
+                    FieldOutcome::End(verdict) => {
                         ended = Some(verdict);
                         break 'headers;
                     }
@@ -70,24 +70,25 @@ impl Evaluation<'_> {
             }
         }
         if !changes.is_empty() {
-            self.edit(Edit::ChangeFields(FieldChange::Exact(changes)));
+            self.add_edit(Edit::ChangeFields(FieldChange::Exact(changes)));
         }
         if let Some(verdict) = ended {
             return verdict;
         }
         let excerpts = checks.parts().excerpts.as_ref().filter(|_| tables.reads_parts())?;
         for (section, text) in &excerpts.list {
-            for item in items(*section, text) {
-                let (Item::Field(bytes) | Item::Line(bytes)) = item;
-                let Some(search) = tables.of(Some(*section), bytes) else { continue };
+            for item in lookup_items(*section, text) {
+                let (LookupItem::Field(bytes) | LookupItem::Line(bytes)) = item;
+                let Some(search) = tables.tables_for(Some(*section), bytes) else { continue };
                 // The body is stored already, so changes do not apply.
-                if let Outcome::End(verdict) = self.look_up(rule, search, item).await {
+                if let FieldOutcome::End(verdict) = self.look_up(rule, search, item).await {
                     return verdict;
                 }
             }
         }
         if excerpts.is_incomplete {
-            return self.effect(Effect::Hold(""), "too many MIME parts for the header checks");
+            return self
+                .apply_effect(Effect::Hold(""), "too many MIME parts for the header checks");
         }
         None
     }
@@ -103,12 +104,12 @@ impl Evaluation<'_> {
         let mut changes = HashMap::new();
         let mut verdict = None;
         for field in written {
-            match self.look_up(rule, search, Item::Field(&field)).await {
-                Outcome::Keep => {}
-                Outcome::Change(new) => {
+            match self.look_up(rule, search, LookupItem::Field(&field)).await {
+                FieldOutcome::Keep => {}
+                FieldOutcome::Change(new) => {
                     changes.insert(field, new);
                 }
-                Outcome::End(end) => {
+                FieldOutcome::End(end) => {
                     verdict = end;
                     break;
                 }
@@ -116,38 +117,51 @@ impl Evaluation<'_> {
         }
         for edit in std::mem::take(&mut self.decision.edits) {
             match written_field(&edit).and_then(|field| changes.get(&field)) {
-                Some(new) => self.decision.edits.extend(redone(&edit, new)),
+                Some(new) => self.decision.edits.extend(replacement_edits(&edit, new)),
                 None => self.decision.edits.push(edit),
             }
         }
         verdict
     }
 
-    async fn look_up(&mut self, rule: &Rule, search: &Search, item: Item<'_>) -> Outcome {
-        self.checking.lookups += 1;
-        if self.checking.lookups.is_multiple_of(LOOKUPS_AT_ONCE) {
+    async fn look_up(
+        &mut self,
+        rule: &Rule,
+        search: &Search,
+        item: LookupItem<'_>,
+    ) -> FieldOutcome {
+        self.check_state.lookup_count += 1;
+        if self.check_state.lookup_count.is_multiple_of(LOOKUPS_AT_ONCE) {
             yield_now().await;
         }
         let key = match item {
-            Item::Field(field) => as_key(field).into(),
-            Item::Line(line) => String::from_utf8_lossy(line),
+            LookupItem::Field(field) => as_key(field).into(),
+            LookupItem::Line(line) => String::from_utf8_lossy(line),
         };
         let tables = &self.acls.definitions.tables;
-        let Some(hit) = tables.search(search, &key) else { return Outcome::Keep };
+        let Some(hit) = tables.search(search, &key) else { return FieldOutcome::Keep };
         let found = &hit.found;
-        self.note(|| format!("{}, line {}: {} {}", hit.table, found.line, found.key, found.value));
+        self.explain_effect(|| {
+            format!("{}, line {}: {} {}", hit.table, found.line, found.key, found.value)
+        });
         self.act_on_item(rule, &found.value, item, &key)
     }
 
-    fn act_on_item(&mut self, rule: &Rule, action: &str, item: Item<'_>, key: &str) -> Outcome {
+    fn act_on_item(
+        &mut self,
+        rule: &Rule,
+        action: &str,
+        item: LookupItem<'_>,
+        key: &str,
+    ) -> FieldOutcome {
         let (kind, bytes, action) = match item {
-            Item::Field(field) => ("header", field, HeaderAction::parse(action)),
-            Item::Line(line) => ("body", line, HeaderAction::parse_for_body(action)),
+            LookupItem::Field(field) => ("header", field, HeaderAction::parse(action)),
+            LookupItem::Line(line) => ("body", line, HeaderAction::parse_for_body(action)),
         };
-        let cause = format!("{kind} {}", quoted(key));
+        let cause = format!("{kind} {}", key_for_log(key));
         match action {
-            Ok(HeaderAction::Dunno) => Outcome::Keep,
-            Ok(HeaderAction::Pass) => Outcome::End(None),
+            Ok(HeaderAction::Dunno) => FieldOutcome::Keep,
+            Ok(HeaderAction::Pass) => FieldOutcome::End(None),
             Ok(HeaderAction::Reject(wording)) => {
                 let text = wording.or("Message content rejected").to_owned();
                 let codes = Codes { reply: None, enhanced: wording.status };
@@ -156,31 +170,32 @@ impl Evaluation<'_> {
                     _ => Refusal::new(550, "5.7.1", text).with(codes).with(rule.codes),
                 };
                 self.log(&format!("REJECT for {cause}"));
-                self.reject(rule, refusal).map_or(Outcome::Keep, |end| Outcome::End(Some(end)))
+                self.reject(rule, refusal)
+                    .map_or(FieldOutcome::Keep, |end| FieldOutcome::End(Some(end)))
             }
-            Ok(HeaderAction::Effect(effect)) => match self.effect(effect, &cause) {
-                None if !matches!(effect, Effect::Redirect(_)) => Outcome::Keep,
-                verdict => Outcome::End(verdict),
+            Ok(HeaderAction::Effect(effect)) => match self.apply_effect(effect, &cause) {
+                None if !matches!(effect, Effect::Redirect(_)) => FieldOutcome::Keep,
+                verdict => FieldOutcome::End(verdict),
             },
             Ok(change) => {
                 if let HeaderAction::Strip(note) = change {
-                    self.effect(Effect::Log(note), &format!("STRIP for {cause}"));
+                    self.apply_effect(Effect::Log(note), &format!("STRIP for {cause}"));
                 }
-                change.replacement(bytes).map_or(Outcome::Keep, Outcome::Change)
+                change.replacement(bytes).map_or(FieldOutcome::Keep, FieldOutcome::Change)
             }
             // The text of the message is part of the action, so a retry would fail in the same way.
             Err(bad) => {
                 self.log(&format!("invalid action for {cause}: {bad}"));
-                Outcome::Keep
+                FieldOutcome::Keep
             }
         }
     }
 }
 
-fn items(section: Section, text: &[u8]) -> Vec<Item<'_>> {
+fn lookup_items(section: Section, text: &[u8]) -> Vec<LookupItem<'_>> {
     match section {
-        Section::Body => text.split(|byte| *byte == b'\n').map(Item::Line).collect(),
-        _ => fields(text).map(|field| Item::Field(field.bytes)).collect(),
+        Section::Body => text.split(|byte| *byte == b'\n').map(LookupItem::Line).collect(),
+        _ => fields(text).map(|field| LookupItem::Field(field.bytes)).collect(),
     }
 }
 
@@ -194,7 +209,7 @@ fn written_field(edit: &Edit) -> Option<Vec<u8>> {
 }
 
 /// Returns the edits that write other fields in the place of the one that `edit` writes.
-fn redone(edit: &Edit, new: &[u8]) -> Vec<Edit> {
+fn replacement_edits(edit: &Edit, new: &[u8]) -> Vec<Edit> {
     let mut edits = Vec::new();
     for field in fields(new) {
         let mut halves = field.bytes.trim_ascii_end().splitn(2, |byte| *byte == b':');

@@ -9,8 +9,8 @@ use crate::{
     acl::{
         access::source::Source,
         check::{Check, FilterResult},
-        condition::{self, Condition, Member, ScoreLimit},
-        content::{Content, attachment},
+        condition::{self, Condition, ListSubject, ScoreLimit},
+        content::{Content, matching_attachment},
         decision::{Edit, STAGES, Stage, Verdict},
         rule::{Body, Control, Rule, Step, Test},
     },
@@ -26,7 +26,7 @@ use crate::{
 const REASON_CHARS_MAX: usize = 200;
 
 impl Evaluation<'_> {
-    pub(super) async fn checked(&mut self, check: Check, words: &[&'static str]) -> Truth {
+    pub(super) async fn evaluate_check(&mut self, check: Check, words: &[&'static str]) -> Truth {
         // An auxiliary ACL may run in a stage without a message.
         let Some(checks) = self.transaction.checks.clone() else { return Truth::No };
         let finding = checks.finding(check).await;
@@ -35,7 +35,7 @@ impl Evaluation<'_> {
     }
 
     /// Whether a condition on the header or the parts holds. The reason says what was found.
-    pub(super) fn contains(&mut self, content: &Content) -> Truth {
+    pub(super) fn content_matches(&mut self, content: &Content) -> Truth {
         let Some(checks) = self.transaction.checks.clone() else { return Truth::No };
         let found = match content {
             Content::Header { name, text, single } => {
@@ -46,7 +46,7 @@ impl Evaluation<'_> {
                 let value = fields.into_iter().flatten().find(matches);
                 value.map(|value| format!("{name}: {value}"))
             }
-            Content::Attachments(globs) => attachment(checks.parts(), globs),
+            Content::Attachments(globs) => matching_attachment(checks.parts(), globs),
             Content::BrokenMime => checks.parts().fault.map(str::to_owned),
         };
         let truth = Truth::of(found.is_some());
@@ -56,14 +56,14 @@ impl Evaluation<'_> {
 
     /// Whether all filters accept the message. Otherwise, the reason and the codes are those of the
     /// first one that refuses.
-    pub(super) async fn passes(&mut self, filters: &[Arc<Filter>]) -> Truth {
+    pub(super) async fn passes_filters(&mut self, filters: &[Arc<Filter>]) -> Truth {
         self.filter_results.clear();
         for filter in filters {
             let Some(filter_result) = self.filter_result(filter).await else { return Truth::Later };
             let (truth, text) = match filter_result.verdict {
                 Verdict::Accept => (Truth::Yes, None),
                 Verdict::Discard => {
-                    self.edit(Edit::Discard);
+                    self.add_edit(Edit::Discard);
                     (Truth::Yes, None)
                 }
                 Verdict::Deny(text) | Verdict::Drop(text) => (Truth::No, Some(text)),
@@ -73,14 +73,14 @@ impl Evaluation<'_> {
                 (self.reason, self.codes) = (text, filter_result.codes);
                 return truth;
             }
-            filter_result.edits.into_iter().for_each(|edit| self.edit(edit));
+            filter_result.edits.into_iter().for_each(|edit| self.add_edit(edit));
         }
         self.reason = Some(self.filter_results.clone());
         Truth::Yes
     }
 
     /// Whether an opinion of one of the filters has a property.
-    pub(super) async fn has(
+    pub(super) async fn any_filter_has(
         &mut self,
         filters: &[Arc<Filter>],
         property: impl Fn(&FilterResult) -> bool + Send,
@@ -98,7 +98,7 @@ impl Evaluation<'_> {
                     truth = Truth::Later;
                 }
                 // A message that must not pass unchecked is held.
-                filter_result.edits.into_iter().for_each(|edit| self.edit(edit));
+                filter_result.edits.into_iter().for_each(|edit| self.add_edit(edit));
             }
         }
         self.reason = Some(self.filter_results.clone());
@@ -141,9 +141,9 @@ impl Evaluation<'_> {
         Some(filter_result)
     }
 
-    pub(super) fn edit(&mut self, edit: Edit) {
+    pub(super) fn add_edit(&mut self, edit: Edit) {
         let loses_recipient = edit.diverts() || matches!(edit, Edit::RemoveRecipient(_));
-        if self.stage == Stage::Data && !(loses_recipient && self.withholds()) {
+        if self.stage == Stage::Data && !(loses_recipient && self.must_withhold_action()) {
             self.decision.edits.push(edit);
         }
     }
@@ -152,8 +152,8 @@ impl Evaluation<'_> {
 /// Returns what the rules for whole messages need. `None` if they neither look at the content nor
 /// change the message.
 pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds> {
-    let mut wanted = Wanted::default();
-    let rules = rules(acls, acl, Stage::Data);
+    let mut wanted = NeedsCollector::default();
+    let rules = reachable_rules(acls, acl, Stage::Data);
     for step in rules.iter().flat_map(|rule| &rule.steps) {
         match step {
             Step::AddHeader(..)
@@ -188,21 +188,21 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
 
 /// Whether recipients may have personal settings.
 pub(crate) fn knows_settings(acls: Acls<'_>, acl: &str) -> bool {
-    steps(acls, acl, Stage::Rcpt).any(|step| matches!(step, Step::Settings(_)))
+    reachable_steps(acls, acl, Stage::Rcpt).any(|step| matches!(step, Step::Settings(_)))
 }
 
 /// Whether any rule of an ACL switches signing on or off.
 pub(crate) fn switches_dkim(acls: Acls<'_>, acl: &str) -> bool {
-    let mut all = STAGES.iter().flat_map(|(_, stage)| steps(acls, acl, *stage));
+    let mut all = STAGES.iter().flat_map(|(_, stage)| reachable_steps(acls, acl, *stage));
     all.any(|step| matches!(step, Step::Control(Control::Dkim(_))))
 }
 
 /// Returns the lists in which the rules of an ACL look for the client.
 pub(crate) fn host_lists<'a>(acls: Acls<'a>, acl: &str) -> Vec<&'a List> {
-    let all = STAGES.iter().flat_map(|(_, stage)| rules(acls, acl, *stage));
+    let all = STAGES.iter().flat_map(|(_, stage)| reachable_rules(acls, acl, *stage));
     let mut lists = Vec::new();
     for test in all.flat_map(Rule::all_tests) {
-        if let Condition::InList(Member::Client, list) = &test.condition {
+        if let Condition::InList(ListSubject::Client, list) = &test.condition {
             lists.push(list);
         }
     }
@@ -210,12 +210,16 @@ pub(crate) fn host_lists<'a>(acls: Acls<'a>, acl: &str) -> Vec<&'a List> {
 }
 
 /// Returns the steps of all rules that may run in a stage, also in auxiliary ACLs.
-fn steps<'a>(acls: Acls<'a>, acl: &str, stage: Stage) -> impl Iterator<Item = &'a Step> + use<'a> {
-    rules(acls, acl, stage).into_iter().flat_map(|rule| &rule.steps)
+fn reachable_steps<'a>(
+    acls: Acls<'a>,
+    acl: &str,
+    stage: Stage,
+) -> impl Iterator<Item = &'a Step> + use<'a> {
+    reachable_rules(acls, acl, stage).into_iter().flat_map(|rule| &rule.steps)
 }
 
 /// Returns all rules that may run in a stage, also in auxiliary ACLs.
-pub(crate) fn rules<'a>(acls: Acls<'a>, acl: &str, stage: Stage) -> Vec<&'a Rule> {
+pub(crate) fn reachable_rules<'a>(acls: Acls<'a>, acl: &str, stage: Stage) -> Vec<&'a Rule> {
     let Some(Body::Stages(stages)) = acls.get(acl).map(|acl| &acl.body) else { return Vec::new() };
     let mut called = Vec::new();
     let mut seen = vec![false; acls.list.len()];
@@ -224,10 +228,10 @@ pub(crate) fn rules<'a>(acls: Acls<'a>, acl: &str, stage: Stage) -> Vec<&'a Rule
     while let Some(rule) = rules.pop() {
         for step in &rule.steps {
             if let Step::Test(test) = step {
-                condition::calls(test, &mut called);
+                condition::collect_called_acls(test, &mut called);
             }
         }
-        called.extend(rule.check.iter().flat_map(|check| &check.classes));
+        called.extend(rule.check.iter().flat_map(|check| &check.called_acls));
         found.push(rule);
         for index in called.drain(..).filter(|index| !std::mem::replace(&mut seen[*index], true)) {
             if let Body::Rules(inner) = &acls.list[index].body {
@@ -270,12 +274,12 @@ impl ContentNeeds {
 }
 
 #[derive(Default)]
-struct Wanted {
+struct NeedsCollector {
     content: bool,
     needs: ContentNeeds,
 }
 
-impl Wanted {
+impl NeedsCollector {
     fn add(&mut self, test: &Test) {
         match &test.condition {
             Condition::Checked(..) => (self.content, self.needs.sender) = (true, true),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::{Acls, Evaluation};
 use crate::{
     acl::{
-        condition::{Condition, Member},
+        condition::{Condition, ListSubject},
         connection::{Connection, Transaction},
         context::Context,
         decision::Stage,
@@ -32,33 +32,35 @@ pub(crate) fn session_milters(
         Some(Body::Stages(stages)) => stages.get(&Stage::Data).map_or(&[][..], Vec::as_slice),
         Some(Body::Rules(_)) | None => &[],
     };
-    if rules.iter().flat_map(tests).all(|test| milters(test).next().is_none()) {
+    if rules.iter().flat_map(tests_of).all(|test| milters_of(test).next().is_none()) {
         return Vec::new();
     }
     let mut connection = connection.clone();
     let transaction = Transaction::default();
-    Evaluation::new(acls, personality, stage, &mut connection, &transaction, context).binding(rules)
+    Evaluation::new(acls, personality, stage, &mut connection, &transaction, context)
+        .mandatory_milters(rules)
 }
 
 impl Evaluation<'_> {
     /// Returns the milters that a message has passed whichever rule accepts it.
-    fn binding(&self, rules: &[Rule]) -> Vec<Arc<Filter>> {
+    fn mandatory_milters(&self, rules: &[Rule]) -> Vec<Arc<Filter>> {
         let mut passed: Vec<&Arc<Filter>> = Vec::new();
         let mut binding: Option<Vec<&Arc<Filter>>> = None;
         for rule in rules {
-            let needed = tests(rule).filter(|test| !test.negated).flat_map(milters);
+            let needed = tests_of(rule).filter(|test| !test.negated).flat_map(milters_of);
             match rule.verb {
                 Verb::Require => passed.extend(needed),
                 // `deny passes="!…"` is another way to require them.
                 Verb::Deny | Verb::Drop => {
-                    let mut open = tests(rule).filter(|test| self.known(test) != Some(true));
+                    let mut open =
+                        tests_of(rule).filter(|test| self.constant_result(test) != Some(true));
                     if let (Some(only), None) = (open.next(), open.next()) {
-                        passed.extend(milters(only).filter(|_| only.negated));
+                        passed.extend(milters_of(only).filter(|_| only.negated));
                     }
                 }
                 Verb::Check if !rule.check.as_ref().is_some_and(|check| check.may_accept()) => {}
                 Verb::Accept | Verb::Discard | Verb::Check => {
-                    if tests(rule).any(|test| self.known(test) == Some(false)) {
+                    if tests_of(rule).any(|test| self.constant_result(test) == Some(false)) {
                         continue;
                     }
                     let all: Vec<_> = passed.iter().copied().chain(needed).collect();
@@ -77,9 +79,9 @@ impl Evaluation<'_> {
     }
 
     /// Returns the result of a test if it cannot change before the end of the next message.
-    fn known(&self, test: &Test) -> Option<bool> {
+    fn constant_result(&self, test: &Test) -> Option<bool> {
         let is_known = match &test.condition {
-            Condition::InList(Member::Client, list) => self.has_client(list).is_some(),
+            Condition::InList(ListSubject::Client, list) => self.has_client(list).is_some(),
             condition => {
                 let declaration = condition.declaration(&self.acls.definitions.lists);
                 let is_settled = |fact| match fact {
@@ -87,23 +89,23 @@ impl Evaluation<'_> {
                     Fact::User | Fact::Tls | Fact::Certificate => self.stage >= Stage::Mail,
                     _ => false,
                 };
-                let reads = declaration.reads;
+                let reads = declaration.direct_facts;
                 test.is_plain
-                    && declaration.texts.is_empty()
+                    && declaration.templates.is_empty()
                     && !reads.is_empty()
                     && reads.iter().all(is_settled)
             }
         };
-        is_known.then(|| self.plain(&test.condition) != test.negated)
+        is_known.then(|| self.evaluate_simple_condition(&test.condition) != test.negated)
     }
 }
 
-fn tests(rule: &Rule) -> impl Iterator<Item = &Test> {
+fn tests_of(rule: &Rule) -> impl Iterator<Item = &Test> {
     rule.steps.iter().filter_map(|step| if let Step::Test(test) = step { Some(test) } else { None })
 }
 
 /// Returns the milters that a test names.
-fn milters(test: &Test) -> impl Iterator<Item = &Arc<Filter>> {
+fn milters_of(test: &Test) -> impl Iterator<Item = &Arc<Filter>> {
     let filters = if let Condition::Passes(filters) = &test.condition { &filters[..] } else { &[] };
     filters.iter().filter(|filter| filter.protocol == Protocol::Milter)
 }

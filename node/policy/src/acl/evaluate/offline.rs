@@ -22,8 +22,8 @@ impl Evaluation<'_> {
     /// Records the rule that has given a verdict. A rule that only passes on the verdict of an
     /// auxiliary ACL leaves the rule of that ACL, which says more.
     pub(super) fn record_rule(&mut self, rule: &Rule, verdict: Option<&Verdict>) {
-        if self.checking.if_permit.is_some() && self.checking.deferring.is_none() {
-            self.checking.deferring = Some(Box::new(rule.place.clone()));
+        if self.check_state.defer_if_permit.is_some() && self.check_state.deferring_rule.is_none() {
+            self.check_state.deferring_rule = Some(Box::new(rule.place.clone()));
         }
         let is_own = matches!(rule.verb, Verb::Deny | Verb::Drop | Verb::Defer | Verb::Discard);
         match verdict {
@@ -51,10 +51,10 @@ impl Evaluation<'_> {
         self.connection.guesses.as_ref().filter(|_| !self.context.is_simulation)?;
         let declaration = test.condition.declaration(&self.acls.definitions.lists);
         // Even if a log has the name that is looked up, it lacks the answer of the list.
-        if declaration.reads.has(Fact::DnsList) {
+        if declaration.direct_facts.has(Fact::DnsList) {
             return Some(Unknown::DnsList);
         }
-        declaration.reads.iter().chain(declaration.facts().iter()).find_map(to_guess)
+        declaration.direct_facts.iter().chain(declaration.facts().iter()).find_map(to_guess)
     }
 
     /// Guesses the action of an access table whose key this evaluation does not know. `None`: the
@@ -67,7 +67,7 @@ impl Evaluation<'_> {
                 .choose(Unknown::Helo, subject, &["DUNNO", "OK"])
                 .map(|action| (*action).to_owned()),
             Key::ReverseClient if self.connection.client_name.is_some() => None,
-            Key::ReverseClient | Key::Mx(_) if guesses.differs(Unknown::Dns, subject) => {
+            Key::ReverseClient | Key::Mx(_) if guesses.guesses_opposite(Unknown::Dns, subject) => {
                 let tables = &self.acls.definitions.tables;
                 let entries = search.tables.iter().flat_map(|table| tables.values(table));
                 let actions: BTreeSet<&str> =
@@ -85,11 +85,11 @@ impl Evaluation<'_> {
         let truth = match condition {
             // These would count the evaluations themselves.
             Condition::RateOver(..) | Condition::Greylist(_) => Truth::No,
-            _ => self.condition(condition).await,
+            _ => self.evaluate_condition(condition).await,
         };
         let subject = std::ptr::from_ref(condition).addr();
         let guesses = self.connection.guesses.as_ref();
-        match guesses.is_some_and(|guesses| guesses.differs(fact, subject)) {
+        match guesses.is_some_and(|guesses| guesses.guesses_opposite(fact, subject)) {
             true => Truth::of(truth != Truth::Yes),
             false => truth,
         }

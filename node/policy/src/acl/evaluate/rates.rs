@@ -54,7 +54,7 @@ impl Evaluation<'_> {
     /// Counts an event, unless an earlier run for the same message has done so.
     async fn charge_once(&mut self, rate: Rate, key: String) -> Outcome {
         let earlier = self.transaction.earlier.as_deref();
-        if let Some(outcome) = earlier.and_then(|it| it.outcome(rate, &key)) {
+        if let Some(outcome) = earlier.and_then(|it| it.rate_outcome(rate, &key)) {
             return outcome;
         }
         let outcome = self.charge(rate, &key).await;

@@ -21,28 +21,28 @@ pub(super) const DIRECTORY: Enhanced = Enhanced::new("4.4.3");
 const NO_NAME: Enhanced = Enhanced::new("5.7.25");
 
 /// Codes for an address that cannot be verified.
-struct Faults {
+struct VerificationCodes {
     mailbox: Enhanced,
     domain: Enhanced,
     /// The domain accepts no mail (RFC 7505 §4).
     null_mx: Enhanced,
 }
 
-const RECIPIENT: Faults = Faults {
+const RECIPIENT: VerificationCodes = VerificationCodes {
     mailbox: Enhanced::new("5.1.1"),
     domain: Enhanced::new("5.1.2"),
     null_mx: Enhanced::new("5.1.10"),
 };
 
-const SENDER: Faults = Faults {
+const SENDER: VerificationCodes = VerificationCodes {
     mailbox: Enhanced::new("5.1.7"),
     domain: Enhanced::new("5.1.8"),
     null_mx: Enhanced::new("5.7.27"),
 };
 
-impl Faults {
+impl VerificationCodes {
     /// Returns the equivalent of a code for a recipient, which is how routers see every address.
-    fn instead_of(&self, code: Enhanced) -> Enhanced {
+    fn equivalent_code(&self, code: Enhanced) -> Enhanced {
         let pairs = [
             (RECIPIENT.mailbox, self.mailbox),
             (RECIPIENT.domain, self.domain),
@@ -63,7 +63,7 @@ impl Evaluation<'_> {
     /// reason, else a default.
     ///
     /// The codes come from the rule, else from the start of its message, else from the reason.
-    pub(super) fn refuse(&mut self, rule: Option<&Rule>, class: Class) -> String {
+    pub(super) fn refusal_text(&mut self, rule: Option<&Rule>, class: Class) -> String {
         let message = rule.and_then(|rule| rule.message.as_ref());
         let mut codes = rule.map(|rule| rule.codes).unwrap_or_default();
         let text = match (message, &self.reason) {
@@ -83,7 +83,7 @@ impl Evaluation<'_> {
                 Class::Never => PROHIBITED.to_owned(),
             },
         };
-        codes = codes.or(self.codes).or(rule.map(Rule::fault).unwrap_or_default());
+        codes = codes.or(self.codes).or(rule.map(Rule::default_codes).unwrap_or_default());
         if class == Class::Later && message.is_none() && self.reason.is_none() {
             codes = codes.or(Codes::of(SYSTEM));
         }
@@ -118,7 +118,7 @@ impl Evaluation<'_> {
             && let Some((code, text)) = leading_status(&reason)
         {
             self.reason = Some(text.to_owned());
-            return Codes::of(faults.instead_of(code));
+            return Codes::of(faults.equivalent_code(code));
         }
         let told = if calls { Enhanced::find(&reason) } else { None };
         self.reason = Some(reason).filter(|reason| !reason.is_empty());
@@ -127,16 +127,21 @@ impl Evaluation<'_> {
             (_, Some(told)) if !is_sender => told,
             (Truth::Later, Some(told)) => told,
             (Truth::Later, None) if calls => NETWORK,
-            (Truth::Later, None) => self.missing(is_sender),
+            (Truth::Later, None) => self.temporary_failure_code(is_sender),
             (_, Some(_)) => faults.mailbox,
-            (_, None) => self.fault(is_sender, by_host, &faults).await,
+            (_, None) => self.failure_code(is_sender, by_host, &faults).await,
         })
     }
 
     /// Decides whether the mailbox or its domain is at fault. The routers have just asked the DNS
     /// for the same records, so the answer comes from the cache.
-    async fn fault(&self, is_sender: bool, by_host: bool, faults: &Faults) -> Enhanced {
-        let domain = self.context.verifier.domain_in_dns(&self.request(is_sender));
+    async fn failure_code(
+        &self,
+        is_sender: bool,
+        by_host: bool,
+        faults: &VerificationCodes,
+    ) -> Enhanced {
+        let domain = self.context.verifier.domain_in_dns(&self.verification_request(is_sender));
         let Some(domain) = domain.filter(|_| !by_host) else { return faults.mailbox };
         match self.context.dns.mx(&domain).await {
             Ok(hosts) if hosts.iter().all(|mx| mx.host.is_empty()) => faults.null_mx,
@@ -145,8 +150,8 @@ impl Evaluation<'_> {
     }
 
     /// Returns the code for a temporary failure without a callout: of the DNS, or of this system.
-    fn missing(&self, is_sender: bool) -> Enhanced {
-        match self.context.verifier.domain_in_dns(&self.request(is_sender)) {
+    fn temporary_failure_code(&self, is_sender: bool) -> Enhanced {
+        match self.context.verifier.domain_in_dns(&self.verification_request(is_sender)) {
             Some(_) => DIRECTORY,
             None => SYSTEM,
         }

@@ -7,7 +7,9 @@ use crate::{
     acl::{
         access::{
             action::Refusal,
-            restriction::{Listed, Party, Restriction, dns_list, is_fqdn, is_valid_helo},
+            restriction::{
+                DnsListKey, EnvelopeRole, Restriction, dns_list, is_fqdn, is_valid_helo,
+            },
             source::Key,
         },
         decision::{Stage, Verdict},
@@ -20,7 +22,7 @@ use crate::{
 
 /// The answer of the DNS about a name that should receive mail.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Presence {
+enum DnsPresence {
     Found,
     NullMx,
     Missing,
@@ -29,14 +31,16 @@ enum Presence {
 
 impl Evaluation<'_> {
     /// Applies a restriction. It does nothing in a stage that lacks the fact that it examines.
-    pub(super) async fn restrict(
+    pub(super) async fn apply_restriction(
         &mut self,
         rule: &Rule,
         restriction: Restriction,
         argument: &str,
         about: Key,
     ) -> Option<Verdict> {
-        let refusal = |reply, status, text| Refusal::new(reply, status, self.rejected(about, text));
+        let refusal = |reply, status, text| {
+            Refusal::new(reply, status, self.postfix_rejection_text(about, text))
+        };
         let refusal = match restriction {
             Restriction::Permit => return Some(Verdict::Accept),
             Restriction::PermitAuthenticated => {
@@ -57,13 +61,13 @@ impl Evaluation<'_> {
             Restriction::MultiRecipientBounce => {
                 let current = usize::from(self.stage == Stage::Rcpt);
                 let count = self.transaction.recipients_accepted + current;
-                if count < 2 || self.party(Party::Sender) != Some("") {
+                if count < 2 || self.envelope_address(EnvelopeRole::Sender) != Some("") {
                     return None;
                 }
                 refusal(550, "5.5.3", "Multi-recipient bounce")
             }
             Restriction::InvalidHelo | Restriction::NonFqdnHelo => self.helo_fault(restriction)?,
-            Restriction::NonFqdn(party) => self.unqualified(party)?,
+            Restriction::NonFqdn(party) => self.unqualified_refusal(party)?,
             // A simulation asks whom the rules admit if the DNS has no objection.
             _ if self.context.is_simulation => return None,
             Restriction::UnknownClient | Restriction::UnknownReverseClient => {
@@ -73,25 +77,25 @@ impl Evaluation<'_> {
                 Some(refusal) => refusal,
                 None => return self.unknown_helo(rule).await,
             },
-            Restriction::Listed(fact) => Box::pin(self.blocked(fact, argument)).await?,
+            Restriction::Listed(fact) => Box::pin(self.dns_list_refusal(fact, argument)).await?,
             Restriction::UnknownDomain(party) => return self.unknown_domain(rule, party).await,
         };
         self.reject(rule, refusal.with(rule.codes))
     }
 
     /// Returns the refusal if a DNS list has an entry for a fact.
-    async fn blocked(&mut self, fact: Listed, list: &str) -> Option<Refusal> {
+    async fn dns_list_refusal(&mut self, fact: DnsListKey, list: &str) -> Option<Refusal> {
         let (zone, filter) = dns_list(list)?;
         let text = |placeholder: Placeholder| Subject::Text(placeholder.into());
         let (subject, about) = match fact {
-            Listed::Address => (Subject::Client, Key::Client),
-            Listed::Name => (text(Placeholder::ClientName), Key::Client),
-            Listed::ReverseName => (Subject::ReverseName, Key::Client),
-            Listed::Helo => (text(Placeholder::Helo), Key::Helo),
-            Listed::Domain(party @ Party::Sender) => {
+            DnsListKey::Address => (Subject::Client, Key::Client),
+            DnsListKey::Name => (text(Placeholder::ClientName), Key::Client),
+            DnsListKey::ReverseName => (Subject::ReverseName, Key::Client),
+            DnsListKey::Helo => (text(Placeholder::Helo), Key::Helo),
+            DnsListKey::Domain(party @ EnvelopeRole::Sender) => {
                 (text(Placeholder::SenderDomain), Key::Address(party))
             }
-            Listed::Domain(party) => (text(Placeholder::Domain), Key::Address(party)),
+            DnsListKey::Domain(party) => (text(Placeholder::Domain), Key::Address(party)),
         };
         let list = DnsList { zone: zone.into(), subject, filter, weight: 1 };
         if self.dns_lists(&[list], 1).await != Truth::Yes {
@@ -99,7 +103,11 @@ impl Evaluation<'_> {
         }
         // The name of the zone may contain the key of a subscription, so only the log gets it.
         self.log(&format!("listed at {zone}"));
-        Some(Refusal::new(554, "5.7.1", self.rejected(about, "Blocked by a DNS list")))
+        Some(Refusal::new(
+            554,
+            "5.7.1",
+            self.postfix_rejection_text(about, "Blocked by a DNS list"),
+        ))
     }
 
     fn helo_fault(&self, restriction: Restriction) -> Option<Refusal> {
@@ -111,28 +119,28 @@ impl Evaluation<'_> {
             Restriction::NonFqdnHelo if !is_fqdn(helo) => (504, "need fully-qualified hostname"),
             _ => return None,
         };
-        Some(Refusal::new(reply, "5.5.2", self.rejected(Key::Helo, text)))
+        Some(Refusal::new(reply, "5.5.2", self.postfix_rejection_text(Key::Helo, text)))
     }
 
-    fn unqualified(&self, party: Party) -> Option<Refusal> {
-        let address = AddrSpec::new(self.party(party).filter(|one| !one.is_empty())?);
+    fn unqualified_refusal(&self, party: EnvelopeRole) -> Option<Refusal> {
+        let address = AddrSpec::new(self.envelope_address(party).filter(|one| !one.is_empty())?);
         let domain = address.domain();
         // This recipient needs no domain (RFC 5321 §4.5.1).
         let is_postmaster = address.local().eq_ignore_ascii_case("postmaster");
         let was_bare = match party {
-            Party::Sender => self.transaction.sender_was_bare,
-            Party::Recipient => self.transaction.recipient_was_bare && !is_postmaster,
+            EnvelopeRole::Sender => self.transaction.sender_was_bare,
+            EnvelopeRole::Recipient => self.transaction.recipient_was_bare && !is_postmaster,
         };
         if !was_bare && (domain.starts_with('[') || is_fqdn(domain)) {
             return None;
         }
-        let text = self.rejected(Key::Address(party), "need fully-qualified address");
+        let text = self.postfix_rejection_text(Key::Address(party), "need fully-qualified address");
         Some(Refusal::new(504, "5.5.2", text))
     }
 
     async fn unknown_client(&mut self, rule: &Rule, restriction: Restriction) -> Option<Verdict> {
         let (truth, status, name) = if restriction == Restriction::UnknownClient {
-            (self.reverse_host().await, "4.7.25", "hostname")
+            (self.verify_reverse_host().await, "4.7.25", "hostname")
         } else {
             let truth = match self.reverse_name().await {
                 Err(DnsError::Temporary(_)) => Truth::Later,
@@ -153,50 +161,55 @@ impl Evaluation<'_> {
 
     async fn unknown_helo(&mut self, rule: &Rule) -> Option<Verdict> {
         let helo = self.connection.helo.as_deref().filter(|helo| !helo.starts_with('['))?;
-        let refusal = Refusal::new(450, "4.7.1", self.rejected(Key::Helo, "Host not found"));
+        let refusal =
+            Refusal::new(450, "4.7.1", self.postfix_rejection_text(Key::Helo, "Host not found"));
         let is_name = is_valid_helo(helo) && helo.parse::<std::net::IpAddr>().is_err();
-        match if is_name { self.presence(helo).await } else { Presence::Missing } {
-            Presence::Found | Presence::NullMx => None,
-            Presence::Missing => self.reject(rule, refusal.with(rule.codes)),
-            Presence::Unknown => self.defer_if_permit(refusal),
+        match if is_name { self.look_up_presence(helo).await } else { DnsPresence::Missing } {
+            DnsPresence::Found | DnsPresence::NullMx => None,
+            DnsPresence::Missing => self.reject(rule, refusal.with(rule.codes)),
+            DnsPresence::Unknown => self.defer_if_permit(refusal),
         }
     }
 
-    async fn unknown_domain(&mut self, rule: &Rule, party: Party) -> Option<Verdict> {
-        let domain = AddrSpec::new(self.party(party)?).canonical_domain().into_owned();
+    async fn unknown_domain(&mut self, rule: &Rule, party: EnvelopeRole) -> Option<Verdict> {
+        let domain = AddrSpec::new(self.envelope_address(party)?).canonical_domain().into_owned();
         if domain.is_empty() || domain.starts_with('[') {
             return None;
         }
         // RFC 3463 §3.2 and RFC 7505 §4.
         let (missing, (reply, null_mx)) = match party {
-            Party::Sender => ("4.1.8", (550, "5.7.27")),
-            Party::Recipient => ("4.1.2", (556, "5.1.10")),
+            EnvelopeRole::Sender => ("4.1.8", (550, "5.7.27")),
+            EnvelopeRole::Recipient => ("4.1.2", (556, "5.1.10")),
         };
         let about = Key::Address(party);
-        let refusal = Refusal::new(450, missing, self.rejected(about, "Domain not found"));
-        match self.presence(&domain).await {
-            Presence::Found => None,
-            Presence::Missing => self.reject(rule, refusal.with(rule.codes)),
-            Presence::Unknown => self.defer_if_permit(refusal),
-            Presence::NullMx => {
+        let refusal =
+            Refusal::new(450, missing, self.postfix_rejection_text(about, "Domain not found"));
+        match self.look_up_presence(&domain).await {
+            DnsPresence::Found => None,
+            DnsPresence::Missing => self.reject(rule, refusal.with(rule.codes)),
+            DnsPresence::Unknown => self.defer_if_permit(refusal),
+            DnsPresence::NullMx => {
                 let text = format!("Domain {domain} does not accept mail (nullMX)");
-                self.reject(rule, Refusal::new(reply, null_mx, self.rejected(about, &text)))
+                self.reject(
+                    rule,
+                    Refusal::new(reply, null_mx, self.postfix_rejection_text(about, &text)),
+                )
             }
         }
     }
 
-    async fn presence(&self, name: &str) -> Presence {
+    async fn look_up_presence(&self, name: &str) -> DnsPresence {
         let name = name.strip_suffix('.').unwrap_or(name);
         let of_mx = match self.context.dns.mx(name).await {
-            Ok(hosts) if hosts.iter().all(|mx| mx.host.is_empty()) => return Presence::NullMx,
-            Ok(_) => return Presence::Found,
-            Err(DnsError::NoName) => return Presence::Missing,
-            Err(DnsError::NoRecord) => Presence::Missing,
-            Err(DnsError::Temporary(_)) => Presence::Unknown,
+            Ok(hosts) if hosts.iter().all(|mx| mx.host.is_empty()) => return DnsPresence::NullMx,
+            Ok(_) => return DnsPresence::Found,
+            Err(DnsError::NoName) => return DnsPresence::Missing,
+            Err(DnsError::NoRecord) => DnsPresence::Missing,
+            Err(DnsError::Temporary(_)) => DnsPresence::Unknown,
         };
         match self.context.dns.addresses(name).await {
-            Ok(_) => Presence::Found,
-            Err(DnsError::Temporary(_)) => Presence::Unknown,
+            Ok(_) => DnsPresence::Found,
+            Err(DnsError::Temporary(_)) => DnsPresence::Unknown,
             Err(DnsError::NoName | DnsError::NoRecord) => of_mx,
         }
     }

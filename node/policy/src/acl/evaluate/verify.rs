@@ -30,18 +30,18 @@ impl Evaluation<'_> {
                 if sender.is_empty() {
                     return (Truth::Yes, false);
                 }
-                let answer = self.address(true, callout).await;
+                let answer = self.verify_address(true, callout).await;
                 self.reason = self.reason.take().map(|reason| {
                     format!("Verification failed for <{sender}>\n{reason}\nSender verify failed")
                 });
                 return answer;
             }
             Verify::Recipient if self.transaction.recipient.is_some() => {
-                return self.address(false, callout).await;
+                return self.verify_address(false, callout).await;
             }
             Verify::Recipient => Truth::Later,
-            Verify::Helo => self.helo().await,
-            Verify::ReverseHost => match self.reverse_host().await {
+            Verify::Helo => self.verify_helo().await,
+            Verify::ReverseHost => match self.verify_reverse_host().await {
                 Truth::Later if Box::pin(self.waives_name()).await => Truth::Yes,
                 truth => truth,
             },
@@ -54,12 +54,13 @@ impl Evaluation<'_> {
         (truth, false)
     }
 
-    async fn address(
+    async fn verify_address(
         &mut self,
         is_sender: bool,
         callout: Option<&CalloutOptions>,
     ) -> (Truth, bool) {
-        let verification = self.context.verifier.verify(&self.request(is_sender), callout).await;
+        let verification =
+            self.context.verifier.verify(&self.verification_request(is_sender), callout).await;
         let is_queued = matches!(verification, Verification::Unresolved(_))
             && self.connection.strictness.allows(Tolerance::Dns)
             && self.context.verifier.is_own_client(self.connection, &self.transaction.sender).await;
@@ -76,7 +77,7 @@ impl Evaluation<'_> {
     }
 
     /// Describes the sender or the recipient for the verifier.
-    pub(super) fn request(&self, is_sender: bool) -> Request<'_> {
+    pub(super) fn verification_request(&self, is_sender: bool) -> Request<'_> {
         let transaction = self.transaction;
         let recipient = transaction.recipient.as_deref().unwrap_or_default();
         Request {
@@ -90,7 +91,7 @@ impl Evaluation<'_> {
 
     /// Checks the name in HELO. It must be a literal of the client's address, the verified name of
     /// the client, or a name that resolves to its address.
-    async fn helo(&self) -> Truth {
+    async fn verify_helo(&self) -> Truth {
         let client = self.connection.client.ip().to_canonical();
         let Some(helo) = self.connection.helo.clone() else { return Truth::No };
         if let Some(address) = domain_literal(&helo) {
@@ -106,7 +107,7 @@ impl Evaluation<'_> {
         Truth::of(known.iter().any(|address| address.to_canonical() == client))
     }
 
-    pub(super) async fn reverse_host(&mut self) -> Truth {
+    pub(super) async fn verify_reverse_host(&mut self) -> Truth {
         if self.connection.client_name.is_some() {
             return Truth::Yes;
         }
@@ -141,7 +142,7 @@ impl Evaluation<'_> {
         let questions: Vec<Option<String>> = lists
             .iter()
             .map(|list| match &list.subject {
-                Subject::Client => Some(format!("{}.{}", reversed(client), list.zone)),
+                Subject::Client => Some(format!("{}.{}", reversed_address(client), list.zone)),
                 Subject::ReverseName => {
                     reverse_name.as_ref().map(|name| format!("{name}.{}", list.zone))
                 }
@@ -178,14 +179,14 @@ impl Evaluation<'_> {
         };
         let zone = list.zone.to_string();
         self.reason = Some(format!("listed at {zone}"));
-        self.listed = Some((zone, texts.join(" ")));
+        self.dns_list_hit = Some((zone, texts.join(" ")));
         Truth::Yes
     }
 }
 
 /// Reverses an address for a DNS list: `2.66.200.127`, or the 32 digits of an IPv6 address (RFC
 /// 5782 §2.1, §2.4).
-fn reversed(address: IpAddr) -> String {
+fn reversed_address(address: IpAddr) -> String {
     match address.to_canonical() {
         IpAddr::V4(v4) => {
             let [a, b, c, d] = v4.octets();
@@ -219,9 +220,9 @@ mod tests {
 
     #[test]
     fn addresses_are_reversed() {
-        assert_eq!(reversed("127.200.66.1".parse().unwrap()), "1.66.200.127");
-        assert_eq!(reversed("::ffff:192.0.2.1".parse().unwrap()), "1.2.0.192");
-        let six = reversed("2001:db8::f1".parse().unwrap());
+        assert_eq!(reversed_address("127.200.66.1".parse().unwrap()), "1.66.200.127");
+        assert_eq!(reversed_address("::ffff:192.0.2.1".parse().unwrap()), "1.2.0.192");
+        let six = reversed_address("2001:db8::f1".parse().unwrap());
         assert!(six.starts_with("1.f.0.0.") && six.ends_with(".8.b.d.0.1.0.0.2"), "{six}");
         assert_eq!(six.len(), 63);
     }

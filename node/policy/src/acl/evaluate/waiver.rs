@@ -8,7 +8,7 @@ use super::Evaluation;
 use crate::{
     Role, Service, Tolerance,
     acl::{
-        condition::{Condition, Member},
+        condition::{Condition, ListSubject},
         decision::{Stage, Verdict},
         rule::{Control, Rule, Step, Verb},
     },
@@ -16,7 +16,7 @@ use crate::{
 
 /// The state of the allowance during one stage.
 #[derive(Debug, Default)]
-pub(super) struct Waiver {
+pub(super) struct ClientNameWaiver {
     /// The current rule, or one that calls it, may do without the name.
     is_possible: bool,
     /// That rule has done so.
@@ -31,28 +31,28 @@ impl Evaluation<'_> {
     /// Returns the verdict of a rule for a client whose name is not available.
     pub(super) async fn rule_without_name(&mut self, rule: &Rule) -> Option<Verdict> {
         if self.depth == 0 {
-            self.checking.waiver.is_in_accept_rule = rule.verb == Verb::Accept;
+            self.check_state.waiver.is_in_accept_rule = rule.verb == Verb::Accept;
         }
         // Passing a rule of a called ACL helps the caller to accept.
-        let would_grant = self.depth > 0 && self.checking.waiver.is_in_accept_rule;
-        if self.checking.waiver.is_possible || would_grant || !may_do_without_name(rule) {
-            return self.rule(rule).await;
+        let would_grant = self.depth > 0 && self.check_state.waiver.is_in_accept_rule;
+        if self.check_state.waiver.is_possible || would_grant || !may_do_without_name(rule) {
+            return self.evaluate_rule(rule).await;
         }
-        self.checking.waiver.is_possible = true;
-        let verdict = self.rule(rule).await;
-        self.checking.waiver.is_possible = false;
-        let was_used = std::mem::take(&mut self.checking.waiver.is_used);
+        self.check_state.waiver.is_possible = true;
+        let verdict = self.evaluate_rule(rule).await;
+        self.check_state.waiver.is_possible = false;
+        let was_used = std::mem::take(&mut self.check_state.waiver.is_used);
         match verdict {
             _ if !was_used => verdict,
             Some(Verdict::Accept) => verdict,
             None if rule.verb != Verb::Accept => None,
             // With its name, the client might have fared better.
             None => {
-                self.speculate();
+                self.begin_speculation();
                 None
             }
             Some(_) => {
-                self.speculate();
+                self.begin_speculation();
                 Some(self.defer_for_name())
             }
         }
@@ -61,8 +61,8 @@ impl Evaluation<'_> {
     /// Whether the current rule goes on without the name.
     pub(super) async fn waives_name(&mut self) -> bool {
         let waives =
-            self.checking.waiver.is_possible && self.awaits_name() && self.is_excused().await;
-        self.checking.waiver.is_used |= waives;
+            self.check_state.waiver.is_possible && self.awaits_name() && self.is_excused().await;
+        self.check_state.waiver.is_used |= waives;
         waives
     }
 
@@ -87,13 +87,13 @@ impl Evaluation<'_> {
         if self.context.is_simulation {
             return true;
         }
-        if let Some(is_own) = self.checking.waiver.is_own_client {
+        if let Some(is_own) = self.check_state.waiver.is_own_client {
             return is_own;
         }
         let postmaster = format!("postmaster@{}", self.acls.definitions.options.qualify_domain);
         let sender = if self.stage < Stage::Mail { &postmaster } else { &self.transaction.sender };
         let is_own = self.context.verifier.is_own_client(self.connection, sender).await;
-        self.checking.waiver.is_own_client = Some(is_own);
+        self.check_state.waiver.is_own_client = Some(is_own);
         is_own
     }
 }
@@ -102,7 +102,7 @@ impl Evaluation<'_> {
 fn may_do_without_name(rule: &Rule) -> bool {
     let needs_login = |step: &Step| {
         matches!(step, Step::Test(test)
-            if !test.negated && matches!(test.condition, Condition::InList(Member::User, _)))
+            if !test.negated && matches!(test.condition, Condition::InList(ListSubject::User, _)))
     };
     let is_harmless = match rule.verb {
         Verb::Deny | Verb::Drop | Verb::Defer | Verb::Discard | Verb::Require => true,

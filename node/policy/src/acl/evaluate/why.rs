@@ -18,42 +18,37 @@ impl Evaluation<'_> {
 
     pub(super) fn note_rule(
         &mut self,
-        eval_context: Option<Notes>,
+        outer_notes: Option<Notes>,
         rule: &Rule,
         verdict: Option<&Verdict>,
     ) {
-        let Some(mut eval_context) = eval_context else { return };
+        let Some(mut outer_notes) = outer_notes else { return };
         let inner = self.notes.take().unwrap_or_default();
-        eval_context.rules.push(TriedRule {
+        outer_notes.rules.push(TriedRule {
             place: rule.place.clone(),
             conditions: inner.conditions,
             effects: inner.effects,
             verdict: verdict.map(Verdict::name),
         });
-        self.notes = Some(eval_context);
+        self.notes = Some(outer_notes);
     }
 
-    pub(super) fn note_condition(
-        &mut self,
-        eval_context: Option<Notes>,
-        test: &Test,
-        truth: Truth,
-    ) {
-        let Some(mut eval_context) = eval_context else { return };
+    pub(super) fn note_condition(&mut self, outer_notes: Option<Notes>, test: &Test, truth: Truth) {
+        let Some(mut outer_notes) = outer_notes else { return };
         let inner = self.notes.take().unwrap_or_default();
         let answer = match truth {
             Truth::Yes => "yes",
             Truth::No => "no",
             Truth::Later | Truth::NeedsName => "later",
         };
-        eval_context.conditions.push(AskedCondition {
+        outer_notes.conditions.push(AskedCondition {
             text: test.text.clone(),
             answer,
-            why: bounded(&self.why(&test.condition)),
+            why: bounded(&self.explain_condition(&test.condition)),
             conditions: inner.conditions,
             rules: inner.rules,
         });
-        self.notes = Some(eval_context);
+        self.notes = Some(outer_notes);
     }
 
     pub(super) fn note_effect(&mut self, step: &Step) {

@@ -6,9 +6,9 @@ use std::rc::Rc;
 
 use ppsw_mail::AddrSpec;
 
-use super::question::{Question, Ruling, Slot, Stranger, Topic};
+use super::question::{AccessRuling, Question, Stranger, TextSlot, Topic};
 use crate::{
-    acl::condition::{Condition, Member},
+    acl::condition::{Condition, ListSubject},
     language::{
         example::Example,
         fact::Fact,
@@ -62,7 +62,7 @@ pub(super) enum Coverage {
 }
 
 /// Returns the texts that a stranger can give without knowing the policy.
-pub(super) fn defaults(fact: Fact, stranger: &Stranger<'_>) -> Vec<Example> {
+pub(super) fn default_texts(fact: Fact, stranger: &Stranger<'_>) -> Vec<Example> {
     let client = stranger.connection.client.ip();
     let tag = if client.is_ipv6() { "IPv6:" } else { "" };
     let names = DOMAINS[..DOMAINS.len() - 1].iter().map(|domain| format!("client.{domain}"));
@@ -89,29 +89,29 @@ fn default_addresses(fact: Fact) -> Vec<String> {
 /// Passes the candidates for a question to `visit` until that returns false.
 pub(super) fn visit(
     question: &Question<'_>,
-    slot: Slot,
+    slot: TextSlot,
     stranger: &Stranger<'_>,
     visit: &mut dyn FnMut(&Example) -> bool,
 ) -> Coverage {
     let mut visitor = Visitor::new(slot, &stranger.acls.definitions.tables, visit);
     visitor.qualify_domain = &stranger.acls.definitions.options.qualify_domain;
-    for example in defaults(slot.fact, stranger) {
-        visitor.pass(&example);
+    for example in default_texts(slot.fact, stranger) {
+        visitor.pass_to_visitor(&example);
     }
     match question.topic {
         Topic::Item(member, matcher) => {
             visitor.part = part_of_member(member);
-            visitor.matcher(matcher);
+            visitor.visit_matcher(matcher);
             visitor.is_complete &=
-                question.texts.iter().all(|it| it.facts().chosen_in(question.stage).is_empty());
-            visitor.texts(question, stranger);
+                question.templates.iter().all(|it| it.facts().chosen_in(question.stage).is_empty());
+            visitor.visit_templates(question, stranger);
         }
         Topic::Entry(_, search, ruling) => {
             for table in &search.tables {
-                visitor.table(table, ruling);
+                visitor.visit_table(table, ruling);
             }
         }
-        Topic::Condition(condition) => visitor.condition(condition, question, stranger),
+        Topic::Condition(condition) => visitor.visit_condition(condition, question, stranger),
         Topic::OtherHostsName => visitor.is_complete = false,
     }
     match visitor {
@@ -124,12 +124,12 @@ pub(super) fn visit(
 /// Returns the default senders or foreign recipients, and up to `count` others that these items of
 /// lists may match.
 pub(crate) fn addresses(
-    member: Member,
+    member: ListSubject,
     items: &[&Item],
     tables: &Tables,
     count: usize,
 ) -> Vec<String> {
-    let is_foreign = member == Member::Domain;
+    let is_foreign = member == ListSubject::Domain;
     let fact = if is_foreign { Fact::Recipient } else { Fact::Sender };
     let mut found = default_addresses(fact);
     let max = found.len() + count;
@@ -139,18 +139,18 @@ pub(crate) fn addresses(
         }
         found.len() < max
     };
-    let mut visitor = Visitor::new(Slot { fact, number: 0, is_foreign }, tables, &mut visit);
+    let mut visitor = Visitor::new(TextSlot { fact, number: 0, is_foreign }, tables, &mut visit);
     visitor.part = part_of_member(member);
     for item in items {
-        visitor.matcher(&item.matcher);
+        visitor.visit_matcher(&item.matcher);
     }
     found
 }
 
-const fn part_of_member(member: Member) -> Part {
+const fn part_of_member(member: ListSubject) -> Part {
     match member {
-        Member::Domain | Member::SenderDomain => Part::Domain,
-        Member::LocalPart => Part::Local,
+        ListSubject::Domain | ListSubject::SenderDomain => Part::Domain,
+        ListSubject::LocalPart => Part::Local,
         _ => Part::Whole,
     }
 }
@@ -164,7 +164,7 @@ const fn part_of_placeholder(placeholder: Placeholder) -> Part {
 }
 
 struct Visitor<'v> {
-    slot: Slot,
+    slot: TextSlot,
     part: Part,
     tables: &'v Tables,
     qualify_domain: &'v str,
@@ -190,7 +190,7 @@ struct Origin<'v> {
 }
 
 impl<'v> Visitor<'v> {
-    fn new(slot: Slot, tables: &'v Tables, visit: &'v mut dyn FnMut(&Example) -> bool) -> Self {
+    fn new(slot: TextSlot, tables: &'v Tables, visit: &'v mut dyn FnMut(&Example) -> bool) -> Self {
         Self {
             slot,
             part: Part::Whole,
@@ -206,14 +206,14 @@ impl<'v> Visitor<'v> {
         }
     }
 
-    fn condition(
+    fn visit_condition(
         &mut self,
         condition: &Condition,
         question: &'v Question<'_>,
         stranger: &Stranger<'_>,
     ) {
         let mut parts = Vec::new();
-        for piece in question.texts.iter().flat_map(Template::all_pieces) {
+        for piece in question.templates.iter().flat_map(Template::all_pieces) {
             match piece {
                 Piece::Text(text) => self.separators.push(text),
                 Piece::Placeholder(it) if it.facts().has(self.slot.fact) => {
@@ -237,21 +237,21 @@ impl<'v> Visitor<'v> {
         };
         match condition {
             Condition::Matches(_, regex) => {
-                self.regex(regex.as_str(), &|text| regex.is_match(text))
+                self.visit_regex(regex.as_str(), &|text| regex.is_match(text))
             }
             Condition::HasLines(_) => self.table_names(),
             _ => {}
         }
-        self.texts(question, stranger);
+        self.visit_templates(question, stranger);
     }
 
     /// Visits the texts with which templates could compare the fact, or in which they look it up.
-    fn texts(&mut self, question: &Question<'_>, stranger: &Stranger<'_>) {
+    fn visit_templates(&mut self, question: &Question<'_>, stranger: &Stranger<'_>) {
         let is_known = |text: &Template| text.facts().chosen_in(question.stage).is_empty();
-        for text in &question.texts {
+        for text in &question.templates {
             if is_known(text) {
                 let value = stranger.fill(question.stage, text).unwrap_or_default();
-                self.found(&Example::fixed(&value), true);
+                self.visit_with_fragments(&Example::fixed(&value), true);
                 continue;
             }
             for piece in text.all_pieces() {
@@ -259,10 +259,10 @@ impl<'v> Visitor<'v> {
                     Piece::Table { table, .. } if !is_known(table) => self.table_names(),
                     Piece::Table { table, key } if !is_known(key) => {
                         let name = stranger.fill(question.stage, table).unwrap_or_default();
-                        self.table(&name, None);
+                        self.visit_table(&name, None);
                     }
                     Piece::Search { search, key } if !is_known(key) => {
-                        search.tables.iter().for_each(|table| self.table(table, None));
+                        search.tables.iter().for_each(|table| self.visit_table(table, None));
                     }
                     _ => {}
                 }
@@ -270,15 +270,15 @@ impl<'v> Visitor<'v> {
         }
     }
 
-    fn matcher(&mut self, matcher: &Matcher) {
+    fn visit_matcher(&mut self, matcher: &Matcher) {
         match matcher {
-            Matcher::Glob(pattern) => self.glob(&pattern.example("*")),
+            Matcher::Glob(pattern) => self.visit_glob(&pattern.example("*")),
             Matcher::Address(local, domain) => {
-                self.glob(&format!("{}@{}", local.example("*"), domain.example("*")));
+                self.visit_glob(&format!("{}@{}", local.example("*"), domain.example("*")));
             }
-            Matcher::Expression(expression) => self.expression(expression),
+            Matcher::Expression(expression) => self.visit_expression(expression),
             Matcher::Table { .. } | Matcher::Search(_) => {
-                matcher.tables().iter().for_each(|table| self.table(table, None));
+                matcher.tables().iter().for_each(|table| self.visit_table(table, None));
             }
             // These name only the site's own domains, but they are not spelled out here.
             Matcher::Own | Matcher::Created(_) => self.is_complete = false,
@@ -291,13 +291,15 @@ impl<'v> Visitor<'v> {
             if self.has_stopped {
                 return;
             }
-            self.found(&Example::fixed(name), true);
+            self.visit_with_fragments(&Example::fixed(name), true);
         }
     }
 
-    fn table(&mut self, table: &str, ruling: Option<Ruling<'_>>) {
+    fn visit_table(&mut self, table: &str, ruling: Option<AccessRuling<'_>>) {
         for rule in self.tables.pattern_rules(table) {
-            if !self.has_stopped && ruling.is_none_or(|ruling| ruling == Ruling::of(rule.value)) {
+            if !self.has_stopped
+                && ruling.is_none_or(|ruling| ruling == AccessRuling::of(rule.value))
+            {
                 self.pattern_rule(table, &Rc::new(rule));
             }
         }
@@ -305,8 +307,8 @@ impl<'v> Visitor<'v> {
             if self.has_stopped {
                 return;
             }
-            if self.may_fit(key) && ruling.is_none_or(|ruling| ruling == Ruling::of(value)) {
-                self.key(key);
+            if self.may_fit(key) && ruling.is_none_or(|ruling| ruling == AccessRuling::of(value)) {
+                self.visit_key(key);
             }
         }
     }
@@ -322,7 +324,7 @@ impl<'v> Visitor<'v> {
                 expression,
                 has_matched: false,
             });
-            self.expression(expression);
+            self.visit_expression(expression);
             is_each_possible &= self.origin.take().is_none_or(|origin| origin.has_matched);
         }
         if rule.expressions.len() > 1 {
@@ -345,32 +347,32 @@ impl<'v> Visitor<'v> {
     }
 
     /// Visits what a key may stand for in any kind of search.
-    fn key(&mut self, key: &str) {
+    fn visit_key(&mut self, key: &str) {
         if key == NULL_SENDER {
             return;
         }
         let name = key.trim_start_matches(['*', '.']);
-        self.found(&Example::fixed(name), !self.slot.is_foreign);
+        self.visit_with_fragments(&Example::fixed(name), !self.slot.is_foreign);
         if self.part != Part::Local && !name.contains('@') {
             for below in Example::of_glob(&format!("*.{name}")) {
-                self.found(&below, false);
+                self.visit_with_fragments(&below, false);
             }
         }
     }
 
-    fn glob(&mut self, pattern: &str) {
+    fn visit_glob(&mut self, pattern: &str) {
         for example in Example::of_glob(pattern) {
-            self.found(&example, false);
+            self.visit_with_fragments(&example, false);
         }
     }
 
-    fn expression(&mut self, expression: &Expression) {
+    fn visit_expression(&mut self, expression: &Expression) {
         for source in expression.sources() {
-            self.regex(source, &|text| expression.is_match(text));
+            self.visit_regex(source, &|text| expression.is_match(text));
         }
     }
 
-    fn regex(&mut self, source: &str, matches: &dyn Fn(&str) -> bool) {
+    fn visit_regex(&mut self, source: &str, matches: &dyn Fn(&str) -> bool) {
         if self.has_stopped {
             return;
         }
@@ -381,12 +383,12 @@ impl<'v> Visitor<'v> {
             if self.slot.fact == Fact::ClientName {
                 example = example.with_open_dot();
             }
-            self.found(&example, true);
+            self.visit_with_fragments(&example, true);
         }
     }
 
     /// Visits a text and its fragments. `may_be_local_part`: a word in it need not be a domain.
-    fn found(&mut self, example: &Example, may_be_local_part: bool) {
+    fn visit_with_fragments(&mut self, example: &Example, may_be_local_part: bool) {
         let mut fragments = vec![example.clone()];
         for separator in &self.separators {
             let pieces: Vec<Example> =
@@ -395,14 +397,14 @@ impl<'v> Visitor<'v> {
             fragments.truncate(FRAGMENTS_MAX);
         }
         for fragment in fragments.iter().filter(|fragment| !fragment.text().is_empty()) {
-            self.complete(fragment, may_be_local_part);
+            self.visit_completions(fragment, may_be_local_part);
         }
     }
 
     /// Makes whole names or addresses of a text.
-    fn complete(&mut self, example: &Example, may_be_local_part: bool) {
+    fn visit_completions(&mut self, example: &Example, may_be_local_part: bool) {
         if !matches!(self.slot.fact, Fact::Sender | Fact::Recipient) {
-            return self.spellings(example);
+            return self.visit_spellings(example);
         }
         let length = example.text().len();
         let at_sign = AddrSpec::new(example.text()).parts().map(|(local, _)| local.len());
@@ -412,10 +414,10 @@ impl<'v> Visitor<'v> {
             (Part::Whole, Some(at)) if at + 1 == length => self.with_domains(&example.slice(0..at)),
             (Part::Whole, Some(0)) => self.with_local_parts(&example.slice(1..length)),
             (Part::Whole, Some(at)) => {
-                self.spellings(example);
+                self.visit_spellings(example);
                 // A search also finds an address with a suffix.
                 let tagged = example.slice(0..at).then(&Example::chosen("+x7"));
-                self.pass(&tagged.then(&example.slice(at..length)));
+                self.pass_to_visitor(&tagged.then(&example.slice(at..length)));
             }
             (Part::Whole, None) => {
                 self.with_local_parts(example);
@@ -429,7 +431,7 @@ impl<'v> Visitor<'v> {
     fn with_local_parts(&mut self, domain: &Example) {
         let rest = Example::fixed("@").then(domain);
         for local_part in LOCAL_PARTS {
-            self.spellings(&Example::chosen(local_part).then(&rest));
+            self.visit_spellings(&Example::chosen(local_part).then(&rest));
         }
     }
 
@@ -439,20 +441,20 @@ impl<'v> Visitor<'v> {
         }
         let start = local_part.then(&Example::fixed("@"));
         for domain in DOMAINS {
-            self.spellings(&start.then(&Example::chosen(domain)));
+            self.visit_spellings(&start.then(&Example::chosen(domain)));
         }
-        self.pass(&start.then(&Example::fixed(self.qualify_domain)));
+        self.pass_to_visitor(&start.then(&Example::fixed(self.qualify_domain)));
     }
 
     /// Lists and tables ignore case, but a regular expression may not.
-    fn spellings(&mut self, example: &Example) {
-        self.pass(example);
+    fn visit_spellings(&mut self, example: &Example) {
+        self.pass_to_visitor(example);
         if self.slot.fact != Fact::ClientName {
-            self.pass(&example.in_upper_case());
+            self.pass_to_visitor(&example.in_upper_case());
         }
     }
 
-    fn pass(&mut self, example: &Example) {
+    fn pass_to_visitor(&mut self, example: &Example) {
         let fits = !self.slot.is_foreign || example.text().is_empty() || example.is_foreign();
         if fits && !self.has_stopped && self.matches_origin(example) {
             self.has_stopped = !(self.visit)(example);

@@ -4,13 +4,13 @@ use ppsw_base::Glob;
 
 use super::{
     candidates::{self, Coverage},
-    question::{Question, Slot, Topic},
-    sets::Set,
-    walk::{Split, Verdicts, Walk},
+    question::{Question, TextSlot, Topic},
+    sets::SessionSet,
+    walk::{RelaySearch, Split, Verdicts},
 };
 use crate::{
     acl::{
-        condition::{Condition, Declaration, Member, Nature, Verify},
+        condition::{Condition, Declaration, ListSubject, ResultSource, Verify},
         rule::Test,
     },
     language::{
@@ -20,29 +20,33 @@ use crate::{
     },
 };
 
-impl<'a> Walk<'_, 'a> {
-    pub(super) fn test(&mut self, test: &'a Test, sessions: Set) -> Split {
-        if sessions == Set::NONE {
+impl<'a> RelaySearch<'_, 'a> {
+    pub(super) fn split_by_test(&mut self, test: &'a Test, sessions: SessionSet) -> Split {
+        if sessions == SessionSet::NONE {
             return Split::default();
         }
-        let split = self.condition(&test.condition, sessions);
-        if test.negated { split.opposite() } else { split }
+        let split = self.split_by_condition(&test.condition, sessions);
+        if test.negated { split.negated() } else { split }
     }
 
-    fn condition(&mut self, condition: &'a Condition, sessions: Set) -> Split {
+    fn split_by_condition(&mut self, condition: &'a Condition, sessions: SessionSet) -> Split {
         let declaration = condition.declaration(&self.stranger.acls.definitions.lists);
-        let has_facts = declaration.reads.iter().all(|fact| fact.is_known_in(self.stage));
+        let has_facts = declaration.direct_facts.iter().all(|fact| fact.is_known_in(self.stage));
         match condition {
-            Condition::All(tests) => self.group(tests, false, sessions),
-            Condition::Any(tests) => self.group(tests, true, sessions),
-            Condition::Acl(index) => self.subroutine(*index, sessions),
-            Condition::InList(Member::User | Member::Certificate, _) => Split::of(false, sessions),
-            Condition::InList(member, list) if has_facts => self.in_list(*member, list, sessions),
-            Condition::Encrypted => self.encrypted(sessions),
+            Condition::All(tests) => self.split_by_group(tests, false, sessions),
+            Condition::Any(tests) => self.split_by_group(tests, true, sessions),
+            Condition::Acl(index) => self.split_by_subroutine(*index, sessions),
+            Condition::InList(ListSubject::User | ListSubject::Certificate, _) => {
+                Split::of(false, sessions)
+            }
+            Condition::InList(member, list) if has_facts => {
+                self.split_by_list(*member, list, sessions)
+            }
+            Condition::Encrypted => self.split_by_tls(sessions),
             Condition::DeferralPending => Split {
                 yes: self.sets.and(sessions, self.deferral),
                 no: self.sets.minus(sessions, self.deferral),
-                later: Set::NONE,
+                deferred: SessionSet::NONE,
             },
             Condition::Verify(Verify::Recipient, _)
                 if self.said.is_relaying && !self.routes_abroad =>
@@ -50,69 +54,85 @@ impl<'a> Walk<'_, 'a> {
                 self.never_true(sessions)
             }
             Condition::Verify(Verify::Helo, _) if has_facts => {
-                let other_hosts = self.ask(Topic::OtherHostsName, declaration.reads, &[], sessions);
-                let own = self.either(other_hosts.no);
+                let other_hosts = self.split_by_topic(
+                    Topic::OtherHostsName,
+                    declaration.direct_facts,
+                    &[],
+                    sessions,
+                );
+                let own = self.split_by_free_choice(other_hosts.no);
                 Split { no: self.sets.or(own.no, other_hosts.yes), ..own }
             }
-            _ => self.by_declaration(condition, &declaration, sessions),
+            _ => self.split_by_declaration(condition, &declaration, sessions),
         }
     }
 
-    fn by_declaration(
+    fn split_by_declaration(
         &mut self,
         condition: &'a Condition,
         declaration: &Declaration<'a>,
-        sessions: Set,
+        sessions: SessionSet,
     ) -> Split {
-        let Declaration { reads, texts, nature } = declaration;
+        let Declaration { direct_facts, templates, nature } = declaration;
         match nature {
-            Nature::Plain => self.ask(Topic::Condition(condition), *reads, texts, sessions),
-            Nature::NeedsLogin => Split::of(false, sessions),
-            Nature::Asks if reads.has(Fact::Content) && !Fact::Content.is_known_in(self.stage) => {
+            ResultSource::Plain => {
+                self.split_by_topic(Topic::Condition(condition), *direct_facts, templates, sessions)
+            }
+            ResultSource::NeedsLogin => Split::of(false, sessions),
+            ResultSource::Asks
+                if direct_facts.has(Fact::Content) && !Fact::Content.is_known_in(self.stage) =>
+            {
                 self.never_true(sessions)
             }
-            Nature::Asks => {
+            ResultSource::Asks => {
                 // A list that names a foreign domain makes it one of the site's partners.
                 let is_free = |fact| self.said.slot(fact).is_none_or(|slot| !slot.is_foreign);
                 let is_chosen = |text: &&Template| {
                     text.facts().chosen_in(self.stage).iter().any(is_free)
                         || text.variables().next().is_some()
                 };
-                let is_open = reads.iter().any(Fact::is_chosen) || texts.iter().any(is_chosen);
+                let is_open =
+                    direct_facts.iter().any(Fact::is_chosen) || templates.iter().any(is_chosen);
                 if is_open { self.any_result(sessions) } else { Split::of(false, sessions) }
             }
-            Nature::Combines => self.any_result(sessions),
+            ResultSource::Combines => self.any_result(sessions),
         }
     }
 
     /// Evaluates conditions until one has the result `decisive`.
-    fn group(&mut self, tests: &'a [Test], decisive: bool, sessions: Set) -> Split {
+    fn split_by_group(&mut self, tests: &'a [Test], decisive: bool, sessions: SessionSet) -> Split {
         let mut result = Split::of(false, sessions);
         for test in tests {
-            let split = self.test(test, result.no);
-            let split = if decisive { split } else { split.opposite() };
+            let split = self.split_by_test(test, result.no);
+            let split = if decisive { split } else { split.negated() };
             self.sets.add(&mut result.yes, split.yes);
-            self.sets.add(&mut result.later, split.later);
+            self.sets.add(&mut result.deferred, split.deferred);
             result.no = split.no;
         }
-        if decisive { result } else { result.opposite() }
+        if decisive { result } else { result.negated() }
     }
 
-    fn subroutine(&mut self, index: usize, sessions: Set) -> Split {
+    fn split_by_subroutine(&mut self, index: usize, sessions: SessionSet) -> Split {
         let mut verdicts = Verdicts::default();
-        let undecided = self.call(&self.stranger.acls.list[index].body, sessions, &mut verdicts);
+        let undecided =
+            self.run_subroutine(&self.stranger.acls.list[index].body, sessions, &mut verdicts);
         let no = self.sets.or(verdicts.refused, undecided);
-        Split { yes: verdicts.accepted, no, later: verdicts.deferred }
+        Split { yes: verdicts.accepted, no, deferred: verdicts.deferred }
     }
 
-    fn in_list(&mut self, member: Member, list: &'a List, sessions: Set) -> Split {
+    fn split_by_list(
+        &mut self,
+        member: ListSubject,
+        list: &'a List,
+        sessions: SessionSet,
+    ) -> Split {
         let mut result = Split::default();
         let mut unmatched = sessions;
         for item in &list.items {
             if self.is_exhausted() {
-                return Split { yes: sessions, no: sessions, later: Set::NONE };
+                return Split { yes: sessions, no: sessions, deferred: SessionSet::NONE };
             }
-            let split = self.item(member, &item.matcher, unmatched);
+            let split = self.split_by_item(member, &item.matcher, unmatched);
             self.sets.add(if item.negated { &mut result.no } else { &mut result.yes }, split.yes);
             unmatched = split.no;
         }
@@ -121,21 +141,26 @@ impl<'a> Walk<'_, 'a> {
         result
     }
 
-    fn item(&mut self, member: Member, matcher: &'a Matcher, sessions: Set) -> Split {
+    fn split_by_item(
+        &mut self,
+        member: ListSubject,
+        matcher: &'a Matcher,
+        sessions: SessionSet,
+    ) -> Split {
         let facts = match (member, matcher) {
             (_, Matcher::Named(index)) => {
                 let lists = &self.stranger.acls.definitions.lists;
-                return self.in_list(member, &lists[*index], sessions);
+                return self.split_by_list(member, &lists[*index], sessions);
             }
-            (Member::Client, Matcher::Placeholder(_)) => return Split::of(false, sessions),
-            (Member::Client, Matcher::Net(_) | Matcher::Own | Matcher::Table { .. }) => {
+            (ListSubject::Client, Matcher::Placeholder(_)) => return Split::of(false, sessions),
+            (ListSubject::Client, Matcher::Net(_) | Matcher::Own | Matcher::Table { .. }) => {
                 FactSet::of(&[Fact::Client])
             }
-            (Member::Client, Matcher::Glob(_) | Matcher::Expression(_)) => {
+            (ListSubject::Client, Matcher::Glob(_) | Matcher::Expression(_)) => {
                 FactSet::of(&[Fact::ClientName])
             }
             // The value of a table entry is a domain that the site has named.
-            (Member::Domain, Matcher::Placeholder(text))
+            (ListSubject::Domain, Matcher::Placeholder(text))
                 if self.said.is_relaying
                     && matches!(text.pieces(), [Piece::Table { .. }])
                     && !self.uses_patterns(text) =>
@@ -145,7 +170,7 @@ impl<'a> Walk<'_, 'a> {
             _ => member.facts(),
         };
         let texts = Vec::from_iter(matcher.template());
-        self.ask(Topic::Item(member, matcher), facts, &texts, sessions)
+        self.split_by_topic(Topic::Item(member, matcher), facts, &texts, sessions)
     }
 
     fn uses_patterns(&self, text: &Template) -> bool {
@@ -154,18 +179,18 @@ impl<'a> Walk<'_, 'a> {
     }
 
     /// Splits by a topic that reads some facts and templates, once for each value of its variables.
-    pub(super) fn ask(
+    pub(super) fn split_by_topic(
         &mut self,
         topic: Topic<'a>,
         reads: FactSet,
         texts: &[&'a Template],
-        sessions: Set,
+        sessions: SessionSet,
     ) -> Split {
         let mut result = Split::default();
         for case in self.cases(texts, sessions) {
             let split = match case.values {
                 Some(values) => self.ask_with(topic, reads, texts, &values, case.sessions),
-                None => self.either(case.sessions),
+                None => self.split_by_free_choice(case.sessions),
             };
             self.sets.add(&mut result.yes, split.yes);
             self.sets.add(&mut result.no, split.no);
@@ -179,36 +204,36 @@ impl<'a> Walk<'_, 'a> {
         reads: FactSet,
         texts: &[&'a Template],
         values: &[(&'a str, usize)],
-        sessions: Set,
+        sessions: SessionSet,
     ) -> Split {
         let variables = self.variables.templates(values);
-        let texts: Vec<Template> =
+        let templates: Vec<Template> =
             texts.iter().map(|text| text.with_variables(&variables)).collect();
-        let facts = texts.iter().fold(reads, |facts, text| facts.union(text.facts()));
-        let cost = self.cost(topic, &texts);
-        let question = Question { topic, stage: self.stage, variables, texts, cost };
+        let facts = templates.iter().fold(reads, |facts, text| facts.union(text.facts()));
+        let cost = self.cost(topic, &templates);
+        let question = Question { topic, stage: self.stage, variables, templates, cost };
         let chosen: Vec<Fact> = facts.chosen_in(self.stage).iter().collect();
         if chosen.is_empty() {
             return Split::of(self.stranger.answer(&question, None), sessions);
         }
         let needs_entries = !matches!(topic, Topic::Condition(Condition::Variable { .. }));
-        if needs_entries && !question.texts.iter().all(|text| self.may_be_filled(text)) {
+        if needs_entries && !question.templates.iter().all(|text| self.may_be_filled(text)) {
             return Split::of(false, sessions);
         }
         let Some(slot) = self.said.slot(chosen[0]).filter(|_| chosen.len() == 1) else {
-            return self.either(sessions);
+            return self.split_by_free_choice(sessions);
         };
         if slot.is_foreign && !self.may_hold(&question, slot, facts) {
             return Split::of(false, sessions);
         }
         let key = (topic.id(), slot, values.iter().map(|(_, value)| *value).collect());
-        let number = self.numbers.get(&key).copied().or_else(|| {
+        let number = self.question_numbers.get(&key).copied().or_else(|| {
             let number = self.sets.new_question()?;
-            self.numbers.insert(key, number);
+            self.question_numbers.insert(key, number);
             self.questions.insert(number, (slot, question));
             Some(number)
         });
-        self.split(number, sessions)
+        self.split_by_question(number, sessions)
     }
 
     fn cost(&self, topic: Topic<'a>, texts: &[Template]) -> usize {
@@ -222,7 +247,7 @@ impl<'a> Walk<'_, 'a> {
     }
 
     /// Whether the answer is yes for some name that a stranger can own.
-    fn may_hold(&mut self, question: &Question<'a>, slot: Slot, facts: FactSet) -> bool {
+    fn may_hold(&mut self, question: &Question<'a>, slot: TextSlot, facts: FactSet) -> bool {
         let is_general = question.variables.is_empty() && facts.iter().all(|it| it == slot.fact);
         let key = question.topic.id();
         if let Some(holds) = self.memory.holds_abroad.get(&key).filter(|_| is_general) {
@@ -289,40 +314,41 @@ impl<'a> Walk<'_, 'a> {
         Some(Glob::new(&pattern))
     }
 
-    fn encrypted(&mut self, sessions: Set) -> Split {
-        let number = self.tls.get(&self.said.helo).copied().or_else(|| self.sets.new_question());
-        self.tls.extend(number.map(|number| (self.said.helo, number)));
-        self.split(number, sessions)
+    fn split_by_tls(&mut self, sessions: SessionSet) -> Split {
+        let number =
+            self.tls_questions.get(&self.said.helo).copied().or_else(|| self.sets.new_question());
+        self.tls_questions.extend(number.map(|number| (self.said.helo, number)));
+        self.split_by_question(number, sessions)
     }
 
     /// Splits by a free choice of the stranger.
-    pub(super) fn either(&mut self, sessions: Set) -> Split {
-        if sessions == Set::NONE {
+    pub(super) fn split_by_free_choice(&mut self, sessions: SessionSet) -> Split {
+        if sessions == SessionSet::NONE {
             return Split::default();
         }
         let number = self.sets.new_question();
-        self.split(number, sessions)
+        self.split_by_question(number, sessions)
     }
 
-    /// Like [`Self::either`], for a condition that can also defer.
-    pub(super) fn any_result(&mut self, sessions: Set) -> Split {
-        let failure = self.either(sessions);
-        Split { later: failure.yes, ..self.either(failure.no) }
+    /// Like [`Self::split_by_free_choice`], for a condition that can also defer.
+    pub(super) fn any_result(&mut self, sessions: SessionSet) -> Split {
+        let failure = self.split_by_free_choice(sessions);
+        Split { deferred: failure.yes, ..self.split_by_free_choice(failure.no) }
     }
 
-    fn never_true(&mut self, sessions: Set) -> Split {
-        let failure = self.either(sessions);
-        Split { yes: Set::NONE, no: failure.no, later: failure.yes }
+    fn never_true(&mut self, sessions: SessionSet) -> Split {
+        let failure = self.split_by_free_choice(sessions);
+        Split { yes: SessionSet::NONE, no: failure.no, deferred: failure.yes }
     }
 
     /// Splits by a question. Without a number, every session may have either answer.
-    fn split(&mut self, number: Option<usize>, sessions: Set) -> Split {
+    fn split_by_question(&mut self, number: Option<usize>, sessions: SessionSet) -> Split {
         let Some(number) = number else {
-            return Split { yes: sessions, no: sessions, later: Set::NONE };
+            return Split { yes: sessions, no: sessions, deferred: SessionSet::NONE };
         };
-        let if_true = self.sets.with((number, true));
-        let if_false = self.sets.with((number, false));
+        let if_true = self.sets.with_answer((number, true));
+        let if_false = self.sets.with_answer((number, false));
         let yes = self.sets.and(sessions, if_true);
-        Split { yes, no: self.sets.and(sessions, if_false), later: Set::NONE }
+        Split { yes, no: self.sets.and(sessions, if_false), deferred: SessionSet::NONE }
     }
 }

@@ -28,11 +28,11 @@ use super::{
     rule::{Acl, Rule, Step},
 };
 use crate::{language::fact::Fact, tables::Search};
-use question::{Ruling, Slot, Stranger, TopicId};
-use sets::{Answer, Set};
-use solve::{Demand, Outcome, Problem};
+use question::{AccessRuling, Stranger, TextSlot, TopicId};
+use sets::{Answer, SessionSet};
+use solve::{Constraint, Outcome, Problem};
 use variables::Variables;
-use walk::Walk;
+use walk::RelaySearch;
 
 /// Maximum number of earlier commands of each kind that may prepare variables for the last one.
 const REPETITIONS_MAX: usize = 4;
@@ -55,8 +55,8 @@ pub(crate) struct Path<'a> {
 
 /// Results that are the same for all connections, and slow to compute for large tables.
 #[derive(Default)]
-pub(crate) struct Memory<'a> {
-    rulings: HashMap<&'a Search, Rc<[Ruling<'a>]>>,
+pub(crate) struct TableCache<'a> {
+    rulings: HashMap<&'a Search, Rc<[AccessRuling<'a>]>>,
     holds_abroad: HashMap<TopicId<'a>, bool>,
 }
 
@@ -67,25 +67,25 @@ pub(crate) fn find<'a>(
     context: Context<'a>,
     connection: &Connection,
     routes_abroad: bool,
-    memory: &mut Memory<'a>,
+    memory: &mut TableCache<'a>,
 ) -> Option<Path<'a>> {
     let personality = acls.definitions.personality(connection.ends());
     let stranger = Stranger { acls, personality, connection: connection.clone(), context };
-    let repetitions = repetitions(acls);
+    let repetitions = relevant_repetitions(acls);
     // Most policies are closed whatever their variables contain, which is much quicker to show.
     if repetitions > 0 {
-        let mut walk = Walk::new(&stranger, memory, Variables::unknown(), routes_abroad);
-        if walk.session(0) == Set::NONE {
+        let mut walk = RelaySearch::new(&stranger, memory, Variables::unknown(), routes_abroad);
+        if walk.relaying_sessions(0) == SessionSet::NONE {
             return None;
         }
     }
-    let mut walk = Walk::new(&stranger, memory, Variables::unset(), routes_abroad);
-    let accepted = walk.session(repetitions);
-    walk.path(accepted)
+    let mut walk = RelaySearch::new(&stranger, memory, Variables::unset(), routes_abroad);
+    let accepted = walk.relaying_sessions(repetitions);
+    walk.consistent_path(accepted)
 }
 
 /// Returns how many earlier commands can matter. They leave nothing behind but variables.
-fn repetitions(acls: Acls<'_>) -> usize {
+fn relevant_repetitions(acls: Acls<'_>) -> usize {
     let mut names = BTreeSet::new();
     for step in acls.list.iter().flat_map(Acl::rules).flat_map(|rule| &rule.steps) {
         if let Step::Set(name, _) = step {
@@ -95,16 +95,16 @@ fn repetitions(acls: Acls<'_>) -> usize {
     names.len().min(REPETITIONS_MAX)
 }
 
-impl<'a> Walk<'_, 'a> {
+impl<'a> RelaySearch<'_, 'a> {
     /// Returns the sessions in which a foreign recipient is accepted.
-    fn session(&mut self, repetitions: usize) -> Set {
+    fn relaying_sessions(&mut self, repetitions: usize) -> SessionSet {
         let mut numbers = 1..;
         let mut next = || numbers.next().unwrap_or_default();
-        let mut sessions = self.stage_without_deferral(Stage::Connect, Set::ALL);
+        let mut sessions = self.stage_without_deferral(Stage::Connect, SessionSet::ALL);
         for _ in 0..repetitions {
             self.said.helo = next();
-            let greeting = self.either(sessions).yes;
-            let greeted = self.stage(Stage::Helo, greeting);
+            let greeting = self.split_by_free_choice(sessions).yes;
+            let greeted = self.run_stage(Stage::Helo, greeting);
             self.earlier_commands(greeted, next());
         }
         let helo = next();
@@ -113,8 +113,8 @@ impl<'a> Walk<'_, 'a> {
         for _ in 0..repetitions {
             // A refused greeting leaves the former name in force, but its rules have run.
             self.said.helo = next();
-            let greeting = self.either(sessions).yes;
-            let greeted = self.stage(Stage::Helo, greeting);
+            let greeting = self.split_by_free_choice(sessions).yes;
+            let greeted = self.run_stage(Stage::Helo, greeting);
             sessions = self.sets.minus(sessions, greeted);
             self.said.helo = helo;
             self.earlier_commands(sessions, next());
@@ -124,8 +124,8 @@ impl<'a> Walk<'_, 'a> {
         sessions = self.stage_without_deferral(Stage::Mail, sessions);
         for _ in 0..repetitions {
             self.said.recipient = next();
-            let with_more = self.either(sessions).yes;
-            self.stage(Stage::Rcpt, with_more);
+            let with_more = self.split_by_free_choice(sessions).yes;
+            self.run_stage(Stage::Rcpt, with_more);
         }
         self.said.recipient = next();
         self.said.is_relaying = true;
@@ -133,29 +133,29 @@ impl<'a> Walk<'_, 'a> {
     }
 
     /// Lets the client try the other commands, and a transaction with any recipient.
-    fn earlier_commands(&mut self, sessions: Set, number: u32) {
+    fn earlier_commands(&mut self, sessions: SessionSet, number: u32) {
         for stage in [Stage::Starttls, Stage::Auth] {
-            let trying = self.either(sessions).yes;
-            self.stage(stage, trying);
+            let trying = self.split_by_free_choice(sessions).yes;
+            self.run_stage(stage, trying);
         }
         self.variables.forget_message();
         self.said.sender = number;
         self.said.recipient = number;
         let mut accepted = sessions;
         for stage in [Stage::Mail, Stage::Rcpt, Stage::Predata, Stage::Data] {
-            let going_on = self.either(accepted).yes;
-            accepted = self.stage(stage, going_on);
+            let going_on = self.split_by_free_choice(accepted).yes;
+            accepted = self.run_stage(stage, going_on);
         }
         self.variables.forget_message();
     }
 
     /// Returns the path of an accepted session whose answers do not contradict each other.
-    fn path(&mut self, mut accepted: Set) -> Option<Path<'a>> {
+    fn consistent_path(&mut self, mut accepted: SessionSet) -> Option<Path<'a>> {
         let budget = Cell::new(solve::ANSWERS_MAX);
         let mut conflicts = 0;
         loop {
-            let answers = self.sets.member(accepted)?;
-            let conflict = match self.texts(&answers, &budget) {
+            let answers = self.sets.example_answers(accepted)?;
+            let conflict = match self.find_texts(&answers, &budget) {
                 Ok(texts) => return Some(self.describe(&answers, &texts)),
                 Err(_) if conflicts >= CONFLICTS_MAX => {
                     return Some(self.describe(&answers, &HashMap::new()));
@@ -163,9 +163,9 @@ impl<'a> Walk<'_, 'a> {
                 Err(conflict) => conflict,
             };
             conflicts += 1;
-            let mut consistent = Set::NONE;
+            let mut consistent = SessionSet::NONE;
             for (question, truth) in conflict {
-                let other = self.sets.with((question, !truth));
+                let other = self.sets.with_answer((question, !truth));
                 self.sets.add(&mut consistent, other);
             }
             accepted = self.sets.and(accepted, consistent);
@@ -176,21 +176,21 @@ impl<'a> Walk<'_, 'a> {
     ///
     /// # Errors
     /// Returns answers that contradict each other.
-    fn texts(
+    fn find_texts(
         &self,
         answers: &[Answer],
         budget: &Cell<usize>,
-    ) -> Result<HashMap<Slot, String>, Vec<Answer>> {
+    ) -> Result<HashMap<TextSlot, String>, Vec<Answer>> {
         let mut problems: Vec<Problem<'_, 'a>> = Vec::new();
         for answer in answers {
             let Some((slot, question)) = self.questions.get(&answer.0) else { continue };
-            let demand = Demand { question, answer: *answer };
+            let demand = Constraint { question, answer: *answer };
             match problems.iter_mut().find(|problem| problem.slot == *slot) {
-                Some(problem) => problem.demands.push(demand),
+                Some(problem) => problem.constraints.push(demand),
                 None => problems.push(Problem {
                     stranger: self.stranger,
                     slot: *slot,
-                    demands: vec![demand],
+                    constraints: vec![demand],
                     budget,
                 }),
             }
@@ -208,22 +208,25 @@ impl<'a> Walk<'_, 'a> {
         Ok(texts)
     }
 
-    fn describe(&self, answers: &[Answer], texts: &HashMap<Slot, String>) -> Path<'a> {
+    fn describe(&self, answers: &[Answer], texts: &HashMap<TextSlot, String>) -> Path<'a> {
         let text = |fact| {
             let found = self.said.slot(fact).and_then(|slot| texts.get(&slot)).cloned();
-            found.unwrap_or_else(|| candidates::defaults(fact, self.stranger)[0].text().to_owned())
+            found.unwrap_or_else(|| {
+                candidates::default_texts(fact, self.stranger)[0].text().to_owned()
+            })
         };
-        let contains = self.sets.containing(answers);
+        let contains = self.sets.membership_test(answers);
         let mut rules: Vec<(&Rule, Stage, bool)> = Vec::new();
         for event in &self.events {
-            let matters = event.variable.is_none_or(|name| self.variables.read.contains(name));
+            let matters =
+                event.variable.is_none_or(|name| self.variables.read_variables.contains(name));
             let is_repeated =
                 rules.last().is_some_and(|(last, ..)| std::ptr::eq(*last, event.rule));
             if matters && !is_repeated && contains(event.sessions) {
                 rules.push((event.rule, event.stage, !event.is_relaying));
             }
         }
-        let tls = self.tls.get(&self.said.helo);
+        let tls = self.tls_questions.get(&self.said.helo);
         Path {
             rules,
             client_name: text(Fact::ClientName),

@@ -6,7 +6,7 @@ use crate::{
             action::{Action, Effect},
             source::Key,
         },
-        condition::{Condition, Member},
+        condition::{Condition, ListSubject},
         connection::{Connection, Transaction},
         context::Context,
         decision::Stage,
@@ -24,7 +24,7 @@ use crate::{
 
 /// One text of a session. A client can repeat a command with another text, so they have numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Slot {
+pub(super) struct TextSlot {
     pub(super) fact: Fact,
     pub(super) number: u32,
     /// Only names in domains that a stranger can own count.
@@ -33,7 +33,7 @@ pub(super) struct Slot {
 
 /// The action of an entry in an access table, as far as that matters for relaying.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Ruling<'a> {
+pub(super) enum AccessRuling<'a> {
     Accept,
     Refuse,
     Defer,
@@ -44,7 +44,7 @@ pub(super) enum Ruling<'a> {
     Restrictions(&'a str),
 }
 
-impl<'a> Ruling<'a> {
+impl<'a> AccessRuling<'a> {
     pub(super) fn of(action: &'a str) -> Self {
         match Action::parse(action) {
             Ok(Action::Permit) => Self::Accept,
@@ -65,15 +65,15 @@ pub(super) enum Topic<'a> {
     /// Whether a plain condition holds.
     Condition(&'a Condition),
     /// Whether one item of a list matches.
-    Item(Member, &'a Matcher),
+    Item(ListSubject, &'a Matcher),
     /// Whether access tables have an entry for a key, and with `Some` whether it gives this ruling.
-    Entry(Key, &'a Search, Option<Ruling<'a>>),
+    Entry(Key, &'a Search, Option<AccessRuling<'a>>),
     /// Whether the HELO name is one that a stranger cannot point at its own address.
     OtherHostsName,
 }
 
 /// Identifies a topic. Equal topics in different rules count as different.
-pub(super) type TopicId<'a> = (usize, Option<Member>, Option<Ruling<'a>>);
+pub(super) type TopicId<'a> = (usize, Option<ListSubject>, Option<AccessRuling<'a>>);
 
 impl<'a> Topic<'a> {
     /// Returns the tables in which the topic itself looks.
@@ -102,7 +102,7 @@ pub(super) struct Question<'a> {
     pub(super) stage: Stage,
     pub(super) variables: Vec<(&'a str, Template)>,
     /// The templates of the topic, with the variables replaced.
-    pub(super) texts: Vec<Template>,
+    pub(super) templates: Vec<Template>,
     /// The steps that an answer takes. A lookup in a pattern table may try all its rules.
     pub(super) cost: usize,
 }
@@ -136,13 +136,15 @@ impl Stranger<'_> {
         }
         let evaluation = self.evaluation(question.stage, &mut connection, &transaction);
         match question.topic {
-            Topic::Condition(condition) => evaluation.plain(condition),
+            Topic::Condition(condition) => evaluation.evaluate_simple_condition(condition),
             Topic::Item(member, matcher) => evaluation.matches_item(member, matcher),
             Topic::Entry(key, search, ruling) => {
                 let tables = &self.acls.definitions.tables;
                 let keys = evaluation.given_keys(key);
                 let hit = keys.iter().find_map(|key| tables.search(search, key));
-                hit.is_some_and(|hit| ruling.is_none_or(|it| it == Ruling::of(&hit.found.value)))
+                hit.is_some_and(|hit| {
+                    ruling.is_none_or(|it| it == AccessRuling::of(&hit.found.value))
+                })
             }
             Topic::OtherHostsName => {
                 said.is_some_and(|(_, name)| match domain_literal(name.text()) {

@@ -13,9 +13,9 @@ const RESULTS_MAX: usize = 500_000;
 
 /// A set of sessions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Set(usize);
+pub(super) struct SessionSet(usize);
 
-impl Set {
+impl SessionSet {
     pub(super) const NONE: Self = Self(0);
     pub(super) const ALL: Self = Self(1);
 }
@@ -26,8 +26,8 @@ pub(super) type Answer = (usize, bool);
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Node {
     question: usize,
-    if_false: Set,
-    if_true: Set,
+    if_false: SessionSet,
+    if_true: SessionSet,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -39,16 +39,16 @@ enum Operation {
 
 /// The nodes of all sets. Later questions are nearer to the root, so a new condition adds one node.
 #[derive(Default)]
-pub(super) struct Sets {
+pub(super) struct SessionSets {
     nodes: Vec<Node>,
-    by_node: HashMap<Node, Set>,
-    results: HashMap<(Operation, Set, Set), Set>,
+    by_node: HashMap<Node, SessionSet>,
+    results: HashMap<(Operation, SessionSet, SessionSet), SessionSet>,
     questions: usize,
     /// Some set is too large, so subtracting it would remove too much.
     has_overflowed: bool,
 }
 
-impl Sets {
+impl SessionSets {
     /// Returns the number of a new question, or `None` if there are too many.
     pub(super) fn new_question(&mut self) -> Option<usize> {
         if self.questions >= QUESTIONS_MAX {
@@ -65,45 +65,48 @@ impl Sets {
     }
 
     /// Returns the sessions with this answer.
-    pub(super) fn with(&mut self, (question, truth): Answer) -> Set {
+    pub(super) fn with_answer(&mut self, (question, truth): Answer) -> SessionSet {
         if truth {
-            self.intern(Node { question, if_false: Set::NONE, if_true: Set::ALL })
+            self.intern(Node { question, if_false: SessionSet::NONE, if_true: SessionSet::ALL })
         } else {
-            self.intern(Node { question, if_false: Set::ALL, if_true: Set::NONE })
+            self.intern(Node { question, if_false: SessionSet::ALL, if_true: SessionSet::NONE })
         }
     }
 
-    pub(super) fn and(&mut self, a: Set, b: Set) -> Set {
+    pub(super) fn and(&mut self, a: SessionSet, b: SessionSet) -> SessionSet {
         self.apply(Operation::And, a, b)
     }
 
-    pub(super) fn or(&mut self, a: Set, b: Set) -> Set {
+    pub(super) fn or(&mut self, a: SessionSet, b: SessionSet) -> SessionSet {
         self.apply(Operation::Or, a, b)
     }
 
     /// Adds the sessions of `more` to a set.
-    pub(super) fn add(&mut self, set: &mut Set, more: Set) {
+    pub(super) fn add(&mut self, set: &mut SessionSet, more: SessionSet) {
         *set = self.or(*set, more);
     }
 
-    pub(super) fn minus(&mut self, a: Set, b: Set) -> Set {
+    pub(super) fn minus(&mut self, a: SessionSet, b: SessionSet) -> SessionSet {
         if self.has_overflowed { a } else { self.apply(Operation::Minus, a, b) }
     }
 
     /// Returns answers that put a session into the set, preferring false ones.
-    pub(super) fn member(&self, mut set: Set) -> Option<Vec<Answer>> {
+    pub(super) fn example_answers(&self, mut set: SessionSet) -> Option<Vec<Answer>> {
         let mut answers = Vec::new();
         while let Some(node) = self.node(set) {
-            let truth = node.if_false == Set::NONE;
+            let truth = node.if_false == SessionSet::NONE;
             answers.push((node.question, truth));
             set = if truth { node.if_true } else { node.if_false };
         }
-        (set == Set::ALL).then_some(answers)
+        (set == SessionSet::ALL).then_some(answers)
     }
 
     /// Returns a test for whether a set contains the session with these answers. Missing answers
     /// are false.
-    pub(super) fn containing(&self, answers: &[Answer]) -> impl Fn(Set) -> bool + use<> {
+    pub(super) fn membership_test(
+        &self,
+        answers: &[Answer],
+    ) -> impl Fn(SessionSet) -> bool + use<> {
         let mut truths = vec![false; self.questions];
         for (question, truth) in answers {
             truths[*question] = *truth;
@@ -117,16 +120,16 @@ impl Sets {
         move |set| contains[set.0]
     }
 
-    fn apply(&mut self, operation: Operation, a: Set, b: Set) -> Set {
+    fn apply(&mut self, operation: Operation, a: SessionSet, b: SessionSet) -> SessionSet {
         use Operation::{And, Minus, Or};
         match (operation, a, b) {
-            (And, Set::NONE, _) | (And, _, Set::NONE) => return Set::NONE,
-            (Minus, Set::NONE, _) | (Minus, _, Set::ALL) => return Set::NONE,
-            (Or, Set::ALL, _) | (Or, _, Set::ALL) => return Set::ALL,
-            (And, Set::ALL, other) | (And, other, Set::ALL) => return other,
-            (Or, Set::NONE, other) | (Or | Minus, other, Set::NONE) => return other,
+            (And, SessionSet::NONE, _) | (And, _, SessionSet::NONE) => return SessionSet::NONE,
+            (Minus, SessionSet::NONE, _) | (Minus, _, SessionSet::ALL) => return SessionSet::NONE,
+            (Or, SessionSet::ALL, _) | (Or, _, SessionSet::ALL) => return SessionSet::ALL,
+            (And, SessionSet::ALL, other) | (And, other, SessionSet::ALL) => return other,
+            (Or, SessionSet::NONE, other) | (Or | Minus, other, SessionSet::NONE) => return other,
             (And | Or, ..) if a == b => return a,
-            (Minus, ..) if a == b => return Set::NONE,
+            (Minus, ..) if a == b => return SessionSet::NONE,
             _ => {}
         }
         if let Some(result) = self.results.get(&(operation, a, b)) {
@@ -134,7 +137,7 @@ impl Sets {
         }
         if self.results.len() >= RESULTS_MAX {
             self.overflow();
-            return if operation == Or { Set::ALL } else { a };
+            return if operation == Or { SessionSet::ALL } else { a };
         }
         let roots = [a, b].into_iter().filter_map(|set| self.node(set));
         let question = roots.map(|node| node.question).max().unwrap_or_default();
@@ -147,24 +150,24 @@ impl Sets {
         result
     }
 
-    fn branches(&self, set: Set, question: usize) -> (Set, Set) {
+    fn branches(&self, set: SessionSet, question: usize) -> (SessionSet, SessionSet) {
         match self.node(set) {
             Some(node) if node.question == question => (node.if_false, node.if_true),
             _ => (set, set),
         }
     }
 
-    fn node(&self, set: Set) -> Option<Node> {
+    fn node(&self, set: SessionSet) -> Option<Node> {
         self.nodes.get(set.0.checked_sub(2)?).copied()
     }
 
-    fn intern(&mut self, node: Node) -> Set {
+    fn intern(&mut self, node: Node) -> SessionSet {
         if node.if_false == node.if_true {
             return node.if_false;
         }
         *self.by_node.entry(node).or_insert_with(|| {
             self.nodes.push(node);
-            Set(self.nodes.len() + 1)
+            SessionSet(self.nodes.len() + 1)
         })
     }
 }
@@ -179,11 +182,11 @@ mod tests {
         fn operations_agree_with_truth_tables(
             steps in proptest::collection::vec((0..3, 0..40_usize, 0..40_usize), 1..30),
         ) {
-            let mut sets = Sets::default();
-            let mut known = vec![(Set::NONE, 0_u16), (Set::ALL, u16::MAX)];
+            let mut sets = SessionSets::default();
+            let mut known = vec![(SessionSet::NONE, 0_u16), (SessionSet::ALL, u16::MAX)];
             for table in [0xAAAA, 0xCCCC, 0xF0F0, 0xFF00] {
                 let question = sets.new_question().unwrap();
-                known.push((sets.with((question, true)), table));
+                known.push((sets.with_answer((question, true)), table));
             }
             for (operation, first, second) in steps {
                 let (a, in_a) = known[first % known.len()];
@@ -195,10 +198,10 @@ mod tests {
                 };
                 for row in 0..16 {
                     let answers: Vec<Answer> = (0..4).map(|it| (it, row >> it & 1 == 1)).collect();
-                    assert_eq!(sets.containing(&answers)(set), table >> row & 1 == 1);
+                    assert_eq!(sets.membership_test(&answers)(set), table >> row & 1 == 1);
                 }
-                assert_eq!(sets.member(set).is_some(), table != 0);
-                assert!(sets.member(set).is_none_or(|answers| sets.containing(&answers)(set)));
+                assert_eq!(sets.example_answers(set).is_some(), table != 0);
+                assert!(sets.example_answers(set).is_none_or(|answers| sets.membership_test(&answers)(set)));
                 known.push((set, table));
             }
         }

@@ -5,7 +5,7 @@
 
 use super::{
     candidates::{self, Coverage},
-    question::{Question, Slot, Stranger, Topic},
+    question::{Question, Stranger, TextSlot, Topic},
     sets::Answer,
 };
 use crate::language::example::Example;
@@ -18,7 +18,7 @@ pub(super) const ANSWERS_MAX: usize = 1_000_000;
 const EXCEPTIONS_MAX: usize = 256;
 
 /// A question, and the answer that a path needs.
-pub(super) struct Demand<'q, 'a> {
+pub(super) struct Constraint<'q, 'a> {
     pub(super) question: &'q Question<'a>,
     pub(super) answer: Answer,
 }
@@ -34,8 +34,8 @@ pub(super) enum Outcome {
 /// The demands on one text.
 pub(super) struct Problem<'q, 'a> {
     pub(super) stranger: &'q Stranger<'a>,
-    pub(super) slot: Slot,
-    pub(super) demands: Vec<Demand<'q, 'a>>,
+    pub(super) slot: TextSlot,
+    pub(super) constraints: Vec<Constraint<'q, 'a>>,
     /// The number of steps that are left.
     pub(super) budget: &'q std::cell::Cell<usize>,
 }
@@ -45,8 +45,8 @@ impl<'q, 'a> Problem<'q, 'a> {
         if let Some(text) = self.find_text() {
             return Outcome::Text(text);
         }
-        let mut positive = self.demands.iter().filter(|demand| demand.answer.1);
-        let conflict = positive.find_map(|demand| self.refute(demand));
+        let mut positive = self.constraints.iter().filter(|demand| demand.answer.1);
+        let conflict = positive.find_map(|demand| self.contradicting_constraints(demand));
         match conflict.or_else(|| self.refute_defaults()) {
             Some(answers) if self.budget.get() > 0 => Outcome::Conflict(answers),
             _ => Outcome::Undecided,
@@ -54,11 +54,12 @@ impl<'q, 'a> Problem<'q, 'a> {
     }
 
     fn find_text(&self) -> Option<Example> {
-        let meets_all = |text: &Example| self.demands.iter().all(|demand| self.meets(demand, text));
+        let meets_all =
+            |text: &Example| self.constraints.iter().all(|demand| self.satisfies(demand, text));
         let mut found =
-            candidates::defaults(self.slot.fact, self.stranger).into_iter().find(meets_all);
-        let needs_yes = self.demands.iter().any(|demand| demand.answer.1);
-        for demand in &self.demands {
+            candidates::default_texts(self.slot.fact, self.stranger).into_iter().find(meets_all);
+        let needs_yes = self.constraints.iter().any(|demand| demand.answer.1);
+        for demand in &self.constraints {
             if found.is_some() {
                 break;
             }
@@ -67,7 +68,7 @@ impl<'q, 'a> Problem<'q, 'a> {
             }
             let mut left = if demand.answer.1 { usize::MAX } else { EXCEPTIONS_MAX };
             candidates::visit(demand.question, self.slot, self.stranger, &mut |text| {
-                if self.meets(demand, text) && meets_all(text) {
+                if self.satisfies(demand, text) && meets_all(text) {
                     found = Some(text.clone());
                 }
                 left -= 1;
@@ -78,13 +79,14 @@ impl<'q, 'a> Problem<'q, 'a> {
     }
 
     /// Returns demands that exclude every text which meets this one, together with this one.
-    fn refute(&self, wanted: &Demand<'q, 'a>) -> Option<Vec<Answer>> {
+    fn contradicting_constraints(&self, wanted: &Constraint<'q, 'a>) -> Option<Vec<Answer>> {
         let mut conflict = vec![wanted.answer];
         let coverage = candidates::visit(wanted.question, self.slot, self.stranger, &mut |text| {
-            if !self.meets(wanted, text) {
+            if !self.satisfies(wanted, text) {
                 return self.budget.get() > 0;
             }
-            let Some(other) = self.demands.iter().find(|other| self.excludes(other, text)) else {
+            let Some(other) = self.constraints.iter().find(|other| self.excludes(other, text))
+            else {
                 return false;
             };
             if !conflict.contains(&other.answer) {
@@ -98,16 +100,16 @@ impl<'q, 'a> Problem<'q, 'a> {
     /// Returns demands that exclude every text, as `deny senders="*"` does.
     fn refute_defaults(&self) -> Option<Vec<Answer>> {
         let mut conflict = Vec::new();
-        for text in candidates::defaults(self.slot.fact, self.stranger) {
-            let mut negative = self.demands.iter().filter(|demand| !demand.answer.1);
+        for text in candidates::default_texts(self.slot.fact, self.stranger) {
+            let mut negative = self.constraints.iter().filter(|demand| !demand.answer.1);
             conflict.push(negative.find(|demand| self.excludes(demand, &text))?.answer);
         }
         Some(conflict)
     }
 
     /// Whether a demand excludes all texts for which an example stands.
-    fn excludes(&self, demand: &Demand<'q, 'a>, text: &Example) -> bool {
-        if self.meets(demand, text) {
+    fn excludes(&self, demand: &Constraint<'q, 'a>, text: &Example) -> bool {
+        if self.satisfies(demand, text) {
             return false;
         }
         if !demand.answer.1 {
@@ -121,12 +123,12 @@ impl<'q, 'a> Problem<'q, 'a> {
             let other_end = other.fixed_end().to_ascii_lowercase();
             let may_overlap = end.ends_with(&other_end) && !other.is_exact()
                 || other_end.ends_with(&end) && !text.is_exact();
-            self.spend(1) && (text.is_exact() || !may_overlap || !self.meets(demand, other))
+            self.spend(1) && (text.is_exact() || !may_overlap || !self.satisfies(demand, other))
         });
         coverage == Coverage::Complete
     }
 
-    fn meets(&self, demand: &Demand<'q, 'a>, text: &Example) -> bool {
+    fn satisfies(&self, demand: &Constraint<'q, 'a>, text: &Example) -> bool {
         self.spend(demand.question.cost);
         self.stranger.answer(demand.question, Some((self.slot.fact, text))) == demand.answer.1
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{question::Slot, sets::Set, walk::Walk};
+use super::{question::TextSlot, sets::SessionSet, walk::RelaySearch};
 use crate::{
     acl::connection::MESSAGE_VARIABLE,
     language::template::{Piece, Template},
@@ -15,14 +15,14 @@ const CASES_MAX: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Value {
     /// A template without variables, and the texts that its placeholders stand for.
-    Text(Template, Vec<Slot>),
+    Text(Template, Vec<TextSlot>),
     /// Something that the stranger chooses in another way.
     Any,
 }
 
 /// Sessions in which the variables of some templates have the same values.
 pub(super) struct Case<'a> {
-    pub(super) sessions: Set,
+    pub(super) sessions: SessionSet,
     /// The number of each value. `None`: one of them may be anything.
     pub(super) values: Option<Vec<(&'a str, usize)>>,
 }
@@ -31,9 +31,9 @@ pub(super) struct Variables<'a> {
     /// All values by their numbers. The first is that of a variable which no rule has set.
     values: Vec<Value>,
     /// The values of each variable that has been set, and the sessions in which it has them.
-    set: BTreeMap<&'a str, Vec<(usize, Set)>>,
+    set: BTreeMap<&'a str, Vec<(usize, SessionSet)>>,
     /// The variables that some condition or value has read.
-    pub(super) read: BTreeSet<&'a str>,
+    pub(super) read_variables: BTreeSet<&'a str>,
 }
 
 impl<'a> Variables<'a> {
@@ -48,7 +48,7 @@ impl<'a> Variables<'a> {
     }
 
     fn with_default(default: Value) -> Self {
-        Self { values: vec![default], set: BTreeMap::new(), read: BTreeSet::new() }
+        Self { values: vec![default], set: BTreeMap::new(), read_variables: BTreeSet::new() }
     }
 
     pub(super) fn templates(&self, values: &[(&'a str, usize)]) -> Vec<(&'a str, Template)> {
@@ -64,11 +64,11 @@ impl<'a> Variables<'a> {
         self.set.retain(|name, _| !name.starts_with(MESSAGE_VARIABLE));
     }
 
-    fn values_of(&self, name: &str) -> Vec<(usize, Set)> {
-        self.set.get(name).cloned().unwrap_or_else(|| vec![(0, Set::ALL)])
+    fn values_of(&self, name: &str) -> Vec<(usize, SessionSet)> {
+        self.set.get(name).cloned().unwrap_or_else(|| vec![(0, SessionSet::ALL)])
     }
 
-    fn number(&mut self, value: Value) -> usize {
+    fn intern_value(&mut self, value: Value) -> usize {
         self.values.iter().position(|known| *known == value).unwrap_or_else(|| {
             self.values.push(value);
             self.values.len() - 1
@@ -76,13 +76,13 @@ impl<'a> Variables<'a> {
     }
 }
 
-impl<'a> Walk<'_, 'a> {
+impl<'a> RelaySearch<'_, 'a> {
     /// Divides sessions by the values of the variables in some templates.
-    pub(super) fn cases(&mut self, texts: &[&'a Template], sessions: Set) -> Vec<Case<'a>> {
+    pub(super) fn cases(&mut self, texts: &[&'a Template], sessions: SessionSet) -> Vec<Case<'a>> {
         let names: BTreeSet<&str> = texts.iter().flat_map(|text| text.variables()).collect();
         let mut cases = vec![Case { sessions, values: Some(Vec::new()) }];
         for name in names {
-            self.variables.read.insert(name);
+            self.variables.read_variables.insert(name);
             let mut divided = Vec::new();
             for case in &cases {
                 for (number, having) in self.variables.values_of(name) {
@@ -93,25 +93,25 @@ impl<'a> Walk<'_, 'a> {
                     divided.push(Case { sessions: self.sets.and(case.sessions, having), values });
                 }
             }
-            divided.retain(|case| case.sessions != Set::NONE);
+            divided.retain(|case| case.sessions != SessionSet::NONE);
             if divided.len() > CASES_MAX {
                 return vec![Case { sessions, values: None }];
             }
             cases = divided;
         }
-        cases.retain(|case| case.sessions != Set::NONE);
+        cases.retain(|case| case.sessions != SessionSet::NONE);
         cases
     }
 
     /// Whether the placeholders in a value still mean what they did when it was set.
     fn is_current(&self, number: usize) -> bool {
         let Value::Text(_, slots) = &self.variables.values[number] else { return false };
-        let is_same = |slot: &Slot| self.said.slot(slot.fact) == Some(*slot);
+        let is_same = |slot: &TextSlot| self.said.slot(slot.fact) == Some(*slot);
         slots.iter().all(|slot| is_same(slot) && slot.fact.is_known_in(self.stage))
     }
 
     /// Sets a variable in some sessions.
-    pub(super) fn assign(&mut self, name: &'a str, text: &'a Template, sessions: Set) {
+    pub(super) fn assign(&mut self, name: &'a str, text: &'a Template, sessions: SessionSet) {
         if self.variables.values[0] == Value::Any {
             return;
         }
@@ -126,13 +126,13 @@ impl<'a> Walk<'_, 'a> {
                 }
                 None => Value::Any,
             };
-            let number = self.variables.number(value);
+            let number = self.variables.intern_value(value);
             match values.iter_mut().find(|(known, _)| *known == number) {
                 Some((_, having)) => self.sets.add(having, case.sessions),
                 None => values.push((number, case.sessions)),
             }
         }
-        values.retain(|(_, having)| *having != Set::NONE);
+        values.retain(|(_, having)| *having != SessionSet::NONE);
         self.variables.set.insert(name, values);
     }
 

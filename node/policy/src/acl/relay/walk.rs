@@ -3,19 +3,19 @@
 use std::{collections::HashMap, rc::Rc};
 
 use super::{
-    Memory,
-    question::{Question, Ruling, Slot, Stranger, Topic, TopicId},
-    sets::{Set, Sets},
+    TableCache,
+    question::{AccessRuling, Question, Stranger, TextSlot, Topic, TopicId},
+    sets::{SessionSet, SessionSets},
     variables::Variables,
 };
 use crate::{
     acl::{
         access::{
-            action::items,
-            restriction::{Party, Restriction},
-            source::{Check, Key, Mismatch, Source},
+            action::list_items,
+            restriction::{EnvelopeRole, Restriction},
+            source::{Check, Key, SenderLoginCheck, Source},
         },
-        condition::Member,
+        condition::ListSubject,
         decision::Stage,
         rule::{Body, Rule, Step, Verb},
     },
@@ -30,33 +30,33 @@ const STEPS_MAX: usize = 2_000_000;
 /// The sessions in which a condition is true, is false, or defers the command.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Split {
-    pub(super) yes: Set,
-    pub(super) no: Set,
-    pub(super) later: Set,
+    pub(super) yes: SessionSet,
+    pub(super) no: SessionSet,
+    pub(super) deferred: SessionSet,
 }
 
 impl Split {
-    pub(super) const fn of(truth: bool, sessions: Set) -> Self {
-        let split = Self { yes: sessions, no: Set::NONE, later: Set::NONE };
-        if truth { split } else { split.opposite() }
+    pub(super) const fn of(truth: bool, sessions: SessionSet) -> Self {
+        let split = Self { yes: sessions, no: SessionSet::NONE, deferred: SessionSet::NONE };
+        if truth { split } else { split.negated() }
     }
 
-    pub(super) const fn opposite(self) -> Self {
-        Self { yes: self.no, no: self.yes, later: self.later }
+    pub(super) const fn negated(self) -> Self {
+        Self { yes: self.no, no: self.yes, deferred: self.deferred }
     }
 }
 
 /// The sessions with each verdict. Those whose mail is discarded are in none of the sets.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Verdicts {
-    pub(super) accepted: Set,
-    pub(super) refused: Set,
-    pub(super) deferred: Set,
+    pub(super) accepted: SessionSet,
+    pub(super) refused: SessionSet,
+    pub(super) deferred: SessionSet,
 }
 
 /// The numbers of the texts that the client has given last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Said {
+pub(super) struct LastTexts {
     pub(super) helo: u32,
     pub(super) sender: u32,
     pub(super) recipient: u32,
@@ -64,9 +64,9 @@ pub(super) struct Said {
     pub(super) is_relaying: bool,
 }
 
-impl Said {
+impl LastTexts {
     /// Returns the slot of a fact that is a text.
-    pub(super) fn slot(self, fact: Fact) -> Option<Slot> {
+    pub(super) fn slot(self, fact: Fact) -> Option<TextSlot> {
         let number = match fact {
             Fact::ClientName => 0,
             Fact::Helo => self.helo,
@@ -76,15 +76,15 @@ impl Said {
         };
         let is_foreign =
             fact.chooser() == Chooser::DomainOwner || fact == Fact::Recipient && self.is_relaying;
-        Some(Slot { fact, number, is_foreign })
+        Some(TextSlot { fact, number, is_foreign })
     }
 }
 
 /// A rule that has an effect in some sessions.
-pub(super) struct Event<'a> {
+pub(super) struct RuleEffect<'a> {
     pub(super) rule: &'a Rule,
     pub(super) stage: Stage,
-    pub(super) sessions: Set,
+    pub(super) sessions: SessionSet,
     /// It sets this variable.
     pub(super) variable: Option<&'a str>,
     /// It runs for the recipient in a foreign domain.
@@ -92,22 +92,22 @@ pub(super) struct Event<'a> {
 }
 
 /// The state of a search for one connection.
-pub(super) struct Walk<'w, 'a> {
+pub(super) struct RelaySearch<'w, 'a> {
     pub(super) stranger: &'w Stranger<'a>,
-    pub(super) memory: &'w mut Memory<'a>,
-    pub(super) sets: Sets,
+    pub(super) memory: &'w mut TableCache<'a>,
+    pub(super) sets: SessionSets,
     pub(super) stage: Stage,
-    pub(super) said: Said,
+    pub(super) said: LastTexts,
     pub(super) variables: Variables<'a>,
     /// The sessions in which `DEFER_IF_PERMIT` replaces an acceptance.
-    pub(super) deferral: Set,
+    pub(super) deferral: SessionSet,
     /// The questions about texts, by their numbers. All other questions are independent.
-    pub(super) questions: HashMap<usize, (Slot, Question<'a>)>,
+    pub(super) questions: HashMap<usize, (TextSlot, Question<'a>)>,
     /// The numbers of these questions, by topic, slot and the values of their variables.
-    pub(super) numbers: HashMap<(TopicId<'a>, Slot, Vec<usize>), usize>,
+    pub(super) question_numbers: HashMap<(TopicId<'a>, TextSlot, Vec<usize>), usize>,
     /// The question whether the client uses TLS, by the number of its greeting.
-    pub(super) tls: HashMap<u32, usize>,
-    pub(super) events: Vec<Event<'a>>,
+    pub(super) tls_questions: HashMap<u32, usize>,
+    pub(super) events: Vec<RuleEffect<'a>>,
     /// The routers can route some address in a foreign domain.
     pub(super) routes_abroad: bool,
     pub(super) steps: usize,
@@ -116,24 +116,24 @@ pub(super) struct Walk<'w, 'a> {
     pub(super) warns_only: bool,
 }
 
-impl<'w, 'a> Walk<'w, 'a> {
+impl<'w, 'a> RelaySearch<'w, 'a> {
     pub(super) fn new(
         stranger: &'w Stranger<'a>,
-        memory: &'w mut Memory<'a>,
+        memory: &'w mut TableCache<'a>,
         variables: Variables<'a>,
         routes_abroad: bool,
     ) -> Self {
         Self {
             stranger,
             memory,
-            sets: Sets::default(),
+            sets: SessionSets::default(),
             stage: Stage::Connect,
-            said: Said::default(),
+            said: LastTexts::default(),
             variables,
-            deferral: Set::NONE,
+            deferral: SessionSet::NONE,
             questions: HashMap::new(),
-            numbers: HashMap::new(),
-            tls: HashMap::new(),
+            question_numbers: HashMap::new(),
+            tls_questions: HashMap::new(),
             events: Vec::new(),
             routes_abroad,
             steps: 0,
@@ -143,21 +143,25 @@ impl<'w, 'a> Walk<'w, 'a> {
     }
 
     /// Runs the rules of a stage, and returns the sessions in which they accept.
-    pub(super) fn stage(&mut self, stage: Stage, sessions: Set) -> Set {
+    pub(super) fn run_stage(&mut self, stage: Stage, sessions: SessionSet) -> SessionSet {
         let acl = self.stranger.acls.get(&self.stranger.personality.acl);
-        let Some(Body::Stages(stages)) = acl.map(|acl| &acl.body) else { return Set::NONE };
+        let Some(Body::Stages(stages)) = acl.map(|acl| &acl.body) else { return SessionSet::NONE };
         let Some(rules) = stages.get(&stage) else { return sessions };
         self.stage = stage;
-        self.deferral = Set::NONE;
+        self.deferral = SessionSet::NONE;
         let mut verdicts = Verdicts::default();
-        self.rules(rules, sessions, &mut verdicts);
+        self.run_rules(rules, sessions, &mut verdicts);
         verdicts.accepted
     }
 
-    /// Like [`Self::stage`], without the sessions whose recipients will be deferred.
-    pub(super) fn stage_without_deferral(&mut self, stage: Stage, sessions: Set) -> Set {
-        self.deferral = Set::NONE;
-        let accepted = self.stage(stage, sessions);
+    /// Like [`Self::run_stage`], without the sessions whose recipients will be deferred.
+    pub(super) fn stage_without_deferral(
+        &mut self,
+        stage: Stage,
+        sessions: SessionSet,
+    ) -> SessionSet {
+        self.deferral = SessionSet::NONE;
+        let accepted = self.run_stage(stage, sessions);
         self.sets.minus(accepted, self.deferral)
     }
 
@@ -171,63 +175,82 @@ impl<'w, 'a> Walk<'w, 'a> {
     }
 
     /// Runs a subroutine, and returns the sessions in which no rule decides.
-    pub(super) fn call(&mut self, body: &'a Body, sessions: Set, verdicts: &mut Verdicts) -> Set {
+    pub(super) fn run_subroutine(
+        &mut self,
+        body: &'a Body,
+        sessions: SessionSet,
+        verdicts: &mut Verdicts,
+    ) -> SessionSet {
         match body {
             Body::Rules(rules) if self.depth < limits::POLICY_DEPTH_MAX => {
                 self.depth += 1;
-                let undecided = self.rules(rules, sessions, verdicts);
+                let undecided = self.run_rules(rules, sessions, verdicts);
                 self.depth -= 1;
                 undecided
             }
             _ => {
                 self.sets.add(&mut verdicts.deferred, sessions);
-                Set::NONE
+                SessionSet::NONE
             }
         }
     }
 
     /// Returns the sessions in which no rule decides.
-    fn rules(&mut self, rules: &'a [Rule], mut sessions: Set, verdicts: &mut Verdicts) -> Set {
+    fn run_rules(
+        &mut self,
+        rules: &'a [Rule],
+        mut sessions: SessionSet,
+        verdicts: &mut Verdicts,
+    ) -> SessionSet {
         for rule in rules {
-            if sessions == Set::NONE {
+            if sessions == SessionSet::NONE {
                 break;
             }
             if self.is_exhausted() {
-                *verdicts = Verdicts { accepted: Set::ALL, refused: Set::ALL, deferred: Set::ALL };
+                *verdicts = Verdicts {
+                    accepted: SessionSet::ALL,
+                    refused: SessionSet::ALL,
+                    deferred: SessionSet::ALL,
+                };
                 break;
             }
-            sessions = self.rule(rule, sessions, verdicts);
+            sessions = self.run_rule(rule, sessions, verdicts);
         }
         sessions
     }
 
     /// Returns the sessions that go on to the next rule.
-    fn rule(&mut self, rule: &'a Rule, sessions: Set, verdicts: &mut Verdicts) -> Set {
+    fn run_rule(
+        &mut self,
+        rule: &'a Rule,
+        sessions: SessionSet,
+        verdicts: &mut Verdicts,
+    ) -> SessionSet {
         let mut matched = sessions;
-        let mut next = Set::NONE;
+        let mut next = SessionSet::NONE;
         let mut refuses = rule.verb == Verb::Require;
         for step in &rule.steps {
             match step {
-                _ if matched == Set::NONE => break,
+                _ if matched == SessionSet::NONE => break,
                 Step::Test(test) => {
-                    let split = self.test(test, matched);
+                    let split = self.split_by_test(test, matched);
                     matched = split.yes;
                     let failed = if refuses { &mut verdicts.refused } else { &mut next };
                     self.sets.add(failed, split.no);
                     let is_warn = rule.verb == Verb::Warn;
                     let deferred = if is_warn { &mut next } else { &mut verdicts.deferred };
-                    self.sets.add(deferred, split.later);
+                    self.sets.add(deferred, split.deferred);
                 }
                 Step::Endpass => refuses = true,
                 Step::Set(name, value) => {
-                    self.note(rule, matched, Some(name));
+                    self.record_effect(rule, matched, Some(name));
                     self.assign(name, value, matched);
                 }
                 _ => {}
             }
         }
         if !matches!(rule.verb, Verb::Warn | Verb::Check) {
-            self.note(rule, matched, None);
+            self.record_effect(rule, matched, None);
         }
         match rule.verb {
             Verb::Accept => self.sets.add(&mut verdicts.accepted, matched),
@@ -243,22 +266,33 @@ impl<'w, 'a> Walk<'w, 'a> {
         next
     }
 
-    fn note(&mut self, rule: &'a Rule, sessions: Set, variable: Option<&'a str>) {
+    fn record_effect(&mut self, rule: &'a Rule, sessions: SessionSet, variable: Option<&'a str>) {
         let is_relaying = self.said.is_relaying;
-        if sessions != Set::NONE && (is_relaying || variable.is_some()) {
-            self.events.push(Event { rule, stage: self.stage, sessions, variable, is_relaying });
+        if sessions != SessionSet::NONE && (is_relaying || variable.is_some()) {
+            self.events.push(RuleEffect {
+                rule,
+                stage: self.stage,
+                sessions,
+                variable,
+                is_relaying,
+            });
         }
     }
 
-    fn check_rule(&mut self, rule: &'a Rule, sessions: Set, verdicts: &mut Verdicts) -> Set {
-        let Some(check) = rule.check.as_deref().filter(|_| sessions != Set::NONE) else {
+    fn check_rule(
+        &mut self,
+        rule: &'a Rule,
+        sessions: SessionSet,
+        verdicts: &mut Verdicts,
+    ) -> SessionSet {
+        let Some(check) = rule.check.as_deref().filter(|_| sessions != SessionSet::NONE) else {
             return sessions;
         };
         let warned = self.warns_only;
         self.warns_only |= check.warns_only;
         let mut own = Verdicts::default();
-        let mut undecided = self.check(check, sessions, &mut own);
-        self.note(rule, own.accepted, None);
+        let mut undecided = self.run_check(check, sessions, &mut own);
+        self.record_effect(rule, own.accepted, None);
         self.sets.add(&mut verdicts.accepted, own.accepted);
         if self.warns_only {
             self.sets.add(&mut undecided, own.refused);
@@ -271,14 +305,20 @@ impl<'w, 'a> Walk<'w, 'a> {
         undecided
     }
 
-    fn check(&mut self, check: &'a Check, sessions: Set, verdicts: &mut Verdicts) -> Set {
+    fn run_check(
+        &mut self,
+        check: &'a Check,
+        sessions: SessionSet,
+        verdicts: &mut Verdicts,
+    ) -> SessionSet {
         match &check.source {
-            Source::Table(key, search) => self.access(*key, search, sessions, verdicts),
-            Source::Action(action) => self.carry_out(Ruling::of(action), sessions, verdicts),
-            Source::SenderLogins(_, Mismatch::Authenticated) => sessions,
+            Source::Table(key, search) => self.run_access_table(*key, search, sessions, verdicts),
+            Source::Action(action) => self.carry_out(AccessRuling::of(action), sessions, verdicts),
+            Source::SenderLogins(_, SenderLoginCheck::Authenticated) => sessions,
             Source::SenderLogins(search, _) => {
-                let topic = Topic::Entry(Key::Address(Party::Sender), search, None);
-                let listed = self.ask(topic, FactSet::of(&[Fact::Sender]), &[], sessions);
+                let topic = Topic::Entry(Key::Address(EnvelopeRole::Sender), search, None);
+                let listed =
+                    self.split_by_topic(topic, FactSet::of(&[Fact::Sender]), &[], sessions);
                 self.sets.add(&mut verdicts.refused, listed.yes);
                 listed.no
             }
@@ -288,29 +328,36 @@ impl<'w, 'a> Walk<'w, 'a> {
         }
     }
 
-    fn access(
+    fn run_access_table(
         &mut self,
         key: Key,
         search: &'a Search,
-        sessions: Set,
+        sessions: SessionSet,
         verdicts: &mut Verdicts,
-    ) -> Set {
+    ) -> SessionSet {
         let facts = match key {
             Key::Login => return sessions,
-            Key::Client => Member::Client.facts(),
-            Key::Helo => Member::Helo.facts(),
-            Key::Address(Party::Sender) => Member::Sender.facts(),
-            Key::Address(Party::Recipient) => Member::Domain.facts(),
+            Key::Client => ListSubject::Client.facts(),
+            Key::Helo => ListSubject::Helo.facts(),
+            Key::Address(EnvelopeRole::Sender) => ListSubject::Sender.facts(),
+            Key::Address(EnvelopeRole::Recipient) => ListSubject::Domain.facts(),
             // The stranger publishes these keys in the DNS.
             Key::ReverseClient | Key::Mx(_) => FactSet::of(&[Fact::ReverseDns]),
         };
-        let entry = self.ask(Topic::Entry(key, search, None), facts, &[], sessions);
+        let entry = self.split_by_topic(Topic::Entry(key, search, None), facts, &[], sessions);
         let mut undecided = entry.no;
         for &ruling in self.rulings(search).iter() {
             let found = match ruling {
                 // A pattern fills in this ruling, so no entry gives it as it is written.
-                Ruling::Restrictions(list) if list.contains('$') => self.either(entry.yes),
-                _ => self.ask(Topic::Entry(key, search, Some(ruling)), facts, &[], entry.yes),
+                AccessRuling::Restrictions(list) if list.contains('$') => {
+                    self.split_by_free_choice(entry.yes)
+                }
+                _ => self.split_by_topic(
+                    Topic::Entry(key, search, Some(ruling)),
+                    facts,
+                    &[],
+                    entry.yes,
+                ),
             };
             let mut own = Verdicts::default();
             let more = self.carry_out(ruling, found.yes, &mut own);
@@ -325,69 +372,82 @@ impl<'w, 'a> Walk<'w, 'a> {
     }
 
     /// Returns the different rulings in some tables.
-    fn rulings(&mut self, search: &'a Search) -> Rc<[Ruling<'a>]> {
+    fn rulings(&mut self, search: &'a Search) -> Rc<[AccessRuling<'a>]> {
         let tables = &self.stranger.acls.definitions.tables;
         let known = self.memory.rulings.entry(search).or_insert_with(|| {
             let entries = search.tables.iter().flat_map(|table| tables.values(table));
             let mut seen = std::collections::HashSet::new();
-            entries.map(|(_, action, _)| Ruling::of(action)).filter(|it| seen.insert(*it)).collect()
+            entries
+                .map(|(_, action, _)| AccessRuling::of(action))
+                .filter(|it| seen.insert(*it))
+                .collect()
         });
         Rc::clone(known)
     }
 
     /// Returns the sessions in which the ruling decides nothing.
-    fn carry_out(&mut self, ruling: Ruling<'a>, sessions: Set, verdicts: &mut Verdicts) -> Set {
+    fn carry_out(
+        &mut self,
+        ruling: AccessRuling<'a>,
+        sessions: SessionSet,
+        verdicts: &mut Verdicts,
+    ) -> SessionSet {
         match ruling {
-            Ruling::Accept => self.sets.add(&mut verdicts.accepted, sessions),
-            Ruling::Refuse => self.sets.add(&mut verdicts.refused, sessions),
-            Ruling::Defer => self.sets.add(&mut verdicts.deferred, sessions),
-            Ruling::Discard => {}
-            Ruling::GoOn => return sessions,
-            Ruling::DeferIfReject => return self.may_object(sessions, verdicts),
-            Ruling::DeferIfPermit => {
+            AccessRuling::Accept => self.sets.add(&mut verdicts.accepted, sessions),
+            AccessRuling::Refuse => self.sets.add(&mut verdicts.refused, sessions),
+            AccessRuling::Defer => self.sets.add(&mut verdicts.deferred, sessions),
+            AccessRuling::Discard => {}
+            AccessRuling::GoOn => return sessions,
+            AccessRuling::DeferIfReject => return self.may_object(sessions, verdicts),
+            AccessRuling::DeferIfPermit => {
                 if !self.warns_only {
                     self.deferral = self.sets.or(self.deferral, sessions);
                 }
                 return sessions;
             }
-            Ruling::Restrictions(list) => {
+            AccessRuling::Restrictions(list) => {
                 let mut undecided = sessions;
-                for (name, _) in items(list) {
-                    undecided = self.restriction(name, undecided, verdicts);
+                for (name, _) in list_items(list) {
+                    undecided = self.run_restriction(name, undecided, verdicts);
                 }
                 return undecided;
             }
         }
-        Set::NONE
+        SessionSet::NONE
     }
 
-    fn restriction(&mut self, name: &str, sessions: Set, verdicts: &mut Verdicts) -> Set {
-        if sessions == Set::NONE {
+    fn run_restriction(
+        &mut self,
+        name: &str,
+        sessions: SessionSet,
+        verdicts: &mut Verdicts,
+    ) -> SessionSet {
+        if sessions == SessionSet::NONE {
             return sessions;
         }
         // A pattern fills in the name from the stranger's text.
         if name.contains('$') {
-            let choice = self.either(sessions);
+            let choice = self.split_by_free_choice(sessions);
             self.sets.add(&mut verdicts.accepted, choice.yes);
             return self.may_object(choice.no, verdicts);
         }
         let ruling = match (Restriction::named(name), self.stranger.acls.get(name)) {
-            (Some(Restriction::Permit), _) => Ruling::Accept,
-            (Some(Restriction::Reject), _) => Ruling::Refuse,
-            (Some(Restriction::Defer), _) | (None, None) => Ruling::Defer,
-            (Some(Restriction::DeferIfPermit), _) => Ruling::DeferIfPermit,
-            (Some(Restriction::PermitAuthenticated), _) => Ruling::GoOn,
+            (Some(Restriction::Permit), _) => AccessRuling::Accept,
+            (Some(Restriction::Reject), _) => AccessRuling::Refuse,
+            (Some(Restriction::Defer), _) | (None, None) => AccessRuling::Defer,
+            (Some(Restriction::DeferIfPermit), _) => AccessRuling::DeferIfPermit,
+            (Some(Restriction::PermitAuthenticated), _) => AccessRuling::GoOn,
             (Some(_), _) => return self.may_object(sessions, verdicts),
-            (None, Some(acl)) => return self.call(&acl.body, sessions, verdicts),
+            (None, Some(acl)) => return self.run_subroutine(&acl.body, sessions, verdicts),
         };
         self.carry_out(ruling, sessions, verdicts)
     }
 
     /// Applies a test that the stranger can pass or fail at will.
-    fn may_object(&mut self, sessions: Set, verdicts: &mut Verdicts) -> Set {
+    fn may_object(&mut self, sessions: SessionSet, verdicts: &mut Verdicts) -> SessionSet {
         let objection = self.any_result(sessions);
         self.sets.add(&mut verdicts.refused, objection.yes);
-        self.sets.add(&mut verdicts.deferred, objection.later);
+        self.sets.add(&mut verdicts.deferred, objection.deferred);
         objection.no
     }
 }

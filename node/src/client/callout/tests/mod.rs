@@ -29,7 +29,7 @@ use crate::{
 };
 
 struct Bench {
-    caller: Caller,
+    caller: CalloutClient,
     clock: Arc<TestClock>,
     dir: TempDir,
 }
@@ -42,8 +42,12 @@ impl Bench {
         Self { caller, clock, dir }
     }
 
-    fn caller(clock: &Arc<TestClock>) -> Caller {
-        Caller::new(Arc::new(TcpConnector::default()), clock.clone(), "ppsw-1.example".into())
+    fn caller(clock: &Arc<TestClock>) -> CalloutClient {
+        CalloutClient::new(
+            Arc::new(TcpConnector::default()),
+            clock.clone(),
+            "ppsw-1.example".into(),
+        )
     }
 
     fn later(&self, time: Duration) {
@@ -371,7 +375,8 @@ impl Connector for SilentSix {}
 async fn silent_family_does_not_use_up_the_time() {
     let mut bench = Bench::new();
     let server = refusing().await;
-    bench.caller = Caller::new(Arc::new(SilentSix), bench.clock.clone(), "us.example".into());
+    bench.caller =
+        CalloutClient::new(Arc::new(SilentSix), bench.clock.clone(), "us.example".into());
     let mut there = at(&[&server]);
     there.hosts[0].addresses.insert(0, Ipv6Addr::LOCALHOST.into());
     let options = CalloutOptions { maxwait: Some(options().time), ..options() };

@@ -34,9 +34,9 @@ fn client(servers: &[Option<SocketAddr>]) -> HttpsFetcher {
         dns = dns.with_address(HOST, [127, 0, 1, number].into());
     }
     let limits = FetchLimits {
-        connect: Duration::from_secs(5),
-        whole: Duration::from_secs(9),
-        bytes: BYTES,
+        connect_timeout: Duration::from_secs(5),
+        total_timeout: Duration::from_secs(9),
+        bytes_max: BYTES,
     };
     HttpsFetcher::new(Arc::new(dns), Arc::new(Network(servers.to_vec())), limits).unwrap()
 }

@@ -22,9 +22,9 @@ fn fetcher() -> HttpsFetcher {
         .with_address("other.example", "127.0.0.1".parse().unwrap())
         .broken("broken.example");
     let fetch_limits = FetchLimits {
-        connect: Duration::from_secs(2),
-        whole: Duration::from_secs(3),
-        bytes: BYTES,
+        connect_timeout: Duration::from_secs(2),
+        total_timeout: Duration::from_secs(3),
+        bytes_max: BYTES,
     };
     HttpsFetcher::new(Arc::new(dns), Arc::new(TcpConnector::default()), fetch_limits).unwrap()
 }

@@ -76,11 +76,11 @@ impl Site {
         let proxy = proxy.with_login(b"anna:secret\r\n").unwrap();
         let network = Arc::new(self.network.clone());
         let limits = FetchLimits {
-            connect: Duration::from_secs(30),
-            whole: Duration::from_secs(30),
-            bytes: BYTES,
+            connect_timeout: Duration::from_secs(30),
+            total_timeout: Duration::from_secs(30),
+            bytes_max: BYTES,
         };
-        HttpsFetcher::new(Arc::new(dns), network, limits).unwrap().through(Some(proxy))
+        HttpsFetcher::new(Arc::new(dns), network, limits).unwrap().with_proxy(Some(proxy))
     }
 
     async fn get(&self, client: &HttpsFetcher, host: &str) -> String {
@@ -132,7 +132,7 @@ async fn silent_address_of_the_proxy_is_passed_over() {
         .with_address("proxy.example", "::1".parse().unwrap())
         .with_address("proxy.example", "127.0.0.2".parse().unwrap());
     let proxy = Proxy::new("http://proxy.example:3128", &[]).unwrap();
-    assert_eq!(site.get(&site.client(dns).through(Some(proxy)), HOST).await, "hello");
+    assert_eq!(site.get(&site.client(dns).with_proxy(Some(proxy)), HOST).await, "hello");
 }
 
 #[tokio::test]

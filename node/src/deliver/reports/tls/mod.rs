@@ -7,7 +7,7 @@ mod send;
 use ppsw_base::UnixMs;
 
 use crate::{
-    client::tls_failure::{Failure, PolicyFailure},
+    client::tls_failure::{PolicyFailure, TlsResultType},
     shared::daily::{DAY_MS, DailyCounts, Subject},
 };
 pub(crate) use send::Reporter;
@@ -22,7 +22,7 @@ impl TlsSessions {
         domain: &str,
         host: &str,
         dane: bool,
-        failure: Option<Failure>,
+        failure: Option<TlsResultType>,
         now: UnixMs,
     ) {
         // Names appear in the header of a report.
@@ -37,7 +37,7 @@ impl TlsSessions {
             domain: domain.to_lowercase(),
             host: host.to_lowercase(),
             dane,
-            result: failure.map(Failure::name).unwrap_or_default().to_owned(),
+            result: failure.map(TlsResultType::name).unwrap_or_default().to_owned(),
         };
         self.add(subject);
     }
@@ -45,7 +45,7 @@ impl TlsSessions {
     /// Counts an attempt that a domain's policy has failed before any session.
     pub(crate) fn count_policy_failure(&self, failure: &PolicyFailure, now: UnixMs) {
         let PolicyFailure { domain, host, failure } = failure;
-        self.count(domain, host, *failure == Failure::Dnssec, Some(*failure), now);
+        self.count(domain, host, *failure == TlsResultType::Dnssec, Some(*failure), now);
     }
 }
 
@@ -68,7 +68,11 @@ mod tests {
             (CertificateError::BadSignature, "validation-failure"),
         ] {
             let fault = (&Error::InvalidCertificate(error)).into();
-            assert_eq!(Failure::of_session(&fault).map(Failure::name), Some(expected), "{fault}");
+            assert_eq!(
+                TlsResultType::of_session(&fault).map(TlsResultType::name),
+                Some(expected),
+                "{fault}"
+            );
         }
     }
 

@@ -10,7 +10,7 @@ use ppsw_mail::{
 };
 use serde_json::{Value, json};
 
-use super::{DAY_MS, Failure, Subject};
+use super::{DAY_MS, Subject, TlsResultType};
 use crate::deliver::reports::attachment;
 
 /// The policy of a domain, as the report quotes it.
@@ -34,7 +34,7 @@ pub(super) struct Report<'a> {
 
 /// The types of policies by which a report groups sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum PolicyType {
     Tlsa,
     Sts,
     None,
@@ -50,26 +50,28 @@ impl Report<'_> {
         format!("{}.{}@{}", self.day, self.domain, self.submitter())
     }
 
-    fn kind(&self, subject: &Subject) -> Kind {
-        let is_unavailable = Failure::WITHOUT_POLICY.iter().any(|it| it.name() == subject.result);
+    fn policy_type(&self, subject: &Subject) -> PolicyType {
+        let is_unavailable =
+            TlsResultType::WITHOUT_POLICY.iter().any(|it| it.name() == subject.result);
         if subject.dane {
-            Kind::Tlsa
+            PolicyType::Tlsa
         } else if self.sts.is_some() || is_unavailable {
-            Kind::Sts
+            PolicyType::Sts
         } else {
-            Kind::None
+            PolicyType::None
         }
     }
 
     fn json(&self) -> Value {
         let empty = Policy::default();
         let policies = [
-            (Kind::Tlsa, "tlsa", &self.dane),
-            (Kind::Sts, "sts", self.sts.as_ref().unwrap_or(&empty)),
-            (Kind::None, "no-policy-found", &empty),
+            (PolicyType::Tlsa, "tlsa", &self.dane),
+            (PolicyType::Sts, "sts", self.sts.as_ref().unwrap_or(&empty)),
+            (PolicyType::None, "no-policy-found", &empty),
         ];
         let policies = policies.into_iter().filter_map(|(kind, name, policy)| {
-            let sessions = self.sessions.iter().filter(|(subject, _)| self.kind(subject) == kind);
+            let sessions =
+                self.sessions.iter().filter(|(subject, _)| self.policy_type(subject) == kind);
             let mut successes = 0_u32;
             let mut failures = BTreeMap::new();
             for (subject, count) in sessions {
@@ -159,7 +161,7 @@ impl Report<'_> {
 }
 
 /// Returns where a domain wants its reports, from the TXT records of `_smtp._tls.DOMAIN` (RFC 8460 §3).
-pub(super) fn destinations(records: &[String]) -> Vec<String> {
+pub(super) fn report_addresses(records: &[String]) -> Vec<String> {
     let is_ours = |record: &&String| {
         record.split(';').next().is_some_and(|version| version.trim() == "v=TLSRPTv1")
     };
@@ -215,7 +217,7 @@ mod tests {
         assert_eq!(summary["total-failure-session-count"], 2);
         assert_eq!(policies[0]["failure-details"][0]["result-type"], "certificate-expired");
 
-        let mut unfetched = session(false, Failure::StsFetch.name(), 7);
+        let mut unfetched = session(false, TlsResultType::StsFetch.name(), 7);
         unfetched.0.host.clear();
         let sessions = &[session(false, "", 7), unfetched];
         let json = Report { sessions, sts: None, ..report }.json();
@@ -228,10 +230,12 @@ mod tests {
 
     #[test]
     fn destinations_are_read() {
-        let of = |record: &str| destinations(&[record.to_owned()]);
+        let of = |record: &str| report_addresses(&[record.to_owned()]);
         let all = of("v=TLSRPTv1; rua=mailto:a@b.example, https://b.example/tls");
         assert_eq!(all, ["mailto:a@b.example", "https://b.example/tls"]);
         assert!(of("v=TLSRPTv2; rua=mailto:a@b.example").is_empty());
-        assert!(destinations(&vec!["v=TLSRPTv1; rua=mailto:a@b.example".to_owned(); 2]).is_empty());
+        assert!(
+            report_addresses(&vec!["v=TLSRPTv1; rua=mailto:a@b.example".to_owned(); 2]).is_empty()
+        );
     }
 }

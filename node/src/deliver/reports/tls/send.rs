@@ -8,8 +8,8 @@ use ppsw_policy::{Configuration, dns::Dns};
 use tokio::sync::watch;
 
 use super::{
-    Failure, Subject, TlsSessions,
-    report::{Policy, Report, destinations},
+    Subject, TlsResultType, TlsSessions,
+    report::{Policy, Report, report_addresses},
 };
 use crate::{
     client::{
@@ -41,7 +41,7 @@ pub(crate) struct Reporter {
 impl Reporter {
     /// Returns the client that posts reports. Any domain can name any URL, so it must not reach
     /// servers inside the network.
-    pub(crate) fn web(web: &HttpsFetcher) -> HttpsFetcher {
+    pub(crate) fn https_client(web: &HttpsFetcher) -> HttpsFetcher {
         web.with_limits(sts::FETCH).for_policies().public_only()
     }
 
@@ -69,7 +69,7 @@ impl Reporter {
     async fn report(&self, from: &str, sessions: &[(Subject, u32)]) {
         let Some((Subject { day, domain, .. }, _)) = sessions.first() else { return };
         let records = self.dns.texts(&format!("_smtp._tls.{domain}")).await.unwrap_or_default();
-        let to = destinations(&records);
+        let to = report_addresses(&records);
         if to.is_empty() {
             return;
         }
@@ -79,12 +79,14 @@ impl Reporter {
         for (subject, _) in sessions.iter_mut().filter(|(subject, _)| !subject.dane) {
             let is_listed = published.as_ref().is_none_or(|policy| policy.allows(&subject.host));
             if !is_listed && subject.result.is_empty() {
-                Failure::Validation.name().clone_into(&mut subject.result);
+                TlsResultType::Validation.name().clone_into(&mut subject.result);
             }
         }
-        let dane = self.dane(&sessions).await;
-        let sts = published
-            .map(|policy| Policy { text: self.sts.text(domain), hosts: policy.hosts().to_vec() });
+        let dane = self.dane_policy(&sessions).await;
+        let sts = published.map(|policy| Policy {
+            text: self.sts.policy_text(domain),
+            hosts: policy.hosts().to_vec(),
+        });
         let report = Report { domain, day: *day, from, sessions: &sessions, dane, sts };
         for to in to.iter().take(DESTINATIONS_MAX) {
             let sent = match to.strip_prefix("mailto:") {
@@ -107,7 +109,7 @@ impl Reporter {
         }
     }
 
-    async fn dane(&self, sessions: &[(Subject, u32)]) -> Policy {
+    async fn dane_policy(&self, sessions: &[(Subject, u32)]) -> Policy {
         const SMTP: u16 = 25;
         let mut policy = Policy::default();
         for (Subject { host, .. }, _) in sessions.iter().filter(|(subject, _)| subject.dane) {
@@ -136,7 +138,7 @@ mod tests {
         let address = server.local_addr().unwrap();
         let dns = FixedDns::default().with_address("inside.example", address.ip());
         let web = HttpsFetcher::new(Arc::new(dns), Arc::new(TcpConnector::default()), sts::FETCH);
-        let web = Reporter::web(&web.unwrap());
+        let web = Reporter::https_client(&web.unwrap());
         for host in ["inside.example", "127.0.0.1", "[::ffff:127.0.0.1]"] {
             let url = format!("https://{host}:{}/", address.port());
             let why = web.post(&url, MEDIA_TYPE, "x".into(), "").await.unwrap_err();

@@ -1,14 +1,14 @@
-//! The scheduler: decides when each transaction starts, so that trouble delays only the mail that it concerns, and no
-//! destination gets more than it allows. docs/internals/scheduler.md explains it.
+//! Decides when each transaction starts, so that a fault delays only the mail that it concerns, and no destination gets
+//! more than it allows.
 //!
-//! The `board` keeps a `line` of waiting transactions for the `queue` of each destination, and gives them slots from the
-//! `pools`. A `permit` tells the queue how the destination has answered. From that `evidence` come its `troubles`, each a
-//! `slowdown` for a `pattern` of mail. `pace` divides the limits among the nodes, which talk through `sharing`.
+//! The `allocator` keeps the waiting transactions in the `queue` of their destination, and gives them slots from the
+//! `pools`. A `permit` tells the queue how the destination has answered. Its recent `deferrals` lead to `throttles`, each a
+//! `slowdown` for a `pattern` of mail. The `limiter` divides the limits among the nodes, which talk through `sharing`.
 
-mod board;
-mod evidence;
-mod line;
-mod pace;
+mod allocator;
+mod deferrals;
+mod fair_queue;
+mod limiter;
 mod pattern;
 mod permit;
 pub(crate) mod pools;
@@ -16,7 +16,7 @@ mod queue;
 mod report;
 mod sharing;
 mod slowdown;
-mod troubles;
+mod throttles;
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -38,30 +38,30 @@ use crate::{
     deliver::attempt::plan::{Address, Delivery},
     sys::limits::FENCE_POLL,
 };
-use board::{Answer, Board, Wish};
-use pace::Limits;
-use pattern::Pattern;
+use allocator::{SlotAllocator, SlotAnswer, SlotRequest};
+use limiter::Limits;
+use pattern::MailPattern;
 pub(crate) use permit::Permit;
-pub(crate) use report::Wait;
-pub(crate) use sharing::Pacing;
+pub(crate) use report::WaitReason;
+pub(crate) use sharing::RateSharing;
 
 /// A larger message may keep a connection to a slow host busy for many seconds.
 const LARGE_BYTES: u64 = 256 << 10;
 
 pub(crate) struct DestinationQueues {
     clock: Arc<dyn Clock>,
-    board: Mutex<Board>,
-    /// Wakes whoever waits in [`Self::calls`].
+    allocator: Mutex<SlotAllocator>,
+    /// Wakes whoever waits in [`Self::next_wakeups`].
     changed: Notify,
 }
 
 /// A transaction that needs a permit.
 #[derive(Clone, Copy)]
-pub(crate) struct Request<'a> {
+pub(crate) struct PermitRequest<'a> {
     pub(crate) partition: PartitionId,
     pub(crate) message: &'a QueuedMessage,
     pub(crate) delivery: &'a Delivery,
-    /// See [`Delivery::origin`].
+    /// See [`Delivery::sender_without_verp`].
     pub(crate) sender: &'a str,
     pub(crate) limits: &'a DestinationLimits,
     /// The mail is for our own domains.
@@ -73,23 +73,23 @@ pub(crate) struct Request<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Position {
     /// The number of those that follow it.
-    pub(crate) behind: usize,
+    pub(crate) following: usize,
     /// An earlier one has been left to wait for its turn.
     pub(crate) follows_waiting: bool,
 }
 
 /// Messages that the deliverer must take up.
 #[derive(Debug)]
-pub(crate) struct Calls {
+pub(crate) struct Wakeups {
     /// Their turn has come.
-    pub(crate) called: Vec<MessageKey>,
+    pub(crate) granted: Vec<MessageKey>,
     /// They were deferred, but their destination takes mail again.
-    pub(crate) woken: Vec<MessageKey>,
+    pub(crate) early_retries: Vec<MessageKey>,
 }
 
-impl<'a> Request<'a> {
+impl<'a> PermitRequest<'a> {
     /// Returns what these addresses of the transaction have in common.
-    fn pattern(&self, addresses: &'a [Address]) -> Pattern<&'a str> {
+    fn pattern(&self, addresses: &'a [Address]) -> MailPattern<&'a str> {
         let mut recipients = addresses.iter().map(|address| address.rcpt.address.as_str());
         let first = recipients.next();
         let domain_of = |address| AddrSpec::new(address).domain();
@@ -100,11 +100,11 @@ impl<'a> Request<'a> {
         let domain = first.map(domain_of).filter(is_shared);
         let recipient = first.filter(|_| addresses.len() == 1);
         let parts = [Some(host.as_str()), domain, recipient, Some(self.sender)];
-        Pattern { is_own: self.is_own, parts }
+        MailPattern { is_own: self.is_own, parts }
     }
 
     /// Returns how often an address was tried, and why it waits.
-    fn history(&self, address: &Address) -> (u32, Reason) {
+    fn attempts_and_reason(&self, address: &Address) -> (u32, Reason) {
         let number = address.recipients.first().map_or(0, |number| *number as usize);
         self.message
             .recipients
@@ -115,17 +115,22 @@ impl<'a> Request<'a> {
 
 impl DestinationQueues {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self { board: Mutex::new(Board::new(clock.instant())), clock, changed: Notify::new() }
+        Self {
+            allocator: Mutex::new(SlotAllocator::new(clock.instant())),
+            clock,
+            changed: Notify::new(),
+        }
     }
 
     /// Gets a permit. `stays` says whether the attempt still waits for it; its argument tells whether the wait is likely to
-    /// be short. After `None`, the transaction keeps its place, and [`Self::calls`] returns the message in its turn.
-    pub(crate) async fn enter<'a>(
+    /// be short. After `None`, the transaction keeps its place, and [`Self::next_wakeups`] returns the message in its turn.
+    pub(crate) async fn acquire_permit<'a>(
         &'a self,
-        request: Request<'a>,
+        request: PermitRequest<'a>,
         stays: impl Fn(bool) -> bool,
     ) -> Option<Permit<'a>> {
-        let Request { partition, message, delivery, sender, limits, is_own, position } = request;
+        let PermitRequest { partition, message, delivery, sender, limits, is_own, position } =
+            request;
         let first = delivery.addresses.first()?;
         let (queue, rule) = limits.of(&delivery.destination, is_own);
         let rate = rule.and_then(|rule| rule.rate);
@@ -133,7 +138,7 @@ impl DestinationQueues {
         let envelope = &message.envelope;
         first.key.hash(&mut hasher);
         let user = Some(&envelope.origin.authenticated).filter(|user| !user.is_empty());
-        let wish = Wish {
+        let slot_request = SlotRequest {
             key: (message.id, hasher.finish()),
             partition,
             queue: &queue,
@@ -144,21 +149,23 @@ impl DestinationQueues {
             },
             mail: request.pattern(&delivery.addresses),
             sender: user.map_or(sender, String::as_str),
-            is_retry: request.history(first).0 > 0,
+            is_retry: request.attempts_and_reason(first).0 > 0,
             is_large: message.size > LARGE_BYTES,
-            behind: position.behind,
-            may_join: !position.follows_waiting,
+            following_transactions: position.following,
+            may_enqueue: !position.follows_waiting,
         };
         loop {
-            match self.change(|board, now| board.ask(&wish, now)) {
-                Answer::Start(queue, slot) => return Some(Permit::new(self, request, queue, slot)),
-                Answer::NoTicket => return None,
-                Answer::Wait { bell, is_short } => loop {
+            match self.with_allocator(|allocator, now| allocator.request_slot(&slot_request, now)) {
+                SlotAnswer::Start(queue, slot) => {
+                    return Some(Permit::new(self, request, queue, slot));
+                }
+                SlotAnswer::NotQueued => return None,
+                SlotAnswer::Wait { notify, is_short } => loop {
                     if !stays(is_short) {
-                        self.board.locked().stop_listening(wish.key);
+                        self.allocator.locked().stop_waiting(slot_request.key);
                         return None;
                     }
-                    if timeout(FENCE_POLL, bell.notified()).await.is_ok() && stays(is_short) {
+                    if timeout(FENCE_POLL, notify.notified()).await.is_ok() && stays(is_short) {
                         break;
                     }
                 },
@@ -168,45 +175,51 @@ impl DestinationQueues {
 
     /// Ends an attempt. With `keeps`, its waiting transactions keep their places. Returns whether there are any.
     pub(crate) fn end_attempt(&self, message: MessageId, keeps: bool) -> bool {
-        self.change(|board, now| board.end_attempt(message, keeps, now))
+        self.with_allocator(|allocator, now| allocator.end_attempt(message, keeps, now))
     }
 
     /// Forgets the waiting mail of all partitions but these.
     pub(crate) fn keep_partitions(&self, kept: &[PartitionId]) {
-        self.change(|board, now| board.keep_partitions(kept, now));
+        self.with_allocator(|allocator, now| allocator.keep_partitions(kept, now));
     }
 
     /// Has deferred messages tried again now.
-    pub(crate) fn wake(&self, messages: Vec<MessageKey>) {
-        self.change(|board, _| board.woken.extend(messages));
+    pub(crate) fn retry_early(&self, messages: Vec<MessageKey>) {
+        self.with_allocator(|allocator, _| allocator.early_retries.extend(messages));
     }
 
-    /// Waits until there may be calls, which is never long, and takes them.
-    pub(crate) async fn calls(&self) -> Calls {
+    /// Waits until there may be wake-ups, which is never long, and takes them.
+    pub(crate) async fn next_wakeups(&self) -> Wakeups {
         let pause = {
-            let board = self.board.locked();
-            let until_round = board.next_round.saturating_duration_since(self.clock.instant());
-            if board.is_idle() { ticks::pause(until_round) } else { sleep(until_round) }
+            let allocator = self.allocator.locked();
+            let until_round = allocator.next_round.saturating_duration_since(self.clock.instant());
+            if allocator.is_idle() { ticks::pause(until_round) } else { sleep(until_round) }
         };
         tokio::select! {
             () = self.changed.notified() => {}
             () = pause => {}
         }
-        let mut board = self.board.locked();
+        let mut allocator = self.allocator.locked();
         let now = self.clock.instant();
-        if now >= board.next_round {
-            board.round(now);
+        if now >= allocator.next_round {
+            allocator.serve_all_queues(now);
         }
-        Calls { called: std::mem::take(&mut board.calls), woken: std::mem::take(&mut board.woken) }
+        Wakeups {
+            granted: std::mem::take(&mut allocator.granted_messages),
+            early_retries: std::mem::take(&mut allocator.early_retries),
+        }
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut Board, Instant) -> T) -> T {
-        let mut board = self.board.locked();
-        let round = board.next_round;
-        let was_idle = board.is_idle();
-        let result = change(&mut board, self.clock.instant());
-        let is_sooner = board.next_round < round || (was_idle && !board.is_idle());
-        if is_sooner || !board.calls.is_empty() || !board.woken.is_empty() {
+    fn with_allocator<T>(&self, change: impl FnOnce(&mut SlotAllocator, Instant) -> T) -> T {
+        let mut allocator = self.allocator.locked();
+        let round = allocator.next_round;
+        let was_idle = allocator.is_idle();
+        let result = change(&mut allocator, self.clock.instant());
+        let is_sooner = allocator.next_round < round || (was_idle && !allocator.is_idle());
+        if is_sooner
+            || !allocator.granted_messages.is_empty()
+            || !allocator.early_retries.is_empty()
+        {
             self.changed.notify_one();
         }
         result

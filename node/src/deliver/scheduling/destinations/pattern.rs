@@ -8,58 +8,58 @@ pub(super) const SENDER: usize = 3;
 pub(super) const PARTS: usize = 4;
 
 /// A set of parts, with one bit for each.
-pub(super) type Mask = u8;
+pub(super) type PartMask = u8;
 
-pub(super) const fn bit(part: usize) -> Mask {
+pub(super) const fn bit(part: usize) -> PartMask {
     1 << part
 }
 
 /// A part that is `None` matches anything. The pattern of a transaction has the parts that all its recipients share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Pattern<S = Box<str>> {
+pub(super) struct MailPattern<S = Box<str>> {
     /// The mail is for our own domains. No pattern matches both kinds.
     pub(super) is_own: bool,
     pub(super) parts: [Option<S>; PARTS],
 }
 
-impl<S: AsRef<str>> Pattern<S> {
+impl<S: AsRef<str>> MailPattern<S> {
     pub(super) fn part(&self, part: usize) -> Option<&str> {
         self.parts[part].as_ref().map(AsRef::as_ref)
     }
 
-    fn mask_of(is_in: impl Fn(usize) -> bool) -> Mask {
+    fn mask_of(is_in: impl Fn(usize) -> bool) -> PartMask {
         (0..PARTS).filter(|part| is_in(*part)).map(bit).sum()
     }
 
-    pub(super) fn mask(&self) -> Mask {
+    pub(super) fn mask(&self) -> PartMask {
         Self::mask_of(|part| self.parts[part].is_some())
     }
 
     /// Returns the parts that both have, and that are equal. `None` if they are different kinds of mail.
-    pub(super) fn shared(&self, other: &Pattern<impl AsRef<str>>) -> Option<Mask> {
+    pub(super) fn shared_parts(&self, other: &MailPattern<impl AsRef<str>>) -> Option<PartMask> {
         let is_same = |part| {
             self.part(part).zip(other.part(part)).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b))
         };
         (self.is_own == other.is_own).then(|| Self::mask_of(is_same))
     }
 
-    pub(super) fn matches(&self, mail: &Pattern<impl AsRef<str>>) -> bool {
-        self.shared(mail) == Some(self.mask())
+    pub(super) fn matches(&self, mail: &MailPattern<impl AsRef<str>>) -> bool {
+        self.shared_parts(mail) == Some(self.mask())
     }
 
     /// Returns a pattern with only these parts.
-    pub(super) fn keeping(&self, mask: Mask) -> Pattern {
+    pub(super) fn with_only(&self, mask: PartMask) -> MailPattern {
         let kept = |part| self.part(part).filter(|_| mask & bit(part) != 0);
         let parts = std::array::from_fn(|part| kept(part).map(|it| it.to_ascii_lowercase().into()));
-        Pattern { is_own: self.is_own, parts }
+        MailPattern { is_own: self.is_own, parts }
     }
 
-    pub(super) fn owned(&self) -> Pattern {
-        self.keeping(Mask::MAX)
+    pub(super) fn to_owned_pattern(&self) -> MailPattern {
+        self.with_only(PartMask::MAX)
     }
 }
 
-impl Pattern {
+impl MailPattern {
     /// Names this mail of a queue for other nodes. Nodes of release 0.3.0 have no such queue, and ignore it.
     pub(super) fn encode(&self, queue: &str) -> String {
         let part =

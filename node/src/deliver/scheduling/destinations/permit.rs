@@ -7,15 +7,15 @@ use ppsw_base::MutexExt as _;
 use ppsw_policy::retry::Cause;
 
 use super::{
-    DestinationQueues, Request,
-    evidence::{Signature, Witness},
+    DestinationQueues, PermitRequest,
+    deferrals::{Deferral, ReplyCodes},
     pools::Slot,
-    queue::Queue,
+    queue::DestinationQueue,
 };
 use crate::{
     client::{
-        connections::Connections,
-        envelope::{RecipientResult, Sent},
+        connections::ConnectionCounter,
+        envelope::{DeliveryAnswer, RecipientResult},
     },
     deliver::attempt::plan::Address,
 };
@@ -26,42 +26,42 @@ const WOKEN_ATTEMPTS_MAX: u32 = 5;
 /// Dropping it frees its slot.
 pub(crate) struct Permit<'a> {
     queues: &'a DestinationQueues,
-    request: Request<'a>,
+    request: PermitRequest<'a>,
     queue: Arc<str>,
     slot: Slot,
-    begun: Instant,
+    started_at: Instant,
 }
 
 impl<'a> Permit<'a> {
     pub(super) fn new(
         queues: &'a DestinationQueues,
-        request: Request<'a>,
+        request: PermitRequest<'a>,
         queue: Arc<str>,
         slot: Slot,
     ) -> Self {
-        Self { queues, request, queue, slot, begun: queues.clock.instant() }
+        Self { queues, request, queue, slot, started_at: queues.clock.instant() }
     }
 
     /// Returns a share in the count of the destination's connections, which a new connection must hold.
-    pub(crate) fn connections(&self) -> Option<Connections> {
-        Some(self.queues.board.locked().queues.get(&self.queue)?.connections.clone())
+    pub(crate) fn connections(&self) -> Option<ConnectionCounter> {
+        Some(self.queues.allocator.locked().queues.get(&self.queue)?.connections.clone())
     }
 
     /// Treats the replies that have turned out to be about the rate like those that say so.
-    fn apply_learned(&self, sent: &mut [Sent]) {
+    fn mark_known_rate_limits(&self, sent: &mut [DeliveryAnswer]) {
         for sent in sent {
             let RecipientResult::Deferred { why, cause, .. } = &mut sent.answer else { continue };
             let Cause::Reply { to, code, full: false } = *cause else { continue };
-            let Some(signature) = Signature::of(why.reason()) else { continue };
+            let Some(codes) = ReplyCodes::of(why.reason()) else { continue };
             // Greylisting may have the same codes.
             let is_open = why.reply.as_ref().is_some_and(|reply| !reply.meaning().is_known);
-            let board = self.queues.board.locked();
+            let allocator = self.queues.allocator.locked();
             let now = self.queues.clock.instant();
             if is_open
-                && board
+                && allocator
                     .queues
                     .get(&self.queue)
-                    .is_some_and(|it| it.troubles.is_of_rate(signature, now))
+                    .is_some_and(|it| it.throttles.is_rate_limit(codes, now))
             {
                 *cause = Cause::Throttled { to: Some(to), code, is_of_rate: true };
             }
@@ -69,45 +69,56 @@ impl<'a> Permit<'a> {
     }
 
     /// Tells the queue how the destination has answered for each address.
-    pub(crate) fn teach(&self, sent: &mut [Sent]) {
-        self.apply_learned(sent);
+    pub(crate) fn report_answers(&self, sent: &mut [DeliveryAnswer]) {
+        self.mark_known_rate_limits(sent);
         let request = &self.request;
         let sent = &*sent;
         let answers = || request.delivery.addresses.iter().zip(sent);
         let judged = answers().find(|(_, sent)| {
             matches!(sent.answer, RecipientResult::Delivered(_) | RecipientResult::Failed(_))
         });
-        let refused = answers().find_map(|(address, sent)| self.witness(address, sent));
-        let is_silent = sent.iter().all(Sent::is_unanswered);
-        let is_throttled = sent.iter().any(Sent::is_throttled);
+        let refused = answers().find_map(|(address, sent)| self.deferral_of(address, sent));
+        let is_silent = sent.iter().all(DeliveryAnswer::is_unanswered);
+        let is_throttled = sent.iter().any(DeliveryAnswer::is_throttled);
         if is_throttled {
             counter!("ppsw_delivery_throttled_total").increment(1);
         }
-        self.queues.change(|board, now| {
-            let Some(queue) = board.queues.get_mut(&self.queue) else { return };
+        self.queues.with_allocator(|allocator, now| {
+            let Some(queue) = allocator.queues.get_mut(&self.queue) else { return };
             if is_silent {
                 queue.is_answering = false;
                 queue.halve_window();
             } else if refused.as_ref().is_some_and(|(it, ..)| it.is_of_connection && it.is_limit) {
                 queue.halve_window();
             } else if refused.is_none() || judged.is_some() {
-                queue.answered();
+                queue.widen_window();
             }
             if let Some((address, _)) = judged {
                 let mail = request.pattern(std::slice::from_ref(address));
                 let message = (request.partition, request.message.id);
-                queue.pace.delivered(now);
-                queue.troubles.success((&mail, message), (self.begun, now), &mut board.woken);
+                queue.limiter.note_delivery(now);
+                queue.throttles.note_success(
+                    (&mail, message),
+                    (self.started_at, now),
+                    &mut allocator.early_retries,
+                );
             }
-            if let Some((witness, is_repeated, reply)) = refused {
-                self.refused(queue, witness, is_repeated, reply);
+            if let Some((deferral, is_repeated, reply)) = refused {
+                self.note_deferral(queue, deferral, is_repeated, reply);
             }
         });
     }
 
-    fn refused(&self, queue: &mut Queue, witness: Witness, is_repeated: bool, reply: &str) {
+    fn note_deferral(
+        &self,
+        queue: &mut DestinationQueue,
+        deferral: Deferral,
+        is_repeated: bool,
+        reply: &str,
+    ) {
         let open = u32::try_from(queue.connections.count()).unwrap_or(0);
-        if let Some(mail) = queue.troubles.refusal(witness, is_repeated, reply, (&queue.pace, open))
+        if let Some(mail) =
+            queue.throttles.note_deferral(deferral, is_repeated, reply, (&queue.limiter, open))
         {
             let destination = mail.describe(&self.queue);
             tracing::info!(
@@ -119,11 +130,11 @@ impl<'a> Permit<'a> {
     }
 
     /// Returns a refusal that may concern other mail, whether the address has had it before, and its text.
-    fn witness<'s>(
+    fn deferral_of<'s>(
         &self,
         address: &'a Address,
-        sent: &'s Sent,
-    ) -> Option<(Witness, bool, &'s str)> {
+        sent: &'s DeliveryAnswer,
+    ) -> Option<(Deferral, bool, &'s str)> {
         let RecipientResult::Deferred { why, cause, .. } = &sent.answer else { return None };
         if !matches!(cause, Cause::Reply { .. } | Cause::Throttled { .. }) {
             return None;
@@ -133,19 +144,21 @@ impl<'a> Permit<'a> {
         let reply = why.reply.as_ref()?;
         let mail = request.pattern(std::slice::from_ref(address));
         let message = (request.partition, request.message.id);
-        let mut witness = Witness::new(&mail, message, reply, self.queues.clock.instant())?;
+        let mut deferral = Deferral::new(&mail, message, reply, self.queues.clock.instant())?;
         if !request.limits.speaks_for_queue(&request.delivery.destination, &host.name) {
-            witness.confine(&mail);
+            deferral.confine_to_domain(&mail);
         }
-        let (attempts, last) = request.history(address);
-        witness.sleeps = attempts < WOKEN_ATTEMPTS_MAX && !matches!(cause, Cause::Throttled { .. });
-        let is_repeated = Signature::of(last) == Some(witness.signature);
-        Some((witness, is_repeated, &why.text))
+        let (attempts, last) = request.attempts_and_reason(address);
+        deferral.awaits_retry =
+            attempts < WOKEN_ATTEMPTS_MAX && !matches!(cause, Cause::Throttled { .. });
+        let is_repeated = ReplyCodes::of(last) == Some(deferral.codes);
+        Some((deferral, is_repeated, &why.text))
     }
 }
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        self.queues.change(|board, now| board.finish(&self.queue, self.slot, now));
+        self.queues
+            .with_allocator(|allocator, now| allocator.release_slot(&self.queue, self.slot, now));
     }
 }

@@ -14,7 +14,7 @@ pub(crate) const UNPROVEN_MAX: [usize; 2] = [800, 200];
 
 /// The properties of a transaction that select its pool and its window.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Class {
+pub(super) struct SlotClass {
     pub(super) is_own: bool,
     /// The mail was tried before.
     pub(super) is_retry: bool,
@@ -24,42 +24,42 @@ pub(super) struct Class {
 /// The place of one transaction in a pool.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slot {
-    pub(super) class: Class,
+    pub(super) class: SlotClass,
     is_answering: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Pools {
-    /// By [`Class::is_own`].
+    /// By [`SlotClass::is_own`].
     answering: [usize; 2],
-    /// By [`Class::is_own`] and [`Class::is_retry`].
+    /// By [`SlotClass::is_own`] and [`SlotClass::is_retry`].
     unproven: [[usize; 2]; 2],
     /// Mail waits because a pool is full.
-    pub(super) is_short: bool,
+    pub(super) is_exhausted: bool,
 }
 
 impl Pools {
-    pub(super) fn take(&mut self, class: Class, is_answering: bool) -> Option<Slot> {
+    pub(super) fn take(&mut self, class: SlotClass, is_answering: bool) -> Option<Slot> {
         let own = usize::from(class.is_own);
         let is_answering = is_answering && self.answering[own] < ANSWERING_MAX;
         let [fresh, retries] = self.unproven[own];
         let most = UNPROVEN_MAX[own];
         if !is_answering && (fresh + retries >= most || class.is_retry && retries >= most / 2) {
-            self.is_short = true;
+            self.is_exhausted = true;
             return None;
         }
         let slot = Slot { class, is_answering };
-        *self.count(slot) += 1;
+        *self.used_slots(slot) += 1;
         gauge!("ppsw_deliveries_in_flight").increment(1.0);
         Some(slot)
     }
 
     pub(super) fn give_back(&mut self, slot: Slot) {
-        *self.count(slot) -= 1;
+        *self.used_slots(slot) -= 1;
         gauge!("ppsw_deliveries_in_flight").decrement(1.0);
     }
 
-    fn count(&mut self, Slot { class, is_answering }: Slot) -> &mut usize {
+    fn used_slots(&mut self, Slot { class, is_answering }: Slot) -> &mut usize {
         let own = usize::from(class.is_own);
         match is_answering {
             true => &mut self.answering[own],

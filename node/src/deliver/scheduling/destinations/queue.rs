@@ -3,20 +3,20 @@
 //! The concurrency window follows the destination's answers. It starts small, grows by one with each
 //! transaction that is answered, and halves after one that nobody answered. So a dead host occupies
 //! only one slot. Large messages have a second window of the same size, because they may take minutes.
-//! The limits of the policy ([`Pace`]) and the slowdowns come on top of that.
+//! The limits of the policy ([`RateLimiter`]) and the slowdowns come on top of that.
 
 use std::{collections::HashMap, time::Instant};
 
 use ppsw_base::MessageId;
 
 use super::{
-    line::{Lines, line_of},
-    pace::{CONNECTIONS_MAX, Demand, Load, Pace},
-    pattern::Pattern,
+    fair_queue::{FairQueues, fair_queue_index},
+    limiter::{CONNECTIONS_MAX, Demand, QueueLoad, RateLimiter},
+    pattern::MailPattern,
     pools::Slot,
-    troubles::Troubles,
+    throttles::Throttles,
 };
-use crate::client::connections::Connections;
+use crate::client::connections::ConnectionCounter;
 
 /// Transactions at once with a new destination: each answer allows one more.
 pub(super) const WINDOW_FIRST: usize = 2;
@@ -25,32 +25,32 @@ pub(super) const WINDOW_FIRST: usize = 2;
 const PIPES_MAX: usize = 8;
 
 #[derive(Debug)]
-pub(super) struct Queue {
+pub(super) struct DestinationQueue {
     /// From 1 to `window_max`.
     window: usize,
     window_max: usize,
-    /// Transactions that run, or that have been called.
+    /// Transactions that run, or that have a reserved slot.
     pub(super) running: usize,
     /// Those of them that have a large message.
     running_large: usize,
-    /// Transactions in all lines.
+    /// Transactions in all fair queues.
     pub(super) waiting: usize,
-    /// For long messages: their further transactions, which are in no line yet.
-    pub(super) behind: HashMap<MessageId, usize>,
+    /// For long messages: their further transactions, which are not queued yet.
+    pub(super) following_transactions: HashMap<MessageId, usize>,
     /// The last transaction got an answer.
     pub(super) is_answering: bool,
-    /// The queue is among those that the board serves in turn.
-    pub(super) is_listed: bool,
-    /// Counts the transactions that have left the lines.
-    pub(super) turns: usize,
-    /// The mail that no trouble holds back.
-    pub(super) lines: Lines,
-    pub(super) pace: Pace,
-    pub(super) troubles: Troubles,
-    pub(super) connections: Connections,
+    /// The queue is among those that the allocator serves in turn.
+    pub(super) is_backlogged: bool,
+    /// Counts the transactions that have left the fair queues.
+    pub(super) slots_granted: usize,
+    /// The mail that no throttle holds back.
+    pub(super) unthrottled: FairQueues,
+    pub(super) limiter: RateLimiter,
+    pub(super) throttles: Throttles,
+    pub(super) connections: ConnectionCounter,
 }
 
-impl Queue {
+impl DestinationQueue {
     pub(super) fn new(is_program: bool, now: Instant) -> Self {
         Self {
             window: if is_program { PIPES_MAX } else { WINDOW_FIRST },
@@ -58,24 +58,24 @@ impl Queue {
             running: 0,
             running_large: 0,
             waiting: 0,
-            behind: HashMap::new(),
+            following_transactions: HashMap::new(),
             is_answering: false,
-            is_listed: false,
-            turns: 0,
-            lines: Lines::default(),
-            pace: Pace::new(now),
-            troubles: Troubles::default(),
-            connections: Connections::default(),
+            is_backlogged: false,
+            slots_granted: 0,
+            unthrottled: FairQueues::default(),
+            limiter: RateLimiter::new(now),
+            throttles: Throttles::default(),
+            connections: ConnectionCounter::default(),
         }
     }
 
-    pub(super) fn load(&self, is_alone: bool, now: Instant) -> Load {
+    pub(super) fn load(&self, is_alone: bool, now: Instant) -> QueueLoad {
         let count = |count: usize| count.min(CONNECTIONS_MAX as usize * 2) as u32;
         let demand = Demand {
-            wanted: count(self.running + self.waiting),
-            open: count(self.connections.count().max(self.running)),
+            wanted_connections: count(self.running + self.waiting),
+            open_connections: count(self.connections.count().max(self.running)),
         };
-        Load { demand, running: count(self.running), is_alone, now }
+        QueueLoad { demand, running: count(self.running), is_alone, now }
     }
 
     /// Whether the window has room for a transaction of this size. Large messages never take the last quarter of the slots.
@@ -87,26 +87,28 @@ impl Queue {
         has_room && self.running < self.window_max
     }
 
-    /// Returns the number of a trouble that holds this mail back.
-    pub(super) fn obstacle(
+    /// Returns the number of a throttle that holds this mail back.
+    pub(super) fn blocking_throttle(
         &self,
-        mail: &Pattern<impl AsRef<str>>,
+        mail: &MailPattern<impl AsRef<str>>,
         is_retry: bool,
-        load: Load,
+        load: QueueLoad,
     ) -> Option<usize> {
-        let mut troubles = self.troubles.list.iter();
-        troubles.position(|it| it.pattern.matches(mail) && !it.delay(is_retry, load).is_zero())
+        let mut throttles = self.throttles.throttles.iter();
+        throttles.position(|it| it.pattern.matches(mail) && !it.delay(is_retry, load).is_zero())
     }
 
     /// Whether other mail would be passed over if this started now.
-    pub(super) fn has_mail_before(&self, mail: &Pattern<&str>) -> bool {
-        let troubles = self.troubles.list.iter().filter(|it| it.pattern.matches(mail));
-        let mut all = troubles.map(|it| &it.lines).chain([&self.lines]);
-        let has_mail = |lines: &Lines, is_large| {
-            [false, true].into_iter().any(|is_retry| !lines[line_of(is_retry, is_large)].is_empty())
+    pub(super) fn has_mail_before(&self, mail: &MailPattern<&str>) -> bool {
+        let throttles = self.throttles.throttles.iter().filter(|it| it.pattern.matches(mail));
+        let mut all = throttles.map(|it| &it.waiting).chain([&self.unthrottled]);
+        let has_mail = |lines: &FairQueues, is_large| {
+            [false, true]
+                .into_iter()
+                .any(|is_retry| !lines[fair_queue_index(is_retry, is_large)].is_empty())
         };
         // Mail whose window is full cannot use the slot.
-        let could_start = |lines: &Lines| {
+        let could_start = |lines: &FairQueues| {
             [false, true]
                 .into_iter()
                 .any(|is_large| self.has_room(is_large) && has_mail(lines, is_large))
@@ -114,21 +116,26 @@ impl Queue {
         self.waiting > 0 && all.any(could_start)
     }
 
-    /// Returns the lines of a trouble, or those of the other mail.
-    pub(super) fn lines(&mut self, trouble: Option<usize>) -> &mut Lines {
-        match trouble.and_then(|number| self.troubles.list.get_mut(number)) {
-            Some(trouble) => &mut trouble.lines,
-            None => &mut self.lines,
+    /// Returns the fair queues of a throttle, or those of the other mail.
+    pub(super) fn fair_queues(&mut self, throttle: Option<usize>) -> &mut FairQueues {
+        match throttle.and_then(|number| self.throttles.throttles.get_mut(number)) {
+            Some(throttle) => &mut throttle.waiting,
+            None => &mut self.unthrottled,
         }
     }
 
     /// Counts a transaction against all limits.
-    pub(super) fn start(&mut self, mail: &Pattern<impl AsRef<str>>, slot: Slot, load: Load) {
+    pub(super) fn start(
+        &mut self,
+        mail: &MailPattern<impl AsRef<str>>,
+        slot: Slot,
+        load: QueueLoad,
+    ) {
         self.running += 1;
         self.running_large += usize::from(slot.class.is_large);
-        self.pace.pay(load);
-        let troubles = self.troubles.list.iter_mut().filter(|it| it.pattern.matches(mail));
-        troubles.for_each(|trouble| trouble.start(load));
+        self.limiter.charge(load);
+        let throttles = self.throttles.throttles.iter_mut().filter(|it| it.pattern.matches(mail));
+        throttles.for_each(|throttle| throttle.start(load));
         self.allow_connections(load);
     }
 
@@ -138,27 +145,28 @@ impl Queue {
     }
 
     /// Takes back [`Self::start`] for a transaction that has not taken place.
-    pub(super) fn refund(&mut self, mail: &Pattern, slot: Slot, now: Instant) {
+    pub(super) fn refund(&mut self, mail: &MailPattern, slot: Slot, now: Instant) {
         self.finish(slot);
-        self.pace.refund(now);
-        let troubles = self.troubles.list.iter_mut().filter(|it| it.pattern.matches(mail));
-        troubles.for_each(|trouble| trouble.pace.refund(now));
+        self.limiter.refund(now);
+        let throttles = self.throttles.throttles.iter_mut().filter(|it| it.pattern.matches(mail));
+        throttles.for_each(|throttle| throttle.limiter.refund(now));
     }
 
     /// Tells the connection pool how many connections this node may have.
-    pub(super) fn allow_connections(&self, Load { is_alone, now, .. }: Load) {
-        let allowed = self.paces().filter_map(|pace| {
-            let limits = pace.limits(now).filter(|limits| limits.connections.is_some())?;
-            Some(pace.connections(limits, is_alone, now) as usize)
+    pub(super) fn allow_connections(&self, QueueLoad { is_alone, now, .. }: QueueLoad) {
+        let allowed = self.limiters().filter_map(|limiter| {
+            let limits = limiter.limits(now).filter(|limits| limits.connections.is_some())?;
+            Some(limiter.connections(limits, is_alone, now) as usize)
         });
-        self.connections.allow(allowed.min().unwrap_or(usize::MAX));
+        self.connections.set_limit(allowed.min().unwrap_or(usize::MAX));
     }
 
-    fn paces(&self) -> impl Iterator<Item = &Pace> {
-        std::iter::once(&self.pace).chain(self.troubles.list.iter().map(|trouble| &trouble.pace))
+    fn limiters(&self) -> impl Iterator<Item = &RateLimiter> {
+        std::iter::once(&self.limiter)
+            .chain(self.throttles.throttles.iter().map(|throttle| &throttle.limiter))
     }
 
-    pub(super) fn answered(&mut self) {
+    pub(super) fn widen_window(&mut self) {
         self.window = self.window_max.min(self.window + 1);
         self.is_answering = true;
     }
@@ -173,12 +181,13 @@ impl Queue {
 
     /// Whether the queue knows something about limits that must not be forgotten.
     pub(super) fn is_paced(&self, now: Instant) -> bool {
-        self.paces().any(|pace| pace.matters(now))
-            || self.pace.limits(now).is_some() && self.connections.count() > 0
+        self.limiters().any(|limiter| limiter.must_be_kept(now))
+            || self.limiter.limits(now).is_some() && self.connections.count() > 0
     }
 
     /// Whether the next transaction may have to wait for longer than others take.
     pub(super) fn is_slow(&self, now: Instant) -> bool {
-        self.paces().any(|pace| pace.limits(now).is_some_and(|limits| limits.rate.is_some()))
+        self.limiters()
+            .any(|limiter| limiter.limits(now).is_some_and(|limits| limits.rate.is_some()))
     }
 }

@@ -11,47 +11,51 @@ use ppsw_proto::control as pb;
 
 use super::{
     DestinationQueues,
-    board::{Board, Ticket},
-    pace::Pace,
+    allocator::{QueueEntry, SlotAllocator},
+    limiter::RateLimiter,
     pattern::{DOMAIN, HOST, RECIPIENT},
-    troubles::Trouble,
+    throttles::Throttle,
 };
 
 /// Slowed destinations that a node reports.
 const REPORTED_MAX: usize = 100;
 
 /// Limits of the policy are reported if this many transactions wait, or more than leave in a second.
-const LONG_LINE: usize = 8;
+const LONG_QUEUE: usize = 8;
 
 /// Why a message waits for its turn.
-pub(crate) struct Wait {
-    pub(crate) why: String,
-    pub(crate) time: Duration,
+pub(crate) struct WaitReason {
+    pub(crate) reason: String,
+    pub(crate) duration: Duration,
 }
 
 impl DestinationQueues {
     /// Describes the mail that limits hold back, beginning with the longest queue.
-    pub(crate) fn slowed(&self) -> Vec<pb::SlowedDestination> {
-        let board = self.board.locked();
+    pub(crate) fn slowed_destinations(&self) -> Vec<pb::SlowedDestination> {
+        let allocator = self.allocator.locked();
         let now = self.clock.instant();
         let mut under: HashMap<(&str, usize), usize> = HashMap::new();
-        if board.queues.values().any(|queue| queue.waiting > 0 && !queue.troubles.list.is_empty()) {
-            for ticket in board.tickets() {
-                if let Some((number, _)) = trouble_of(&board, ticket, now) {
-                    *under.entry((&ticket.queue, number)).or_default() += 1;
+        if allocator
+            .queues
+            .values()
+            .any(|queue| queue.waiting > 0 && !queue.throttles.throttles.is_empty())
+        {
+            for entry in allocator.entries() {
+                if let Some((number, _)) = strictest_throttle(&allocator, entry, now) {
+                    *under.entry((&entry.queue, number)).or_default() += 1;
                 }
             }
         }
         let mut slowed = Vec::new();
-        for (name, queue) in &board.queues {
-            let waiting = queue.waiting + queue.behind.values().sum::<usize>();
-            slowed.extend(describe(|| name.to_string(), &queue.pace, waiting, now));
-            for (number, trouble) in queue.troubles.list.iter().enumerate() {
+        for (name, queue) in &allocator.queues {
+            let waiting = queue.waiting + queue.following_transactions.values().sum::<usize>();
+            slowed.extend(describe(|| name.to_string(), &queue.limiter, waiting, now));
+            for (number, throttle) in queue.throttles.throttles.iter().enumerate() {
                 let count = under.get(&(name, number)).copied().unwrap_or(0);
                 let count = if count > 0 && count >= queue.waiting { waiting } else { count };
                 slowed.extend(describe(
-                    || trouble.pattern.describe(name),
-                    &trouble.pace,
+                    || throttle.pattern.describe(name),
+                    &throttle.limiter,
                     count,
                     now,
                 ));
@@ -64,61 +68,61 @@ impl DestinationQueues {
 
     /// Explains why a message waits for its turn, if it does.
     pub(crate) fn why_waiting(&self, message: MessageId) -> Option<String> {
-        self.wait_of(message).map(|wait| wait.why)
+        self.wait_reason(message).map(|wait| wait.reason)
     }
 
-    pub(crate) fn wait_of(&self, message: MessageId) -> Option<Wait> {
-        let board = self.board.locked();
+    pub(crate) fn wait_reason(&self, message: MessageId) -> Option<WaitReason> {
+        let allocator = self.allocator.locked();
         let now = self.clock.instant();
-        let ticket = board.tickets_of(message).min_by_key(|ticket| ticket.since)?;
-        let slowed = trouble_of(&board, ticket, now).and_then(|(_, trouble)| {
-            let name = trouble.pattern.describe(&ticket.queue);
-            let reply = &trouble.pace.slowdown(now)?.reason;
+        let entry = allocator.entries_of(message).min_by_key(|entry| entry.enqueued_at)?;
+        let slowed = strictest_throttle(&allocator, entry, now).and_then(|(_, throttle)| {
+            let name = throttle.pattern.describe(&entry.queue);
+            let reply = &throttle.limiter.slowdown(now)?.reason;
             Some(format!(", because {name} is slowed down; last: {reply}"))
         });
-        let reason = slowed.unwrap_or_else(|| format!(" at {}", ticket.queue));
+        let reason = slowed.unwrap_or_else(|| format!(" at {}", entry.queue));
         let why = format!("not tried yet: the message waits for its turn{reason}");
-        Some(Wait { why, time: now.saturating_duration_since(ticket.since) })
+        Some(WaitReason { reason: why, duration: now.saturating_duration_since(entry.enqueued_at) })
     }
 
     /// Returns the slowdowns that concern a name, or all if it is empty. Forgetting them reaches the other nodes.
     pub(crate) fn recall(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
-        self.change(|board, now| {
+        self.with_allocator(|allocator, now| {
             let mut found = Vec::new();
-            let mut note = |subject: String, pace: &mut Pace| {
-                found.extend(pace.slowdown(now).map(|slowdown| pb::Remembered {
+            let mut note = |subject: String, limiter: &mut RateLimiter| {
+                found.extend(limiter.slowdown(now).map(|slowdown| pb::Remembered {
                     kind: "slowed".to_owned(),
                     subject,
                     reason: slowdown.reason.clone(),
-                    seconds_left: slowdown.ends.saturating_duration_since(now).as_secs(),
+                    seconds_left: slowdown.ends_at.saturating_duration_since(now).as_secs(),
                     node: 0,
                 }));
                 if recall == Recall::Forget {
-                    pace.lift_slowdown(now);
+                    limiter.lift_slowdown(now);
                 }
             };
-            for (queue_name, queue) in &mut board.queues {
+            for (queue_name, queue) in &mut allocator.queues {
                 let first_word = queue_name.split([' ', ':']).next().unwrap_or_default();
                 let is_named = name.is_empty()
                     || [first_word, queue_name].iter().any(|it| it.eq_ignore_ascii_case(name));
                 if is_named {
-                    note(queue_name.to_string(), &mut queue.pace);
+                    note(queue_name.to_string(), &mut queue.limiter);
                 }
                 let mut is_concerned = is_named;
-                for trouble in &mut queue.troubles.list {
+                for throttle in &mut queue.throttles.throttles {
                     let mut parts = [HOST, DOMAIN, RECIPIENT]
                         .into_iter()
-                        .filter_map(|part| trouble.pattern.part(part));
+                        .filter_map(|part| throttle.pattern.part(part));
                     if is_named || parts.any(|part| part.eq_ignore_ascii_case(name)) {
                         is_concerned = true;
-                        note(trouble.pattern.describe(queue_name), &mut trouble.pace);
+                        note(throttle.pattern.describe(queue_name), &mut throttle.limiter);
                         if recall == Recall::Forget && !name.is_empty() {
-                            board.woken.extend(trouble.wake(now));
+                            allocator.early_retries.extend(throttle.take_early_retries(now));
                         }
                     }
                 }
                 if is_concerned && recall == Recall::Forget {
-                    queue.troubles.forget_evidence();
+                    queue.throttles.forget_deferrals();
                 }
             }
             found
@@ -126,26 +130,30 @@ impl DestinationQueues {
     }
 }
 
-/// Returns the strictest trouble that concerns a ticket, with its number.
-fn trouble_of<'a>(board: &'a Board, ticket: &Ticket, now: Instant) -> Option<(usize, &'a Trouble)> {
-    let troubles = board.queues.get(&ticket.queue)?.troubles.list.iter().enumerate();
-    let concerning = troubles.filter(|(_, it)| it.pattern.matches(&ticket.mail));
-    let rates =
-        concerning.filter_map(|(number, it)| Some((it.pace.slowdown(now)?.rate(), (number, it))));
+/// Returns the strictest throttle that concerns an entry, with its number.
+fn strictest_throttle<'a>(
+    allocator: &'a SlotAllocator,
+    entry: &QueueEntry,
+    now: Instant,
+) -> Option<(usize, &'a Throttle)> {
+    let throttles = allocator.queues.get(&entry.queue)?.throttles.throttles.iter().enumerate();
+    let concerning = throttles.filter(|(_, it)| it.pattern.matches(&entry.mail));
+    let rates = concerning
+        .filter_map(|(number, it)| Some((it.limiter.slowdown(now)?.rate(), (number, it))));
     rates.min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, found)| found)
 }
 
 /// Describes a slowdown, or limits for which mail is waiting.
 fn describe(
     name: impl Fn() -> String,
-    pace: &Pace,
+    limiter: &RateLimiter,
     waiting: usize,
     now: Instant,
 ) -> Option<pb::SlowedDestination> {
-    let limits = pace.limits(now)?;
-    let slowdown = pace.slowdown(now);
+    let limits = limiter.limits(now)?;
+    let slowdown = limiter.slowdown(now);
     let per_hour = |rate: f64| (rate * 3_600.0).round() as u64;
-    let is_long = waiting >= LONG_LINE || limits.rate.is_some_and(|rate| waiting as f64 > rate);
+    let is_long = waiting >= LONG_QUEUE || limits.rate.is_some_and(|rate| waiting as f64 > rate);
     // A suspicion that delays nothing is not worth an operator's attention.
     let is_slowed = slowdown.is_some_and(|slowdown| !slowdown.is_tentative || waiting > 0);
     (is_slowed || is_long).then(|| pb::SlowedDestination {
@@ -153,7 +161,7 @@ fn describe(
         reply: slowdown.map(|slowdown| slowdown.reason.clone()).unwrap_or_default(),
         connections: limits.connections.unwrap_or(0),
         allowed_per_hour: limits.rate.map_or(0, |rate| per_hour(rate).max(1)),
-        delivered_per_hour: per_hour(pace.measured(now)),
+        delivered_per_hour: per_hour(limiter.measured_rate(now)),
         waiting: waiting as u64,
     })
 }

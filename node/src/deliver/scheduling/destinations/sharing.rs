@@ -14,10 +14,10 @@ use ppsw_spool::queue::read_reason;
 
 use super::{
     DestinationQueues,
-    evidence::Signature,
-    pace::{Announcement, Pace},
-    pattern::Pattern,
-    slowdown::{Learned, Origin, Slowdown},
+    deferrals::ReplyCodes,
+    limiter::{Announcement, RateLimiter},
+    pattern::MailPattern,
+    slowdown::{LearnedLimit, Slowdown, SlowdownCause},
 };
 use crate::shared::broadcast::{PAGE_RECORDS, Topic};
 
@@ -30,7 +30,7 @@ const MILLION: f64 = 1e6;
 /// No time that another node announces is longer.
 const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 
-pub(crate) struct Pacing {
+pub(crate) struct RateSharing {
     pub(crate) queues: Arc<DestinationQueues>,
     pub(crate) node: NodeId,
     /// The public source addresses in this node's configuration.
@@ -39,7 +39,7 @@ pub(crate) struct Pacing {
     pub(crate) is_alone: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
-impl Topic for Pacing {
+impl Topic for RateSharing {
     fn name(&self) -> &'static str {
         "pacing"
     }
@@ -53,18 +53,19 @@ impl Topic for Pacing {
         let clock = &self.queues.clock;
         let now = clock.instant();
         let unix_seconds = clock.now().0 / 1_000;
-        let mut board = self.queues.board.locked();
+        let mut allocator = self.queues.allocator.locked();
         let mut paces = Vec::new();
-        board.is_alone = is_alone;
-        for (name, queue) in &mut board.queues {
+        allocator.is_only_node = is_alone;
+        for (name, queue) in &mut allocator.queues {
             let load = queue.load(is_alone, now);
-            let announce =
-                |pace: &mut Pace| pace.announce(self.node, load.demand, now, unix_seconds);
-            paces.extend(announce(&mut queue.pace).map(|news| to_proto(name, news, now)));
-            queue.troubles.tidy(now);
-            for trouble in &mut queue.troubles.list {
-                let news = announce(&mut trouble.pace);
-                paces.extend(news.map(|news| to_proto(&trouble.pattern.encode(name), news, now)));
+            let announce = |limiter: &mut RateLimiter| {
+                limiter.announce(self.node, load.demand, now, unix_seconds)
+            };
+            paces.extend(announce(&mut queue.limiter).map(|news| to_proto(name, news, now)));
+            queue.throttles.remove_ended(now);
+            for throttle in &mut queue.throttles.throttles {
+                let news = announce(&mut throttle.limiter);
+                paces.extend(news.map(|news| to_proto(&throttle.pattern.encode(name), news, now)));
             }
             queue.allow_connections(load);
         }
@@ -74,32 +75,34 @@ impl Topic for Pacing {
     fn learn(&self, update: &mut pb::ClientNews, _: UnixMs) {
         let Some(node) = update.stamp.as_ref().map(|stamp| stamp.node) else { return };
         let paces = std::mem::take(&mut update.paces);
-        self.apply(paces, &update.public_addresses, |pace, news, now| pace.hear(node, news, now));
+        self.apply(paces, &update.public_addresses, |limiter, news, now| {
+            limiter.apply_announcement(node, news, now)
+        });
     }
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
-        let board = self.queues.board.locked();
+        let allocator = self.queues.allocator.locked();
         let now = self.queues.clock.instant();
         let mut paces = Vec::new();
-        for (name, queue) in &board.queues {
-            for trouble in &queue.troubles.list {
-                let Some(slowdown) = trouble.pace.slowdown(now) else { continue };
+        for (name, queue) in &allocator.queues {
+            for throttle in &queue.throttles.throttles {
+                let Some(slowdown) = throttle.limiter.slowdown(now) else { continue };
                 let news =
                     Announcement { slowdown: Some(slowdown.clone()), ..Announcement::default() };
-                paces.push(to_proto(&trouble.pattern.encode(name), news, now));
+                paces.push(to_proto(&throttle.pattern.encode(name), news, now));
             }
         }
         paces.chunks(PAGE_RECORDS).map(|paces| self.news(paces.to_vec())).collect()
     }
 
     fn merge(&self, page: pb::ClientNews, _: UnixMs) {
-        self.apply(page.paces, &page.public_addresses, |pace, news, _| {
-            news.slowdown.into_iter().for_each(|it| pace.adopt(it))
+        self.apply(page.paces, &page.public_addresses, |limiter, news, _| {
+            news.slowdown.into_iter().for_each(|it| limiter.adopt(it))
         });
     }
 }
 
-impl Pacing {
+impl RateSharing {
     fn news(&self, paces: Vec<pb::PaceNews>) -> pb::ClientNews {
         // An update without any field is not sent.
         let public_addresses =
@@ -112,26 +115,26 @@ impl Pacing {
         &self,
         paces: Vec<pb::PaceNews>,
         addresses: &[String],
-        change: impl Fn(&mut Pace, Announcement, Instant),
+        change: impl Fn(&mut RateLimiter, Announcement, Instant),
     ) {
         let shares_address = addresses.iter().any(|it| self.public_addresses.contains(it));
-        let mut board = self.queues.board.locked();
+        let mut allocator = self.queues.allocator.locked();
         let now = self.queues.clock.instant();
         for news in paces {
-            let (name, pattern) = Pattern::decode(&news.destination).unzip();
-            let name = board.open(name.unwrap_or(&news.destination), false, now);
-            let Some(queue) = board.queues.get_mut(&name) else { continue };
+            let (name, pattern) = MailPattern::decode(&news.destination).unzip();
+            let name = allocator.get_or_create_queue(name.unwrap_or(&news.destination), false, now);
+            let Some(queue) = allocator.queues.get_mut(&name) else { continue };
             let Some(pattern) = pattern else {
-                change(&mut queue.pace, from_proto(news, now), now);
+                change(&mut queue.limiter, from_proto(news, now), now);
                 continue;
             };
             let number = match &news.slowdown {
-                _ if shares_address => queue.troubles.number_of(&pattern, &queue.pace, now),
+                _ if shares_address => queue.throttles.find_or_add(&pattern, &queue.limiter, now),
                 Some(slowdown) if slowdown.of_source => None,
-                _ => queue.troubles.in_common(&pattern, now),
+                _ => queue.throttles.index_of_shared(&pattern, now),
             };
             if let Some(number) = number {
-                change(&mut queue.troubles.list[number].pace, from_proto(news, now), now);
+                change(&mut queue.throttles.throttles[number].limiter, from_proto(news, now), now);
             }
         }
     }
@@ -139,32 +142,47 @@ impl Pacing {
 
 fn to_proto(name: &str, news: Announcement, now: Instant) -> pb::PaceNews {
     let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-    let learned = |limit: Learned| pb::LearnedLimit {
+    let learned = |limit: LearnedLimit| pb::LearnedLimit {
         millionths: (limit.base * MILLION).ceil() as u64,
         probing: limit.is_probing,
     };
     let slowdown = news.slowdown.map(|slowdown| pb::Slowdown {
-        epoch: slowdown.epoch,
+        epoch: slowdown.cut_number,
         rate: Some(learned(slowdown.rate)),
         connections: slowdown.connections.map(learned),
         deliveries: slowdown.deliveries,
         reason: slowdown.reason,
-        ends_in_us: micros(slowdown.ends.saturating_duration_since(now)),
-        stalls_in_us: micros(slowdown.ends.saturating_duration_since(now)),
+        ends_in_us: micros(slowdown.ends_at.saturating_duration_since(now)),
+        stalls_in_us: micros(slowdown.ends_at.saturating_duration_since(now)),
         tentative: slowdown.is_tentative,
-        code: Some(slowdown.origin.signature.map_or(0, |it| it.code.into())),
-        status: slowdown.origin.signature.map_or(0, |it| it.status.to_number()),
-        of_source: slowdown.origin.is_of_source,
+        code: Some(slowdown.cause.codes.map_or(0, |it| it.code.into())),
+        status: slowdown.cause.codes.map_or(0, |it| it.status.to_number()),
+        of_source: slowdown.cause.is_of_source,
     });
-    let Announcement { wanted, claimed, open, spent, delivered, .. } = news;
+    let Announcement {
+        wanted_connections,
+        claimed_connections,
+        open_connections,
+        rate_time_used,
+        delivered,
+        ..
+    } = news;
     let destination = name.to_owned();
-    let spent_us = micros(spent);
-    pb::PaceNews { destination, wanted, claimed, open, spent_us, delivered, slowdown }
+    let spent_us = micros(rate_time_used);
+    pb::PaceNews {
+        destination,
+        wanted: wanted_connections,
+        claimed: claimed_connections,
+        open: open_connections,
+        spent_us,
+        delivered,
+        slowdown,
+    }
 }
 
 fn from_proto(news: pb::PaceNews, now: Instant) -> Announcement {
     let time = |micros| Duration::from_micros(micros).min(TIME_MAX);
-    let learned = |limit: pb::LearnedLimit| Learned {
+    let learned = |limit: pb::LearnedLimit| LearnedLimit {
         base: limit.millionths.max(1) as f64 / MILLION,
         is_probing: limit.probing,
     };
@@ -176,16 +194,33 @@ fn from_proto(news: pb::PaceNews, now: Instant) -> Announcement {
         });
         let reason = read_reason(codes, &slowdown.reason);
         Some(Slowdown {
-            origin: Origin { signature: Signature::of(reason), is_of_source: slowdown.of_source },
-            epoch: slowdown.epoch,
+            cause: SlowdownCause {
+                codes: ReplyCodes::of(reason),
+                is_of_source: slowdown.of_source,
+            },
+            cut_number: slowdown.epoch,
             rate: learned(slowdown.rate?),
             connections: slowdown.connections.map(learned),
             deliveries: slowdown.deliveries,
             reason: slowdown.reason,
-            ends: now + time(slowdown.ends_in_us),
+            ends_at: now + time(slowdown.ends_in_us),
             is_tentative: slowdown.tentative,
         })
     });
-    let pb::PaceNews { wanted, claimed, open, spent_us, delivered, .. } = news;
-    Announcement { wanted, claimed, open, spent: time(spent_us), delivered, slowdown }
+    let pb::PaceNews {
+        wanted: wanted_connections,
+        claimed: claimed_connections,
+        open: open_connections,
+        spent_us,
+        delivered,
+        ..
+    } = news;
+    Announcement {
+        wanted_connections,
+        claimed_connections,
+        open_connections,
+        rate_time_used: time(spent_us),
+        delivered,
+        slowdown,
+    }
 }

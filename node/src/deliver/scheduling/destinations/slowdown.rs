@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::evidence::Signature;
+use super::deferrals::ReplyCodes;
 
 /// Refusals within this time after a cut answer transactions that began before it took effect.
 const HOLD_OFF: Duration = Duration::from_millis(1_500);
@@ -23,24 +23,24 @@ const CUT: f64 = 0.85;
 
 /// Growth for each delivery: while the destination's limit is unknown, and close to it. The rate
 /// thus grows by 65 % or 2.5 % a second.
-const RATE_STEPS: Steps = Steps { probing: 0.5, careful: 0.025 };
-const CONNECTION_STEPS: Steps = Steps { probing: 0.1, careful: 0.01 };
+const RATE_STEPS: GrowthSteps = GrowthSteps { probing: 0.5, careful: 0.025 };
+const CONNECTION_STEPS: GrowthSteps = GrowthSteps { probing: 0.1, careful: 0.01 };
 
-struct Steps {
+struct GrowthSteps {
     probing: f64,
     careful: f64,
 }
 
 /// One limit, as the last cut left it.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Learned {
+pub(super) struct LearnedLimit {
     pub(super) base: f64,
     /// The limit of the destination is unknown, so this one grows fast.
     pub(super) is_probing: bool,
 }
 
-impl Learned {
-    fn after(self, deliveries: u64, steps: &Steps) -> Self {
+impl LearnedLimit {
+    fn after(self, deliveries: u64, steps: &GrowthSteps) -> Self {
         let step = if self.is_probing { steps.probing } else { steps.careful };
         // A very low rate would otherwise leap.
         let doubled = self.base * f64::from(1_u32 << deliveries.min(31));
@@ -50,17 +50,17 @@ impl Learned {
 
 /// The facts about the reply that has caused a cut.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Origin {
-    pub(super) signature: Option<Signature>,
+pub(super) struct SlowdownCause {
+    pub(super) codes: Option<ReplyCodes>,
     /// It names the source address, so nodes with other addresses ignore the slowdown.
     pub(super) is_of_source: bool,
 }
 
 /// A throttling reply, and the state of the cluster when it came.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Refusal<'a> {
+pub(super) struct ThrottlingReply<'a> {
     pub(super) text: &'a str,
-    pub(super) origin: Origin,
+    pub(super) cause: SlowdownCause,
     /// The host refused the connection, not a message.
     pub(super) is_of_connection: bool,
     /// The connections that the host has accepted.
@@ -72,43 +72,47 @@ pub(super) struct Refusal<'a> {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Slowdown {
     /// Counts the cuts, so that nodes can tell which one is the latest.
-    pub(super) epoch: u64,
-    pub(super) rate: Learned,
-    pub(super) connections: Option<Learned>,
+    pub(super) cut_number: u64,
+    pub(super) rate: LearnedLimit,
+    pub(super) connections: Option<LearnedLimit>,
     /// Deliveries of all nodes since the last cut.
     pub(super) deliveries: u64,
     /// The reply that caused the last cut.
     pub(super) reason: String,
-    pub(super) origin: Origin,
-    pub(super) ends: Instant,
+    pub(super) cause: SlowdownCause,
+    pub(super) ends_at: Instant,
     /// Nothing has shown yet that the refusals are about the rate.
     pub(super) is_tentative: bool,
 }
 
 impl Slowdown {
     /// Returns the slowdown after a refusal, or `None` if `last` has already allowed for it.
-    pub(super) fn after(last: Option<&Self>, refusal: &Refusal<'_>, now: Instant) -> Option<Self> {
-        let epoch = last.map_or(0, |last| last.epoch) + 1;
+    pub(super) fn after(
+        last: Option<&Self>,
+        refusal: &ThrottlingReply<'_>,
+        now: Instant,
+    ) -> Option<Self> {
+        let cut_number = last.map_or(0, |last| last.cut_number) + 1;
         let reason = refusal.text.to_owned();
-        let ends = now + LIFETIME;
+        let ends_at = now + LIFETIME;
         let accepted = (refusal.is_of_connection && refusal.connections > 0)
             .then_some(f64::from(refusal.connections));
         let Some(last) = last.filter(|last| last.is_active(now)) else {
-            let rate = Learned { base: refusal.rate.max(RATE_FIRST_MIN), is_probing: true };
-            let connections = accepted.map(|base| Learned { base, is_probing: true });
+            let rate = LearnedLimit { base: refusal.rate.max(RATE_FIRST_MIN), is_probing: true };
+            let connections = accepted.map(|base| LearnedLimit { base, is_probing: true });
             let is_tentative = false;
             return Some(Self {
-                epoch,
+                cut_number,
                 rate,
                 connections,
                 deliveries: 0,
                 reason,
-                origin: refusal.origin,
-                ends,
+                cause: refusal.cause,
+                ends_at,
                 is_tentative,
             });
         };
-        if ends < last.ends + HOLD_OFF {
+        if ends_at < last.ends_at + HOLD_OFF {
             return None;
         }
         let mut rate = last.rate.after(last.deliveries, &RATE_STEPS);
@@ -117,24 +121,30 @@ impl Slowdown {
         let fewer = connections.map_or(f64::MAX, |connections| connections.base.floor() - 1.0);
         match accepted.map(|accepted| accepted.min(fewer)) {
             // A host that refuses everything says nothing about the rate that it will allow.
-            _ if last.deliveries == 0 => rate = Learned { base: rate.base / 2.0, is_probing: true },
-            Some(base) if base >= 1.0 => connections = Some(Learned { base, is_probing: false }),
+            _ if last.deliveries == 0 => {
+                rate = LearnedLimit { base: rate.base / 2.0, is_probing: true }
+            }
+            Some(base) if base >= 1.0 => {
+                connections = Some(LearnedLimit { base, is_probing: false })
+            }
             _ => {
                 let half = rate.base / 2.0;
                 let least = if rate.is_probing { half.min(RATE_FIRST_MIN) } else { half };
-                rate =
-                    Learned { base: refusal.rate.clamp(least, rate.base * CUT), is_probing: false };
+                rate = LearnedLimit {
+                    base: refusal.rate.clamp(least, rate.base * CUT),
+                    is_probing: false,
+                };
             }
         }
         rate.base = rate.base.max(RATE_MIN);
         Some(Self {
-            epoch,
+            cut_number,
             rate,
             connections,
             deliveries: 0,
             reason,
-            origin: refusal.origin,
-            ends,
+            cause: refusal.cause,
+            ends_at,
             ..*last
         })
     }
@@ -142,9 +152,9 @@ impl Slowdown {
     /// Takes over what another node knows, if that is later or stricter.
     pub(super) fn merge(&mut self, other: Self) {
         let strictness = |it: &Self| (it.rate.base, it.connections.map_or(f64::MAX, |it| it.base));
-        if other.epoch > self.epoch {
+        if other.cut_number > self.cut_number {
             *self = other;
-        } else if other.epoch == self.epoch {
+        } else if other.cut_number == self.cut_number {
             let deliveries = self.deliveries.max(other.deliveries);
             let is_tentative = self.is_tentative && other.is_tentative;
             if strictness(&other) < strictness(self) {
@@ -156,12 +166,12 @@ impl Slowdown {
 
     /// Ends the slowdown, in a way that other nodes adopt.
     pub(super) fn lift(&mut self, now: Instant) {
-        self.epoch += 1;
-        self.ends = now;
+        self.cut_number += 1;
+        self.ends_at = now;
     }
 
     pub(super) fn is_active(&self, now: Instant) -> bool {
-        now < self.ends
+        now < self.ends_at
     }
 
     /// Messages a second.

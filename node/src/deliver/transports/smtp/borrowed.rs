@@ -12,8 +12,8 @@ use super::{Transmission, Transmitter};
 use crate::{
     client::{
         down::DownHosts,
-        envelope::{RecipientResult, Sent},
-        hosts::Candidate,
+        envelope::{DeliveryAnswer, RecipientResult},
+        hosts::HostAddress,
         traits::Fence,
     },
     sys::limits::FENCE_POLL,
@@ -26,12 +26,12 @@ const PATIENCE: Duration = Duration::from_secs(1);
 struct UntilReached<'a> {
     fence: &'a dyn Fence,
     down: &'a DownHosts,
-    hosts: &'a [Candidate],
+    hosts: &'a [HostAddress],
     since: Instant,
 }
 
 impl UntilReached<'_> {
-    async fn reached(&self) {
+    async fn wait_until_reached(&self) {
         sleep(PATIENCE).await;
         while !self.hosts.iter().any(|host| self.down.is_back_since(host.address, self.since)) {
             sleep(FENCE_POLL).await;
@@ -56,11 +56,11 @@ impl Fence for UntilReached<'_> {
     async fn broken(&self) {
         tokio::select! {
             () = self.fence.broken() => {}
-            () = self.reached() => {}
+            () = self.wait_until_reached() => {}
         }
     }
 
-    async fn settled(&self, sent: &[Sent]) {
+    async fn settled(&self, sent: &[DeliveryAnswer]) {
         self.fence.settled(sent).await;
     }
 }
@@ -70,12 +70,12 @@ impl Transmitter {
     pub(super) async fn try_through_peer(
         &self,
         what: &Transmission<'_>,
-        hosts: &[Candidate],
+        hosts: &[HostAddress],
         path: Path,
         wanted: &[usize],
         (begin, since): (Instant, Instant),
-    ) -> Vec<Sent> {
-        let fence = UntilReached { fence: what.fence, down: &self.down, hosts, since };
+    ) -> Vec<DeliveryAnswer> {
+        let fence = UntilReached { fence: what.fence, down: &self.down_hosts, hosts, since };
         let borrowed = Transmission { fence: &fence, ..*what };
         let mut sent = self.try_hosts(&borrowed, hosts, path, wanted, begin).await;
         if what.fence.holds() && what.fence.is_open() {

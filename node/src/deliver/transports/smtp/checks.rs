@@ -19,7 +19,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The connections to one server from this node's address and from that of a peer.
 #[derive(Debug)]
-pub(crate) struct Ways {
+pub(crate) struct DetourConnections {
     pub(super) name: String,
     pub(super) direct: ConnectionKey,
     pub(super) borrowed: ConnectionKey,
@@ -37,53 +37,59 @@ impl Transmitter {
 
     /// Returns the detours that concern a name, or all if it is empty.
     pub(crate) fn recall_detours(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
-        let is_named = |(_, to): Ends, last: &Carried<Arc<Ways>>| {
+        let is_named = |(_, to): Ends, last: &Carried<Arc<DetourConnections>>| {
             let names = [&last.host, &last.domain, &to.ip().to_string()];
             name.is_empty() || names.iter().any(|it| it.eq_ignore_ascii_case(name))
         };
         let keeps = recall == Recall::Show;
         let found = self.detours.locked().recall(is_named, keeps, self.clock.instant());
-        let describe = |((_, to), last, left): (Ends, Carried<Arc<Ways>>, Duration)| {
-            let problem = match last.obstacle {
-                Obstacle::Unreachable => "this node could not connect",
-                Obstacle::Blocked => "it has refused the address of this node",
+        let describe =
+            |((_, to), last, left): (Ends, Carried<Arc<DetourConnections>>, Duration)| {
+                let problem = match last.obstacle {
+                    Obstacle::Unreachable => "this node could not connect",
+                    Obstacle::Blocked => "it has refused the address of this node",
+                };
+                pb::Remembered {
+                    kind: "detour".to_owned(),
+                    subject: format!("{} [{}]:{}", last.host, to.ip(), to.port()),
+                    reason: format!("{problem}, so mail has left through node {}", last.through),
+                    seconds_left: left.as_secs(),
+                    node: 0,
+                }
             };
-            pb::Remembered {
-                kind: "detour".to_owned(),
-                subject: format!("{} [{}]:{}", last.host, to.ip(), to.port()),
-                reason: format!("{problem}, so mail has left through node {}", last.through),
-                seconds_left: left.as_secs(),
-                node: 0,
-            }
-        };
         found.into_iter().map(describe).collect()
     }
 
-    /// Returns the checks that are due. The caller runs [`Self::check`] for each.
-    pub(crate) fn begin_checks(&self) -> Vec<Check<Arc<Ways>>> {
+    /// Returns the checks that are due. The caller runs [`Self::check_detour`] for each.
+    pub(crate) fn begin_checks(&self) -> Vec<Check<Arc<DetourConnections>>> {
         self.detours.locked().begin_checks(self.clock.instant())
     }
 
-    pub(crate) async fn check(&self, Check { ends, way, .. }: Check<Arc<Ways>>) {
-        if self.answers(&way.direct, &way.name).await {
+    pub(crate) async fn check_detour(
+        &self,
+        Check { ends, way, .. }: Check<Arc<DetourConnections>>,
+    ) {
+        if self.is_reachable(&way.direct, &way.name).await {
             return self.note_reached(ends);
         }
-        let has_peer_passed = self.answers(&way.borrowed, &way.name).await;
+        let has_peer_passed = self.is_reachable(&way.borrowed, &way.name).await;
         if self.detours.locked().missed(ends, has_peer_passed) {
-            self.down.release(ends.1);
+            self.down_hosts.retry_waiting_mail(ends.1);
         }
     }
 
     /// Notes that a server has spoken to this node directly.
     pub(super) fn note_reached(&self, ends: Ends) {
-        self.down.mark_up(ends.1);
+        self.down_hosts.mark_up(ends.1);
         if self.detours.locked().reached(ends) {
             tracing::info!(address = %ends.1, "delivering directly again");
         }
     }
 
-    async fn answers(&self, line: &ConnectionKey, name: &str) -> bool {
-        let greeted = timeout(CHECK_TIMEOUT, self.greet(line, name, SECOND_CONNECT_TIMEOUT)).await;
+    async fn is_reachable(&self, connection: &ConnectionKey, name: &str) -> bool {
+        let greeted =
+            timeout(CHECK_TIMEOUT, self.open_and_quit(connection, name, SECOND_CONNECT_TIMEOUT))
+                .await;
         greeted.is_ok_and(|greeted| greeted.as_ref().err().is_none_or(has_answered))
     }
 }

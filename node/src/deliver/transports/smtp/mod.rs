@@ -30,22 +30,22 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{
     client::{
-        connect::{Connector, Exit, is_shared},
-        connections::Connections,
+        connect::{Connector, ExitNode, is_shared},
+        connections::ConnectionCounter,
         diagnostic::Diagnostic,
-        down::{DownHosts, MessageKey, Way},
-        envelope::{Mail, Rcpt, RecipientResult, Sent},
-        hosts::{Candidate, HostPermits, Tries},
+        down::{DownHosts, MessageKey, ProbeTarget},
+        envelope::{DeliveryAnswer, Mail, Rcpt, RecipientResult},
+        hosts::{AddressPicker, HostAddress, HostPermits},
         open::open,
-        pool::Pool,
-        race::{Raced, race},
-        session::{ConnectionKey, Remote, Session, SessionError},
-        surplus::Further,
+        pool::SessionPool,
+        race::{RacedConnector, race},
+        session::{ConnectionKey, RemoteServer, Session, SessionError},
+        surplus::NextTransaction,
         tls::{Encryption, Trust},
-        tls_failure::Failure,
+        tls_failure::TlsResultType,
         tokens::Tokens,
         traits::{BodySource, Fence},
-        transaction::{self, After},
+        transaction::{self, SessionState},
     },
     config::Sources,
     deliver::reports::tls::TlsSessions,
@@ -63,9 +63,9 @@ struct HostReplies {
     /// One for each recipient.
     answers: Vec<RecipientResult>,
     /// See [`transaction::Outcome`].
-    further: Option<Further>,
+    further: Option<NextTransaction>,
     /// Whether the host sends notifications (DSN).
-    notifies: bool,
+    sends_dsn: bool,
     /// How the connection was encrypted.
     encryption: Encryption,
     /// The host is this cluster.
@@ -76,7 +76,7 @@ struct HostReplies {
 
 impl HostReplies {
     /// Returns the answers if there is no session.
-    fn unopened(error: &SessionError, recipients: usize) -> Self {
+    fn without_session(error: &SessionError, recipients: usize) -> Self {
         let answer = match error {
             SessionError::Fenced => RecipientResult::Fenced,
             _ => RecipientResult::Deferred {
@@ -85,14 +85,14 @@ impl HostReplies {
                 cause: error.cause(),
             },
         };
-        Self::all(answer, recipients)
+        Self::same_for_all(answer, recipients)
     }
 
-    fn all(answer: RecipientResult, recipients: usize) -> Self {
+    fn same_for_all(answer: RecipientResult, recipients: usize) -> Self {
         Self {
             answers: vec![answer; recipients],
             further: None,
-            notifies: false,
+            sends_dsn: false,
             encryption: Encryption::default(),
             is_us: false,
             failure: None,
@@ -105,10 +105,10 @@ pub(crate) struct Transmitter {
     clock: Arc<dyn Clock>,
     /// Host name of this node, for EHLO.
     name: String,
-    pool: Pool,
-    down: DownHosts,
-    detours: Mutex<Detours<Arc<checks::Ways>>>,
-    hosts: HostPermits,
+    pool: SessionPool,
+    down_hosts: DownHosts,
+    detours: Mutex<Detours<Arc<checks::DetourConnections>>>,
+    host_permits: HostPermits,
     /// The word by which the greeting of this cluster is recognised.
     own_tag: Option<String>,
     sources: Sources,
@@ -125,7 +125,7 @@ pub(crate) struct Transmission<'a> {
     /// The message, which follows when a host that is down returns.
     pub(crate) message: Option<MessageKey>,
     /// Returns what counts a new connection against the limit of its destination.
-    pub(crate) connections: &'a (dyn Fn() -> Option<Connections> + Send + Sync),
+    pub(crate) connections: &'a (dyn Fn() -> Option<ConnectionCounter> + Send + Sync),
     /// Personality through which the message arrived.
     pub(crate) personality: &'a str,
     /// Returns the retry rule. A host that could not be reached is asked at least so often.
@@ -139,7 +139,7 @@ pub(crate) struct Transmission<'a> {
 
 impl Transmission<'_> {
     /// Returns what another node must know to connect to a host. `None` if only this node may.
-    fn egress(&self, host: &Candidate) -> Option<Egress> {
+    fn egress(&self, host: &HostAddress) -> Option<Egress> {
         let client = &self.destination.client;
         let egress =
             || Egress { source: client.source.clone(), personality: self.personality.to_owned() };
@@ -154,16 +154,16 @@ impl Transmitter {
         name: String,
         sources: Sources,
     ) -> Self {
-        let pool = Pool::new(Arc::clone(&clock));
-        let down = DownHosts::new(Arc::clone(&clock));
+        let pool = SessionPool::new(Arc::clone(&clock));
+        let down_hosts = DownHosts::new(Arc::clone(&clock));
         Self {
             connector,
             clock,
             name,
             pool,
-            down,
+            down_hosts,
             detours: Mutex::default(),
-            hosts: HostPermits::default(),
+            host_permits: HostPermits::default(),
             own_tag: None,
             sources,
             tokens: None,
@@ -173,12 +173,12 @@ impl Transmitter {
     }
 
     /// Shows its sessions to the watchers of `tracer`.
-    pub(crate) fn watched(self, tracer: Tracer) -> Self {
+    pub(crate) fn with_tracer(self, tracer: Tracer) -> Self {
         Self { tracer, ..self }
     }
 
     /// Counts its sessions there.
-    pub(crate) fn counted(self, sessions: TlsSessions) -> Self {
+    pub(crate) fn with_tls_counters(self, sessions: TlsSessions) -> Self {
         Self { sessions, ..self }
     }
 
@@ -188,21 +188,21 @@ impl Transmitter {
     }
 
     /// Does not deliver to a host whose greeting contains this word.
-    pub(crate) fn avoiding(self, own_tag: String) -> Self {
+    pub(crate) fn with_own_greeting_tag(self, own_tag: String) -> Self {
         Self { own_tag: Some(own_tag), ..self }
     }
 
     pub(crate) fn down_hosts(&self) -> &DownHosts {
-        &self.down
+        &self.down_hosts
     }
 
     /// Takes out sessions that were idle for too long. The caller ends them.
-    pub(crate) fn expired(&self) -> Vec<Session> {
-        self.pool.expired()
+    pub(crate) fn take_expired_sessions(&self) -> Vec<Session> {
+        self.pool.take_expired()
     }
 
     /// Takes out all idle sessions. The caller ends them.
-    pub(crate) fn idle(&self) -> Vec<Session> {
+    pub(crate) fn take_idle_sessions(&self) -> Vec<Session> {
         self.pool.drain()
     }
 
@@ -211,16 +211,19 @@ impl Transmitter {
     async fn try_hosts(
         &self,
         what: &Transmission<'_>,
-        hosts: &[Candidate],
+        hosts: &[HostAddress],
         path: Path,
         wanted: &[usize],
         begin: Instant,
-    ) -> Vec<Sent> {
+    ) -> Vec<DeliveryAnswer> {
         let why = "no host to deliver to".into();
-        let untried =
-            Sent::new(RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Other });
+        let untried = DeliveryAnswer::new(RecipientResult::Deferred {
+            why,
+            elsewhere: true,
+            cause: Cause::Other,
+        });
         let mut sent = vec![untried; what.recipients.len()];
-        let mut tries = Tries::new(hosts.to_vec());
+        let mut tries = AddressPicker::new(hosts.to_vec());
         // The hosts that this message could not have used anyway begin here.
         let mut own_preference = None;
         loop {
@@ -245,7 +248,7 @@ impl Transmitter {
             while !asked.is_empty() {
                 let later = asked.split_off(asked.len().min(room));
                 what.fence.settled(&sent).await;
-                let HostReplies { answers, further, notifies, encryption, is_us, failure } =
+                let HostReplies { answers, further, sends_dsn, encryption, is_us, failure } =
                     self.transact(what, &candidate, connector, path, &asked).await;
                 let is_unreached = failure.as_ref().is_some_and(|it| it.1.is_unreached());
                 if let Some(failure) = failure.filter(|_| path == Path::Direct) {
@@ -258,25 +261,25 @@ impl Transmitter {
                 if answers.iter().any(is_without_route) {
                     tries.give_back(&candidate);
                 }
-                let time = self.clock.instant().saturating_duration_since(begin);
+                let duration = self.clock.instant().saturating_duration_since(begin);
                 for (index, answer) in asked.iter().zip(answers) {
                     let host = Some(candidate.clone());
-                    let mx = Some(candidate.mx);
+                    let is_mx = Some(candidate.is_mx);
                     let encryption = encryption.clone();
-                    let notifies =
-                        notifies && asks(&what.recipients[*index].notify, Event::Success);
-                    sent[*index].hear(Sent {
+                    let sends_dsn =
+                        sends_dsn && asks(&what.recipients[*index].notify, Event::Success);
+                    sent[*index].merge(DeliveryAnswer {
                         host,
-                        mx,
+                        is_mx,
                         is_unreached,
-                        time,
-                        notifies,
+                        duration,
+                        sends_dsn,
                         encryption,
-                        ..Sent::new(answer)
+                        ..DeliveryAnswer::new(answer)
                     });
                 }
                 let Some(further) = further else { break };
-                room = further.room.unwrap_or(room);
+                room = further.recipient_limit.unwrap_or(room);
                 let surplus = further.recipients.iter().filter_map(|at| asked.get(*at).copied());
                 asked = surplus.chain(later).collect();
             }
@@ -286,7 +289,7 @@ impl Transmitter {
                 hosts.iter().filter(|host| own_preference.is_none_or(|own| host.preference < own));
             usable.for_each(|host| self.note_down(what, host, wanted, &mut sent));
         }
-        sent.iter_mut().for_each(Sent::decide);
+        sent.iter_mut().for_each(DeliveryAnswer::finalise);
         sent
     }
 
@@ -296,26 +299,26 @@ impl Transmitter {
         &self,
         what: &Transmission<'_>,
         path: Path,
-        tries: &mut Tries,
-    ) -> Option<(Candidate, Option<Raced>, Option<OwnedSemaphorePermit>)> {
-        let is_up = |host: &Candidate| match path {
-            Path::Direct => self.down.is_down(host.address).is_none(),
+        tries: &mut AddressPicker,
+    ) -> Option<(HostAddress, Option<RacedConnector>, Option<OwnedSemaphorePermit>)> {
+        let is_up = |host: &HostAddress| match path {
+            Path::Direct => self.down_hosts.is_down(host.address).is_none(),
             Path::Through(_) => what.egress(host).is_some(),
         };
         let first = tries.next(is_up)?;
-        let permit = self.hosts.enter(first.address, what.is_own).await;
+        let permit = self.host_permits.acquire(first.address, what.is_own).await;
         let client = &what.destination.client;
-        let ends = |host: &Candidate| self.ends(what, host);
+        let ends = |host: &HostAddress| self.connection_addresses(what, host);
         let rival = tries
-            .rival(&first, is_up)
-            .filter(|_| client.via.is_none() && !self.pool.has(first.address))
+            .other_family_address(&first, is_up)
+            .filter(|_| client.via.is_none() && !self.pool.has_idle_session(first.address))
             .filter(|_| path == Path::Direct);
         let Some((rival, (from, rival_from))) =
             rival.and_then(|it| ends(&first).zip(ends(&it)).map(|ends| (it, ends)))
         else {
             return Some((first, None, permit));
         };
-        let raced = match self.pool.has(rival.address) {
+        let raced = match self.pool.has_idle_session(rival.address) {
             true => None,
             false => Some(Box::pin(race(&self.connector, from, rival_from, CONNECT_TIMEOUT)).await),
         };
@@ -323,14 +326,14 @@ impl Transmitter {
             return Some((first, raced, permit));
         }
         drop(permit);
-        tries.exchange(first, &rival);
-        let permit = self.hosts.enter(rival.address, what.is_own).await;
+        tries.swap_with(first, &rival);
+        let permit = self.host_permits.acquire(rival.address, what.is_own).await;
         Some((rival, raced, permit))
     }
 
     /// Returns the addresses of a direct connection. `None` if this node lacks the transport's
     /// source.
-    fn ends(&self, what: &Transmission<'_>, host: &Candidate) -> Option<Ends> {
+    fn connection_addresses(&self, what: &Transmission<'_>, host: &HostAddress) -> Option<Ends> {
         let name = what.destination.client.source.as_deref();
         let source = self.sources.choose(name, what.personality, host.address.ip()).ok()?;
         Some((source.map(|source| source.address), host.address))
@@ -341,9 +344,9 @@ impl Transmitter {
     fn note_down(
         &self,
         what: &Transmission<'_>,
-        host: &Candidate,
+        host: &HostAddress,
         wanted: &[usize],
-        sent: &mut [Sent],
+        sent: &mut [DeliveryAnswer],
     ) {
         let is_deferred = |index: &usize| {
             matches!(sent[*index].answer, RecipientResult::Deferred { elsewhere: true, .. })
@@ -352,9 +355,9 @@ impl Transmitter {
             return;
         }
         if let Some(message) = what.message {
-            self.down.wait_for(host.address, message);
+            self.down_hosts.add_waiting_message(host.address, message);
         }
-        let Some((cause, _)) = self.down.is_down(host.address) else { return };
+        let Some((cause, _)) = self.down_hosts.is_down(host.address) else { return };
         let text = format!(
             "retry time not reached for host {} [{}]: {cause}",
             host.name,
@@ -363,42 +366,46 @@ impl Transmitter {
         let answer = RecipientResult::Deferred { why: text.into(), elsewhere: true, cause };
         for index in wanted {
             if sent[*index].is_open() {
-                let skipped = Sent::new(answer.clone());
-                sent[*index].hear(Sent { mx: Some(host.mx), is_unreached: true, ..skipped });
+                let skipped = DeliveryAnswer::new(answer.clone());
+                sent[*index].merge(DeliveryAnswer {
+                    is_mx: Some(host.is_mx),
+                    is_unreached: true,
+                    ..skipped
+                });
             }
         }
     }
 
     /// Finds out whether a host that is down is back.
-    pub(crate) async fn probe(&self, way: Way) {
-        let address = way.line.to;
-        match self.greet(&way.line, &way.name, CONNECT_TIMEOUT).await {
+    pub(crate) async fn probe(&self, way: ProbeTarget) {
+        let address = way.connection.to;
+        match self.open_and_quit(&way.connection, &way.name, CONNECT_TIMEOUT).await {
             Err(error) if !has_answered(&error) => {
-                self.down.mark_down(way, error.cause(), PROBE_PAUSE_MAX);
+                self.down_hosts.mark_down(way, error.cause(), PROBE_PAUSE_MAX);
             }
-            _ => self.note_reached((way.line.from, address)),
+            _ => self.note_reached((way.connection.from, address)),
         }
-        self.down.probed(address);
+        self.down_hosts.note_probe_end(address);
     }
 
     /// Opens a session, and ends it.
-    async fn greet(
+    async fn open_and_quit(
         &self,
-        line: &ConnectionKey,
+        connection: &ConnectionKey,
         name: &str,
         limit: Duration,
     ) -> Result<(), SessionError> {
-        let remote = Remote { line, name, token: None, tracer: &self.tracer };
+        let remote = RemoteServer { connection, name, token: None, tracer: &self.tracer };
         let tokens = self.tokens.as_ref();
         open(&*self.connector, tokens, remote, &self.name, limit).await?.quit().await;
         Ok(())
     }
 
     /// Describes the connection to a host by a path.
-    fn line(
+    fn connection_key(
         &self,
         what: &Transmission<'_>,
-        candidate: &Candidate,
+        candidate: &HostAddress,
         path: Path,
     ) -> Result<ConnectionKey, SessionError> {
         let name = what.destination.client.source.as_deref();
@@ -415,56 +422,61 @@ impl Transmitter {
         };
         let from = source.map(|source| source.address);
         let sender = what.mail.original_sender.as_ref().unwrap_or(&what.mail.sender);
-        let mut line =
+        let mut connection =
             ConnectionKey::new(&*self.connector, what.destination, candidate, from, sender)?;
         if let Path::Through(node) = path {
-            line.exit = what.egress(candidate).map(|egress| Box::new(Exit { node, egress }));
+            connection.exit =
+                what.egress(candidate).map(|egress| Box::new(ExitNode { node, egress }));
         }
-        if line.identity.helo_name.is_none() && line.exit.is_none() {
-            line.identity.helo_name = source.and_then(|source| source.helo_name.clone());
+        if connection.identity.helo_name.is_none() && connection.exit.is_none() {
+            connection.identity.helo_name = source.and_then(|source| source.helo_name.clone());
         }
-        Ok(line)
+        Ok(connection)
     }
 
     /// Runs one transaction with one host, for the recipients at the indexes `asked`.
     async fn transact(
         &self,
         what: &Transmission<'_>,
-        candidate: &Candidate,
+        candidate: &HostAddress,
         connector: &dyn Connector,
         path: Path,
         asked: &[usize],
     ) -> HostReplies {
         let recipients: Vec<Rcpt> = asked.iter().map(|i| what.recipients[*i].clone()).collect();
-        let line = match self.line(what, candidate, path) {
-            Ok(line) => line,
-            Err(error) => return HostReplies::unopened(&error, recipients.len()),
+        let connection = match self.connection_key(what, candidate, path) {
+            Ok(connection) => connection,
+            Err(error) => return HostReplies::without_session(&error, recipients.len()),
         };
         // Number of transactions that a connection had carried when the host accepted no more over
         // it.
         let mut limit = None;
-        if let Some(mut session) = self.pool.take(&line).await {
-            let carried = session.transactions;
+        if let Some(mut session) = self.pool.take(&connection).await {
+            let carried = session.transaction_count;
             let outcome = self.run(what, &mut session, &recipients).await;
             match outcome.after {
                 _ if outcome.answers.iter().any(RecipientResult::is_rate_limited) => {
                     return self.end(what, session, outcome).await;
                 }
-                After::Stale => {}
-                After::Spent => {
+                SessionState::Stale => {}
+                SessionState::Spent => {
                     limit = Some(carried);
                     // The host may accept only one connection at a time.
                     session.quit().await;
                 }
-                After::Reusable | After::Over => return self.end(what, session, outcome).await,
+                SessionState::Reusable | SessionState::Over => {
+                    return self.end(what, session, outcome).await;
+                }
             }
         }
         let counted = (what.connections)();
-        while let Some(session) = counted.as_ref().and_then(|counted| self.pool.surplus(counted)) {
+        while let Some(session) =
+            counted.as_ref().and_then(|counted| self.pool.take_surplus(counted))
+        {
             session.quit().await;
         }
         let opened = tokio::select! {
-            opened = self.open(what, candidate, connector, &line) => opened,
+            opened = self.open(what, candidate, connector, &connection) => opened,
             () = what.fence.broken() => Err(SessionError::Fenced),
         };
         match opened {
@@ -478,30 +490,30 @@ impl Transmitter {
                 // It ranks below the failure of any better host.
                 let answer =
                     RecipientResult::Deferred { why, elsewhere: true, cause: Cause::NoRoute };
-                HostReplies { is_us: true, ..HostReplies::all(answer, recipients.len()) }
+                HostReplies { is_us: true, ..HostReplies::same_for_all(answer, recipients.len()) }
             }
             Ok(mut session) => {
-                session.counted = counted;
+                session.connection_counter = counted;
                 let outcome = self.run(what, &mut session, &recipients).await;
                 if let Some(limit) = limit
-                    && matches!(outcome.after, After::Reusable | After::Over)
+                    && matches!(outcome.after, SessionState::Reusable | SessionState::Over)
                 {
                     self.pool.learn_limit(candidate.address, limit);
                 }
                 self.end(what, session, outcome).await
             }
             Err(error) => {
-                let heard = HostReplies::unopened(&error, recipients.len());
-                HostReplies { failure: Some(Box::new((line, error))), ..heard }
+                let replies = HostReplies::without_session(&error, recipients.len());
+                HostReplies { failure: Some(Box::new((connection, error))), ..replies }
             }
         }
     }
 
     /// On other ports, a route may lead back here on purpose, or to a filter that passes our
     /// greeting on.
-    fn is_us(&self, host: &Candidate, session: &Session) -> bool {
+    fn is_us(&self, host: &HostAddress, session: &Session) -> bool {
         let is_tagged = |tag: &String| session.greeting.split(' ').any(|word| word == tag);
-        (host.mx || host.address.port() == SMTP_PORT)
+        (host.is_mx || host.address.port() == SMTP_PORT)
             && self.own_tag.as_ref().is_some_and(is_tagged)
     }
 
@@ -511,14 +523,14 @@ impl Transmitter {
         session: Session,
         outcome: transaction::Outcome,
     ) -> HostReplies {
-        let notifies = session.extensions.dsn;
+        let sends_dsn = session.extensions.dsn;
         let encryption = session.encryption.clone();
         let announced = session.extensions.limits.messages.unwrap_or(u32::MAX);
         let most = what.destination.client.connection_max_messages.min(announced);
         let ended = match outcome.after {
-            After::Reusable => self.pool.put(session, most),
-            After::Spent => Some(session),
-            After::Over | After::Stale => None,
+            SessionState::Reusable => self.pool.put(session, most),
+            SessionState::Spent => Some(session),
+            SessionState::Over | SessionState::Stale => None,
         };
         if let Some(session) = ended {
             session.quit().await;
@@ -526,7 +538,7 @@ impl Transmitter {
         HostReplies {
             answers: outcome.answers,
             further: outcome.further,
-            notifies,
+            sends_dsn,
             encryption,
             is_us: false,
             failure: None,
@@ -545,26 +557,26 @@ impl Transmitter {
     }
 
     /// Counts a session for the reports to the recipients' domain.
-    fn count(
+    fn count_tls_session(
         &self,
         what: &Transmission<'_>,
-        candidate: &Candidate,
-        line: &ConnectionKey,
+        candidate: &HostAddress,
+        connection: &ConnectionKey,
         opened: &Result<Session, SessionError>,
     ) {
         let Some(to) = what.recipients.first() else { return };
         let domain = AddrSpec::new(&to.address).domain();
         let domain = candidate.demands.gateway.as_deref().unwrap_or(domain);
-        let is_public = candidate.mx || candidate.name.eq_ignore_ascii_case(domain);
+        let is_public = candidate.is_mx || candidate.name.eq_ignore_ascii_case(domain);
         let fault = match opened {
             Ok(session) => session.tls_fault.as_ref(),
             Err(SessionError::Tls(why)) => Some(why),
             // Not about TLS.
             Err(_) => return,
         };
-        if is_public && line.protocol == Protocol::Smtp && line.tls != Tls::Never {
-            let dane = matches!(line.trust, Trust::Records(..));
-            let failure = match fault.map(Failure::of_session) {
+        if is_public && connection.protocol == Protocol::Smtp && connection.tls != Tls::Never {
+            let dane = matches!(connection.trust, Trust::Records(..));
+            let failure = match fault.map(TlsResultType::of_session) {
                 // The domain cannot help a fault of this node.
                 Some(None) => return,
                 failure => failure.flatten(),
@@ -576,16 +588,17 @@ impl Transmitter {
     async fn open(
         &self,
         what: &Transmission<'_>,
-        candidate: &Candidate,
+        candidate: &HostAddress,
         connector: &dyn Connector,
-        line: &ConnectionKey,
+        connection: &ConnectionKey,
     ) -> Result<Session, SessionError> {
-        let remote = Remote { line, name: &candidate.name, token: None, tracer: &self.tracer };
+        let remote =
+            RemoteServer { connection, name: &candidate.name, token: None, tracer: &self.tracer };
         let tokens = self.tokens.as_ref();
         let opened = open(connector, tokens, remote, &self.name, CONNECT_TIMEOUT).await;
-        self.count(what, candidate, line, &opened);
-        if line.exit.is_none() && opened.as_ref().err().is_none_or(has_answered) {
-            self.note_reached((line.from, candidate.address));
+        self.count_tls_session(what, candidate, connection, &opened);
+        if connection.exit.is_none() && opened.as_ref().err().is_none_or(has_answered) {
+            self.note_reached((connection.from, candidate.address));
         }
         opened
     }
@@ -594,8 +607,8 @@ impl Transmitter {
     fn note_failure(
         &self,
         what: &Transmission<'_>,
-        host: &Candidate,
-        (line, error): (ConnectionKey, SessionError),
+        host: &HostAddress,
+        (connection, error): (ConnectionKey, SessionError),
     ) {
         let cause = error.cause();
         let is_our_fault = cause == Cause::NoRoute
@@ -603,11 +616,15 @@ impl Transmitter {
         if is_our_fault || has_answered(&error) {
             return;
         }
-        let rule = (what.retry)(DeliveryError { cause, mx: Some(host.mx) });
+        let rule = (what.retry)(DeliveryError { cause, mx: Some(host.is_mx) });
         let domain = what.recipients.first().map_or("", |to| AddrSpec::new(&to.address).domain());
-        let way =
-            Way { name: host.name.clone(), line, domain: domain.to_owned(), is_own: what.is_own };
-        self.down.mark_down(way, cause, rule.next(Duration::ZERO).unwrap_or(PROBE_PAUSE_MAX));
+        let way = ProbeTarget {
+            name: host.name.clone(),
+            connection,
+            domain: domain.to_owned(),
+            is_own: what.is_own,
+        };
+        self.down_hosts.mark_down(way, cause, rule.next(Duration::ZERO).unwrap_or(PROBE_PAUSE_MAX));
     }
 }
 

@@ -14,18 +14,18 @@ use ppsw_healing::{
 use ppsw_mail::{AddrSpec, smtp::ServerReply};
 use ppsw_policy::retry::Cause;
 
-use super::{Transmission, Transmitter, checks::Ways, is_without_route};
+use super::{Transmission, Transmitter, checks::DetourConnections, is_without_route};
 use crate::client::{
     diagnostic::Diagnostic,
-    envelope::{RecipientResult, Sent},
-    hosts::{Candidate, candidates},
+    envelope::{DeliveryAnswer, RecipientResult},
+    hosts::{HostAddress, host_addresses},
     reply::printable,
 };
 
 /// The answers of one path, for all recipients of the transmission.
-struct Tried {
+struct PathAnswers {
     path: Path,
-    sent: Vec<Sent>,
+    sent: Vec<DeliveryAnswer>,
 }
 
 impl Transmission<'_> {
@@ -36,9 +36,9 @@ impl Transmission<'_> {
 
 impl Transmitter {
     /// Tries the hosts. Returns one answer for each recipient, in their order.
-    pub(crate) async fn transmit(&self, what: &Transmission<'_>) -> Vec<Sent> {
+    pub(crate) async fn transmit(&self, what: &Transmission<'_>) -> Vec<DeliveryAnswer> {
         let begin = self.clock.instant();
-        let hosts = candidates(&what.destination.hosts, what.destination.client.ip_family);
+        let hosts = host_addresses(&what.destination.hosts, what.destination.client.ip_family);
         let mut direct = None;
         if !self.is_unreachable(what, &hosts) {
             let all: Vec<usize> = (0..what.recipients.len()).collect();
@@ -51,31 +51,31 @@ impl Transmitter {
             direct = Some(sent);
         }
         // Boxed, so that the future of every transmission does not grow.
-        Box::pin(self.search(what, &hosts, direct, begin)).await
+        Box::pin(self.try_all_paths(what, &hosts, direct, begin)).await
     }
 
     /// Whether the destination is known to need a peer, so that the message need not wait for timeouts first.
-    fn is_unreachable(&self, what: &Transmission<'_>, hosts: &[Candidate]) -> bool {
+    fn is_unreachable(&self, what: &Transmission<'_>, hosts: &[HostAddress]) -> bool {
         let detours = self.detours.locked();
-        let mut ends = hosts.iter().filter_map(|host| self.ends(what, host));
+        let mut ends = hosts.iter().filter_map(|host| self.connection_addresses(what, host));
         !detours.is_empty() && ends.any(|ends| detours.is_unreachable(ends, self.clock.instant()))
     }
 
     /// Tries all paths. `direct` has the answers of the direct one, if that has come first.
-    async fn search(
+    async fn try_all_paths(
         &self,
         what: &Transmission<'_>,
-        hosts: &[Candidate],
-        mut direct: Option<Vec<Sent>>,
+        hosts: &[HostAddress],
+        mut direct: Option<Vec<DeliveryAnswer>>,
         begin: Instant,
-    ) -> Vec<Sent> {
+    ) -> Vec<DeliveryAnswer> {
         let Lenders { mut present, is_one_away } = self.connector.lenders();
         let proven = self.proven_lenders(what, hosts);
         present.sort_by_key(|node| !proven.contains(node));
         let is_unreachable = direct.is_none();
         let mut search = Search::new(what.recipients.len(), &present, is_unreachable);
         let since = self.clock.instant();
-        let mut tried: Vec<Tried> = Vec::new();
+        let mut tried: Vec<PathAnswers> = Vec::new();
         while let Some((path, wanted)) = search.next_path() {
             if let Some(last) = tried.last() {
                 what.fence.settled(&last.sent).await;
@@ -96,20 +96,20 @@ impl Transmitter {
             if path == Path::Direct && is_unreachable {
                 self.note_accepted(what, &sent);
             }
-            tried.push(Tried { path, sent });
+            tried.push(PathAnswers { path, sent });
         }
         if is_one_away {
             search.await_peer();
         }
         self.note_carried(what, hosts, &search, &tried, &present);
-        let chosen = (0..what.recipients.len()).map(|index| choose(index, &search, &tried));
+        let chosen = (0..what.recipients.len()).map(|index| best_answer(index, &search, &tried));
         chosen.collect()
     }
 
     /// Returns the peers whose addresses the destination has accepted of late.
-    fn proven_lenders(&self, what: &Transmission<'_>, hosts: &[Candidate]) -> Vec<NodeId> {
+    fn proven_lenders(&self, what: &Transmission<'_>, hosts: &[HostAddress]) -> Vec<NodeId> {
         let detours = self.detours.locked();
-        let ends = hosts.iter().filter_map(|host| self.ends(what, host));
+        let ends = hosts.iter().filter_map(|host| self.connection_addresses(what, host));
         ends.filter_map(|ends| detours.lender(ends, self.clock.instant())).collect()
     }
 
@@ -117,7 +117,7 @@ impl Transmitter {
     fn without_resting(
         &self,
         what: &Transmission<'_>,
-        hosts: &[Candidate],
+        hosts: &[HostAddress],
         path: Path,
         mut wanted: Vec<usize>,
         search: &mut Search,
@@ -127,14 +127,14 @@ impl Transmitter {
         let now = self.clock.instant();
         wanted.retain(|index| {
             let resting =
-                |host: &Candidate| detours.resting(peer, host.address, what.domain(*index), now);
+                |host: &HostAddress| detours.resting(peer, host.address, what.domain(*index), now);
             let met = hosts.iter().find_map(resting);
             met.inspect(|met| search.hear(*index, path, *met)).is_none()
         });
         wanted
     }
 
-    fn note_rest(&self, domain: &str, path: Path, sent: &Sent, outcome: Outcome) {
+    fn note_rest(&self, domain: &str, path: Path, sent: &DeliveryAnswer, outcome: Outcome) {
         let (Path::Through(peer), Some(host)) = (path, &sent.host) else { return };
         if matches!(outcome, Outcome::Declined { obstacle: Some(_), .. }) || sent.is_throttled() {
             self.detours.locked().rest(peer, host.address, domain, outcome, self.clock.instant());
@@ -142,14 +142,14 @@ impl Transmitter {
     }
 
     /// Ends the detours that the answers of the direct path have shown to be needless.
-    fn note_accepted(&self, what: &Transmission<'_>, sent: &[Sent]) {
+    fn note_accepted(&self, what: &Transmission<'_>, sent: &[DeliveryAnswer]) {
         let mut detours = self.detours.locked();
         if detours.is_empty() {
             return;
         }
         for (index, sent) in sent.iter().enumerate() {
             if let (RecipientResult::Delivered(_), Some(host)) = (&sent.answer, &sent.host)
-                && let Some(ends) = self.ends(what, host)
+                && let Some(ends) = self.connection_addresses(what, host)
                 && detours.accepted(ends, what.domain(index))
             {
                 tracing::info!(address = %host.address, "delivering directly again");
@@ -161,9 +161,9 @@ impl Transmitter {
     fn note_carried(
         &self,
         what: &Transmission<'_>,
-        hosts: &[Candidate],
+        hosts: &[HostAddress],
         search: &Search,
-        tried: &[Tried],
+        tried: &[PathAnswers],
         lenders: &[NodeId],
     ) {
         let now = self.clock.instant();
@@ -176,7 +176,8 @@ impl Transmitter {
             matches!(sent.answer, RecipientResult::Delivered(_)).then_some((index, host, through))
         });
         let Some((index, host, through)) = delivered else { return };
-        let lines = [Path::Direct, Path::Through(through)].map(|path| self.line(what, host, path));
+        let lines = [Path::Direct, Path::Through(through)]
+            .map(|path| self.connection_key(what, host, path));
         let [Ok(direct), Ok(borrowed)] = lines else { return };
         let ends = (direct.from, host.address);
         let obstacle = search.obstacle(index).unwrap_or(Obstacle::Unreachable);
@@ -186,17 +187,17 @@ impl Transmitter {
             obstacle,
             through,
             untried: lenders.iter().copied().skip_while(|node| *node != through).skip(1).collect(),
-            way: Ways { name: host.name.clone(), direct, borrowed }.into(),
+            way: DetourConnections { name: host.name.clone(), direct, borrowed }.into(),
         };
         if self.detours.locked().carried(ends, carried, now) {
             tracing::warn!(host = host.name, address = %host.address, ?obstacle, node = through, "delivering through another node");
-            hosts.iter().for_each(|host| self.down.release(host.address));
+            hosts.iter().for_each(|host| self.down_hosts.retry_waiting_mail(host.address));
         }
     }
 }
 
 /// Returns the obstacle that a recipient has met. After one, the host certainly lacks the message.
-fn obstacle(sent: &Sent) -> Option<Obstacle> {
+fn obstacle(sent: &DeliveryAnswer) -> Option<Obstacle> {
     let why = match &sent.answer {
         RecipientResult::Deferred { .. } if sent.is_unreached => {
             return Some(Obstacle::Unreachable);
@@ -210,7 +211,7 @@ fn obstacle(sent: &Sent) -> Option<Obstacle> {
     why.reply.as_ref()?.blocks_our_address().then_some(Obstacle::Blocked)
 }
 
-fn outcome(sent: &Sent, path: Path) -> Outcome {
+fn outcome(sent: &DeliveryAnswer, path: Path) -> Outcome {
     let is_borrowed = path != Path::Direct;
     match &sent.answer {
         RecipientResult::Delivered(_) => Outcome::Accepted,
@@ -228,18 +229,19 @@ fn outcome(sent: &Sent, path: Path) -> Outcome {
 }
 
 /// Returns the result that counts for a recipient. The answers on the other paths go to the mail log.
-fn choose(index: usize, search: &Search, tried: &[Tried]) -> Sent {
+fn best_answer(index: usize, search: &Search, tried: &[PathAnswers]) -> DeliveryAnswer {
     let choice = search.choice(index);
     let path = if let Choice::Of(path) = choice { path } else { Path::Direct };
-    let (chosen, others): (Vec<&Tried>, Vec<&Tried>) = tried.iter().partition(|it| it.path == path);
-    let Some(chosen) = chosen.first() else { return Sent::new(RecipientResult::Fenced) };
+    let (chosen, others): (Vec<&PathAnswers>, Vec<&PathAnswers>) =
+        tried.iter().partition(|it| it.path == path);
+    let Some(chosen) = chosen.first() else { return DeliveryAnswer::new(RecipientResult::Fenced) };
     let mut sent = chosen.sent[index].clone();
     if let (Choice::Wait, RecipientResult::Failed(why)) = (choice, &mut sent.answer) {
         why.text.push_str(" (the mail waits, because another node may be accepted)");
-        sent.answer = RecipientResult::later(std::mem::take(why));
+        sent.answer = RecipientResult::deferred(std::mem::take(why));
     }
     for other in others {
-        let Sent { host: Some(host), answer, .. } = &other.sent[index] else { continue };
+        let DeliveryAnswer { host: Some(host), answer, .. } = &other.sent[index] else { continue };
         let Some(theirs) = answer.diagnostic() else { continue };
         let text = match other.path {
             Path::Direct => theirs.text.clone(),
@@ -257,7 +259,7 @@ fn choose(index: usize, search: &Search, tried: &[Tried]) -> Sent {
             }
             _ => {}
         }
-        sent.others.push((host.clone(), text));
+        sent.other_host_replies.push((host.clone(), text));
     }
     sent
 }

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::slowdown::{Origin, Refusal, Slowdown};
+use super::slowdown::{Slowdown, SlowdownCause, ThrottlingReply};
 
 /// Transactions at once with one destination on a node: enough to be fast, few enough to be polite.
 pub(super) const CONNECTIONS_MAX: u32 = 20;
@@ -46,14 +46,14 @@ pub(super) struct Limits {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Demand {
     /// Transactions that run or wait.
-    pub(super) wanted: u32,
+    pub(super) wanted_connections: u32,
     /// Connections that are open or about to be.
-    pub(super) open: u32,
+    pub(super) open_connections: u32,
 }
 
 /// The state of a queue, as far as its limits depend on it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Load {
+pub(super) struct QueueLoad {
     pub(super) demand: Demand,
     pub(super) running: u32,
     pub(super) is_alone: bool,
@@ -62,26 +62,26 @@ pub(super) struct Load {
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Announcement {
-    pub(super) wanted: u32,
+    pub(super) wanted_connections: u32,
     /// Connections that the node has or claims.
-    pub(super) claimed: u32,
-    pub(super) open: u32,
+    pub(super) claimed_connections: u32,
+    pub(super) open_connections: u32,
     /// The time that its messages since the last announcement take at the rate of the cluster.
-    pub(super) spent: Duration,
+    pub(super) rate_time_used: Duration,
     pub(super) delivered: u32,
     pub(super) slowdown: Option<Slowdown>,
 }
 
 #[derive(Debug)]
 struct Peer {
-    wanted: u32,
-    claimed: u32,
-    open: u32,
-    heard: Instant,
+    wanted_connections: u32,
+    claimed_connections: u32,
+    open_connections: u32,
+    last_announcement: Instant,
 }
 
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(super) struct RateLimiter {
     /// The limits in the policy.
     pub(super) configured: Limits,
     slowdown: Option<Slowdown>,
@@ -89,42 +89,42 @@ pub(super) struct Pace {
     /// The connections that this node claimed in its last two announcements.
     claims: [u32; 2],
     /// When the messages that all nodes have started are paid for.
-    paid: Instant,
+    rate_used_until: Instant,
     /// When this node started its last message.
-    started: Option<Instant>,
+    last_start: Option<Instant>,
     /// Deliveries of all nodes, each of which counts less by a factor of e every second.
-    recent: (f64, Instant),
-    spent: Duration,
+    recent_deliveries: (f64, Instant),
+    rate_time_used: Duration,
     delivered: u32,
     /// The other nodes lack something, even if this one has no demand.
-    has_news: bool,
+    needs_announcement: bool,
 }
 
-impl Pace {
+impl RateLimiter {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             configured: Limits::default(),
             slowdown: None,
             peers: BTreeMap::new(),
             claims: [0; 2],
-            paid: now,
-            started: None,
-            recent: (0.0, now),
-            spent: Duration::ZERO,
+            rate_used_until: now,
+            last_start: None,
+            recent_deliveries: (0.0, now),
+            rate_time_used: Duration::ZERO,
             delivered: 0,
-            has_news: false,
+            needs_announcement: false,
         }
     }
 
     /// Returns a pace for some of this mail. It knows how fast the mail has been leaving.
-    pub(super) fn for_part(&self, now: Instant) -> Self {
-        Self { recent: self.recent, ..Self::new(now) }
+    pub(super) fn for_throttle(&self, now: Instant) -> Self {
+        Self { recent_deliveries: self.recent_deliveries, ..Self::new(now) }
     }
 
     /// Returns how long the limits keep this node from starting a transaction.
-    pub(super) fn wait(&self, load: Load) -> Duration {
+    pub(super) fn time_until_allowed(&self, load: QueueLoad) -> Duration {
         let Some(limits) = self.limits(load.now) else { return Duration::ZERO };
-        let delay = self.delay(limits, load.demand, load.now);
+        let delay = self.rate_delay(limits, load.demand, load.now);
         // A node that has not announced its demand yet would take the whole rate for itself.
         let needs_claim = limits.connections.is_some() || self.configured.rate.is_some();
         if needs_claim && load.running >= self.connections(limits, load.is_alone, load.now) {
@@ -134,29 +134,29 @@ impl Pace {
     }
 
     /// Counts a transaction that is about to start.
-    pub(super) fn pay(&mut self, load: Load) {
+    pub(super) fn charge(&mut self, load: QueueLoad) {
         if let Some(limits) = self.limits(load.now) {
             self.start(limits, load.demand, load.now);
         }
     }
 
-    /// Takes back [`Self::pay`] for a transaction that has not started.
+    /// Takes back [`Self::charge`] for a transaction that has not started.
     pub(super) fn refund(&mut self, now: Instant) {
         let Some(rate) = self.limits(now).and_then(|limits| limits.rate) else { return };
         let cost = seconds(1.0 / rate);
-        self.paid = self.paid.checked_sub(cost).unwrap_or(now);
-        self.spent = self.spent.saturating_sub(cost);
-        self.started = None;
+        self.rate_used_until = self.rate_used_until.checked_sub(cost).unwrap_or(now);
+        self.rate_time_used = self.rate_time_used.saturating_sub(cost);
+        self.last_start = None;
     }
 
     pub(super) fn set_tentative(&mut self, is_tentative: bool) {
         if let Some(slowdown) = &mut self.slowdown {
-            (slowdown.is_tentative, self.has_news) = (is_tentative, true);
+            (slowdown.is_tentative, self.needs_announcement) = (is_tentative, true);
         }
     }
 
-    pub(super) const fn has_news(&self) -> bool {
-        self.has_news
+    pub(super) const fn needs_announcement(&self) -> bool {
+        self.needs_announcement
     }
 
     pub(super) fn slowdown(&self, now: Instant) -> Option<&Slowdown> {
@@ -178,13 +178,13 @@ impl Pace {
     /// Returns the connections that this node may have now.
     pub(super) fn connections(&self, limits: Limits, is_alone: bool, now: Instant) -> u32 {
         let claimed = if is_alone { CONNECTIONS_MAX } else { self.claims[0].min(self.claims[1]) };
-        claimed.min(self.unclaimed(limits, now))
+        claimed.min(self.unclaimed_connections(limits, now))
     }
 
     /// Returns how long the rate keeps this node from starting a transaction.
-    pub(super) fn delay(&self, limits: Limits, demand: Demand, now: Instant) -> Duration {
+    pub(super) fn rate_delay(&self, limits: Limits, demand: Demand, now: Instant) -> Duration {
         let Some(rate) = limits.rate else { return Duration::ZERO };
-        let of_cluster = self.paid.saturating_duration_since(now + LEAD_MAX);
+        let of_cluster = self.rate_used_until.saturating_duration_since(now + LEAD_MAX);
         let next = self.next_start(rate, demand, now);
         of_cluster.max(next.map_or(Duration::ZERO, |next| next.saturating_duration_since(now)))
     }
@@ -192,15 +192,16 @@ impl Pace {
     pub(super) fn start(&mut self, limits: Limits, demand: Demand, now: Instant) {
         let Some(rate) = limits.rate else { return };
         let late = now.checked_sub(SLACK).unwrap_or(now);
-        self.started = Some(self.next_start(rate, demand, now).map_or(now, |next| next.max(late)));
+        self.last_start =
+            Some(self.next_start(rate, demand, now).map_or(now, |next| next.max(late)));
         let cost = seconds(1.0 / rate);
-        self.paid = self.paid.max(now) + cost;
-        self.spent += cost;
+        self.rate_used_until = self.rate_used_until.max(now) + cost;
+        self.rate_time_used += cost;
     }
 
     /// Counts a transaction that the destination has answered without throttling.
-    pub(super) fn delivered(&mut self, now: Instant) {
-        self.count(1, now);
+    pub(super) fn note_delivery(&mut self, now: Instant) {
+        self.count_deliveries(1, now);
         if self.limits(now).is_some() {
             self.delivered = self.delivered.saturating_add(1);
         }
@@ -208,19 +209,25 @@ impl Pace {
 
     /// Slows down after a throttling reply. `open` counts the connections of this node. Returns
     /// whether this begins a slowdown.
-    pub(super) fn throttled(
+    pub(super) fn slow_down(
         &mut self,
-        (text, origin): (&str, Origin),
+        (text, cause): (&str, SlowdownCause),
         is_of_connection: bool,
         open: u32,
         now: Instant,
     ) -> bool {
-        let connections = open + self.peers(now).map(|(_, peer)| peer.open).sum::<u32>();
-        let refusal =
-            Refusal { text, origin, is_of_connection, connections, rate: self.measured(now) };
+        let connections =
+            open + self.peers(now).map(|(_, peer)| peer.open_connections).sum::<u32>();
+        let refusal = ThrottlingReply {
+            text,
+            cause,
+            is_of_connection,
+            connections,
+            rate: self.measured_rate(now),
+        };
         let is_first = self.slowdown(now).is_none();
         if let Some(slowdown) = Slowdown::after(self.slowdown.as_ref(), &refusal, now) {
-            (self.slowdown, self.delivered, self.has_news) = (Some(slowdown), 0, true);
+            (self.slowdown, self.delivered, self.needs_announcement) = (Some(slowdown), 0, true);
         }
         is_first
     }
@@ -228,13 +235,13 @@ impl Pace {
     pub(super) fn lift_slowdown(&mut self, now: Instant) {
         if let Some(slowdown) = self.slowdown.as_mut().filter(|it| it.is_active(now)) {
             slowdown.lift(now);
-            (self.paid, self.has_news) = (now, true);
+            (self.rate_used_until, self.needs_announcement) = (now, true);
         }
     }
 
     /// Returns the deliveries of all nodes in a second.
-    pub(super) fn measured(&self, now: Instant) -> f64 {
-        let (count, at) = self.recent;
+    pub(super) fn measured_rate(&self, now: Instant) -> f64 {
+        let (count, at) = self.recent_deliveries;
         count * (-now.saturating_duration_since(at).as_secs_f64()).exp()
     }
 
@@ -247,39 +254,67 @@ impl Pace {
         now: Instant,
         unix_seconds: u64,
     ) -> Option<Announcement> {
-        self.peers.retain(|_, peer| now < peer.heard + SILENCE_MAX);
-        let limits = self.limits(now).filter(|_| demand.wanted > 0 || demand.open > 0);
+        self.peers.retain(|_, peer| now < peer.last_announcement + SILENCE_MAX);
+        let limits = self
+            .limits(now)
+            .filter(|_| demand.wanted_connections > 0 || demand.open_connections > 0);
         let claim = limits.map_or(0, |limits| {
             let share = limits.connections.map_or(CONNECTIONS_MAX, |limit| {
-                let mut wanted: BTreeMap<u64, u32> =
-                    self.peers.iter().map(|(node, peer)| (*node, peer.wanted)).collect();
-                wanted.insert(node, demand.wanted);
-                share(limit, &wanted, node, unix_seconds / TURN_SECONDS)
+                let mut wanted: BTreeMap<u64, u32> = self
+                    .peers
+                    .iter()
+                    .map(|(node, peer)| (*node, peer.wanted_connections))
+                    .collect();
+                wanted.insert(node, demand.wanted_connections);
+                share_connections(limit, &wanted, node, unix_seconds / TURN_SECONDS)
             });
-            share.min(self.unclaimed(limits, now))
+            share.min(self.unclaimed_connections(limits, now))
         });
         self.claims = [self.claims[1], claim];
         // One more announcement follows the last demand, and gives the share back.
-        let had_news = std::mem::replace(&mut self.has_news, limits.is_some());
-        let spent = std::mem::take(&mut self.spent);
+        let had_news = std::mem::replace(&mut self.needs_announcement, limits.is_some());
+        let rate_time_used = std::mem::take(&mut self.rate_time_used);
         let delivered = std::mem::take(&mut self.delivered);
-        let Demand { wanted, open } = if limits.is_some() { demand } else { Demand::default() };
-        (had_news || self.has_news || !spent.is_zero()).then(|| {
-            let claimed = claim.max(open);
+        let Demand { wanted_connections, open_connections } =
+            if limits.is_some() { demand } else { Demand::default() };
+        (had_news || self.needs_announcement || !rate_time_used.is_zero()).then(|| {
+            let claimed_connections = claim.max(open_connections);
             let slowdown = self.slowdown.clone();
-            Announcement { wanted, claimed, open, spent, delivered, slowdown }
+            Announcement {
+                wanted_connections,
+                claimed_connections,
+                open_connections,
+                rate_time_used,
+                delivered,
+                slowdown,
+            }
         })
     }
 
-    pub(super) fn hear(&mut self, node: u64, news: Announcement, now: Instant) {
-        let Announcement { wanted, claimed, open, spent, delivered, slowdown } = news;
-        if wanted > 0 || claimed > 0 {
-            self.peers.insert(node, Peer { wanted, claimed, open, heard: now });
+    pub(super) fn apply_announcement(&mut self, node: u64, news: Announcement, now: Instant) {
+        let Announcement {
+            wanted_connections,
+            claimed_connections,
+            open_connections,
+            rate_time_used,
+            delivered,
+            slowdown,
+        } = news;
+        if wanted_connections > 0 || claimed_connections > 0 {
+            self.peers.insert(
+                node,
+                Peer {
+                    wanted_connections,
+                    claimed_connections,
+                    open_connections,
+                    last_announcement: now,
+                },
+            );
         } else {
             self.peers.remove(&node);
         }
-        self.paid = self.paid.max(now) + spent;
-        self.count(delivered, now);
+        self.rate_used_until = self.rate_used_until.max(now) + rate_time_used;
+        self.count_deliveries(delivered, now);
         if let Some(slowdown) = slowdown {
             self.adopt(slowdown);
         }
@@ -293,37 +328,39 @@ impl Pace {
     }
 
     /// Whether forgetting this would let the cluster exceed a limit.
-    pub(super) fn matters(&self, now: Instant) -> bool {
-        self.slowdown(now).is_some() || self.paid > now || self.peers(now).next().is_some()
+    pub(super) fn must_be_kept(&self, now: Instant) -> bool {
+        self.slowdown(now).is_some()
+            || self.rate_used_until > now
+            || self.peers(now).next().is_some()
     }
 
-    fn count(&mut self, deliveries: u32, now: Instant) {
-        self.recent = (self.measured(now) + f64::from(deliveries), now);
+    fn count_deliveries(&mut self, deliveries: u32, now: Instant) {
+        self.recent_deliveries = (self.measured_rate(now) + f64::from(deliveries), now);
         if let Some(slowdown) = &mut self.slowdown {
             slowdown.deliveries += u64::from(deliveries);
         }
     }
 
     fn peers(&self, now: Instant) -> impl Iterator<Item = (&u64, &Peer)> {
-        self.peers.iter().filter(move |(_, peer)| now < peer.heard + SILENCE_MAX)
+        self.peers.iter().filter(move |(_, peer)| now < peer.last_announcement + SILENCE_MAX)
     }
 
-    fn unclaimed(&self, limits: Limits, now: Instant) -> u32 {
-        let claimed = self.peers(now).map(|(_, peer)| peer.claimed).sum();
+    fn unclaimed_connections(&self, limits: Limits, now: Instant) -> u32 {
+        let claimed = self.peers(now).map(|(_, peer)| peer.claimed_connections).sum();
         limits.connections.map_or(u32::MAX, |limit| limit.saturating_sub(claimed))
     }
 
     fn next_start(&self, rate: f64, demand: Demand, now: Instant) -> Option<Instant> {
-        let sending = self.peers(now).filter(|(_, peer)| peer.claimed > 0);
-        let others: u32 = sending.map(|(_, peer)| peer.wanted.min(WEIGHT_MAX)).sum();
-        let own = demand.wanted.clamp(1, WEIGHT_MAX);
-        Some(self.started? + seconds(f64::from(own + others) / f64::from(own) / rate))
+        let sending = self.peers(now).filter(|(_, peer)| peer.claimed_connections > 0);
+        let others: u32 = sending.map(|(_, peer)| peer.wanted_connections.min(WEIGHT_MAX)).sum();
+        let own = demand.wanted_connections.clamp(1, WEIGHT_MAX);
+        Some(self.last_start? + seconds(f64::from(own + others) / f64::from(own) / rate))
     }
 }
 
 /// Deals `limit` connections to the nodes one by one, first as far as they want them, and then
 /// evenly. Returns those of `node`.
-fn share(limit: u32, wanted: &BTreeMap<u64, u32>, node: u64, turn: u64) -> u32 {
+fn share_connections(limit: u32, wanted: &BTreeMap<u64, u32>, node: u64, turn: u64) -> u32 {
     let mut order: Vec<(u64, u32)> = wanted.iter().map(|(node, wants)| (*node, *wants)).collect();
     let nodes = order.len() as u64;
     if order.iter().filter(|(_, wants)| *wants > 0).count() > limit as usize {
@@ -342,5 +379,5 @@ fn seconds(seconds: f64) -> Duration {
 }
 
 #[cfg(test)]
-#[path = "pace_tests.rs"]
+#[path = "limiter_tests.rs"]
 mod tests;

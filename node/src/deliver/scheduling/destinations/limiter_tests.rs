@@ -30,7 +30,7 @@ const PLAIN: Trial = Trial {
 };
 
 struct Node {
-    pace: Pace,
+    limiter: RateLimiter,
     queued: u32,
     idle: u32,
     /// The ends of its transactions, and whether they succeed.
@@ -40,7 +40,7 @@ struct Node {
 impl Node {
     fn demand(&self) -> Demand {
         let running = self.running.len() as u32;
-        Demand { wanted: self.queued + running, open: self.idle + running }
+        Demand { wanted_connections: self.queued + running, open_connections: self.idle + running }
     }
 }
 
@@ -56,8 +56,8 @@ fn run(trial: Trial) -> Tally {
     #[allow(clippy::disallowed_methods, reason = "any instant can be the origin of simulated time")]
     let origin = Instant::now();
     let node = |queued| {
-        let pace = Pace { configured: trial.configured, ..Pace::new(origin) };
-        Node { pace, queued, idle: 0, running: Vec::new() }
+        let limiter = RateLimiter { configured: trial.configured, ..RateLimiter::new(origin) };
+        Node { limiter, queued, idle: 0, running: Vec::new() }
     };
     let mut nodes = Vec::from(trial.messages.map(node));
     let mut tally = Tally::default();
@@ -65,9 +65,9 @@ fn run(trial: Trial) -> Tally {
     for ms in 0.. {
         let now = origin + Duration::from_millis(ms);
         if ms == trial.kill_ms {
-            nodes[0].queued += nodes.pop().map_or(0, |dead| dead.demand().wanted);
+            nodes[0].queued += nodes.pop().map_or(0, |dead| dead.demand().wanted_connections);
         }
-        if nodes.iter().all(|node| node.demand().wanted == 0) {
+        if nodes.iter().all(|node| node.demand().wanted_connections == 0) {
             return Tally { seconds: ms as f64 / 1_000.0, ..tally };
         }
         accepted.retain(|at| at + 1_000 > ms);
@@ -75,40 +75,52 @@ fn run(trial: Trial) -> Tally {
             let demand = nodes[number].demand();
             if ms % ANNOUNCE_MS == 70 * number as u64
                 && let Some(news) =
-                    nodes[number].pace.announce(number as u64, demand, now, ms / 1_000)
+                    nodes[number].limiter.announce(number as u64, demand, now, ms / 1_000)
             {
                 let others = nodes.iter_mut().enumerate().filter(|(other, _)| *other != number);
-                others.for_each(|(_, other)| other.pace.hear(number as u64, news.clone(), now));
+                others.for_each(|(_, other)| {
+                    other.limiter.apply_announcement(number as u64, news.clone(), now)
+                });
             }
-            let connections: u32 = nodes.iter().map(|node| node.demand().open).sum();
+            let connections: u32 = nodes.iter().map(|node| node.demand().open_connections).sum();
             tally.most_connections = tally.most_connections.max(connections);
             let node = &mut nodes[number];
             while let Some(at) = node.running.iter().position(|(end, _)| *end <= ms) {
                 if node.running.remove(at).1 {
                     node.idle += 1;
-                    node.pace.delivered(now);
+                    node.limiter.note_delivery(now);
                 } else {
                     node.queued += 1;
-                    node.pace.throttled(("421", <_>::default()), false, node.demand().open, now);
+                    node.limiter.slow_down(
+                        ("421", <_>::default()),
+                        false,
+                        node.demand().open_connections,
+                        now,
+                    );
                 }
             }
-            let limits = node.pace.limits(now);
+            let limits = node.limiter.limits(now);
             let running = node.running.len() as u32;
             let allowed =
-                limits.map_or(CONNECTIONS_MAX, |it| node.pace.connections(it, false, now));
+                limits.map_or(CONNECTIONS_MAX, |it| node.limiter.connections(it, false, now));
             node.idle = node.idle.min(allowed.saturating_sub(running));
             let limits = limits.unwrap_or_default();
             if node.queued == 0
                 || running >= allowed
-                || !node.pace.delay(limits, demand, now).is_zero()
+                || !node.limiter.rate_delay(limits, demand, now).is_zero()
             {
                 continue;
             }
-            node.pace.start(limits, demand, now);
+            node.limiter.start(limits, demand, now);
             tally.attempts += 1;
             if node.idle == 0 && (connections >= HOST_CONNECTIONS || ms < trial.closed_ms) {
                 tally.refused += 1;
-                node.pace.throttled(("421", <_>::default()), true, node.demand().open, now);
+                node.limiter.slow_down(
+                    ("421", <_>::default()),
+                    true,
+                    node.demand().open_connections,
+                    now,
+                );
                 continue;
             }
             (node.queued, node.idle) = (node.queued - 1, node.idle.saturating_sub(1));
@@ -167,7 +179,7 @@ fn host_that_refuses_everything_is_asked_rarely_until_it_relents() {
 #[test]
 fn connections_go_to_those_who_want_them() {
     let shares = |limit, wanted: [u32; 3], turn| {
-        [0, 1, 2].map(|node| share(limit, &(0..).zip(wanted).collect(), node, turn))
+        [0, 1, 2].map(|node| share_connections(limit, &(0..).zip(wanted).collect(), node, turn))
     };
     assert_eq!(shares(5, [50, 50, 50], 7), [2, 2, 1]);
     assert_eq!(shares(5, [50, 1, 0], 7), [4, 1, 0]);

@@ -14,21 +14,21 @@ use ppsw_mail::{
     },
 };
 
-use super::pattern::{DOMAIN, HOST, Mask, PARTS, Pattern, RECIPIENT, SENDER, bit};
+use super::pattern::{DOMAIN, HOST, MailPattern, PARTS, PartMask, RECIPIENT, SENDER, bit};
 use crate::client::down::MessageKey;
 
-/// A trouble stops being about one sender, recipient, domain or host when this many have had it.
+/// A throttle stops being about one sender, recipient, domain or host when this many have had it.
 const UNRELATED_MIN: usize = 3;
 
 /// The refusals that are remembered, and for how long.
-const WITNESSES_MAX: usize = 64;
-const WITNESS_TIME: Duration = Duration::from_secs(60);
+const DEFERRALS_MAX: usize = 64;
+const DEFERRAL_LIFETIME: Duration = Duration::from_secs(60);
 
-const TO_DOMAIN: Mask = bit(HOST) | bit(DOMAIN);
-const TO_RECIPIENT: Mask = TO_DOMAIN | bit(RECIPIENT);
+const TO_DOMAIN: PartMask = bit(HOST) | bit(DOMAIN);
+const TO_RECIPIENT: PartMask = TO_DOMAIN | bit(RECIPIENT);
 
-/// The possible extents of a trouble, beginning with the widest.
-const EXTENTS: [Mask; 8] = [
+/// The possible extents of a throttle, beginning with the widest.
+const EXTENTS: [PartMask; 8] = [
     0,
     bit(HOST),
     bit(SENDER),
@@ -41,12 +41,12 @@ const EXTENTS: [Mask; 8] = [
 
 /// The codes by which refusals of the same kind are recognised. Their texts differ, because they contain ids and addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Signature {
+pub(super) struct ReplyCodes {
     pub(super) code: u16,
     pub(super) status: Status,
 }
 
-impl Signature {
+impl ReplyCodes {
     pub(super) const fn of(reason: Reason) -> Option<Self> {
         match reason {
             Reason::Reply { code, status } => Some(Self { code, status }),
@@ -57,13 +57,13 @@ impl Signature {
 
 /// A temporary refusal.
 #[derive(Clone, Debug)]
-pub(super) struct Witness {
+pub(super) struct Deferral {
     /// The parts of the mail that the server had seen.
-    pub(super) mail: Pattern,
+    pub(super) mail: MailPattern,
     pub(super) message: MessageKey,
-    pub(super) signature: Signature,
-    /// The parts beyond which the trouble cannot extend.
-    fixed: Mask,
+    pub(super) codes: ReplyCodes,
+    /// The parts beyond which the throttle cannot extend.
+    fixed_parts: PartMask,
     /// The reply is known to be a limit on all this mail.
     pub(super) is_limit: bool,
     /// The host has refused a connection, or their number.
@@ -71,23 +71,23 @@ pub(super) struct Witness {
     /// The reply names our IP address, so it says nothing about other addresses.
     pub(super) is_of_source: bool,
     /// The message waits for its retry schedule, unless it is woken.
-    pub(super) sleeps: bool,
+    pub(super) awaits_retry: bool,
     pub(super) at: Instant,
     /// One bit for each of the [`EXTENTS`] within which other mail has succeeded since.
-    refuted: u8,
+    refuted_extents: u8,
 }
 
-impl Witness {
+impl Deferral {
     /// Returns `None` if the reply is known to say nothing about other mail.
     pub(super) fn new(
-        mail: &Pattern<&str>,
+        mail: &MailPattern<&str>,
         message: MessageKey,
         reply: &ServerReply,
         at: Instant,
     ) -> Option<Self> {
         let ServerReply { step, code, status, .. } = *reply;
         let meaning = reply.meaning();
-        let fixed = match meaning.scope {
+        let fixed_parts = match meaning.scope {
             _ if !meaning.is_known => 0,
             Scope::Message | Scope::Recipient => return None,
             Scope::Sender => bit(SENDER),
@@ -98,94 +98,96 @@ impl Witness {
         let seen = match step {
             _ if is_of_connection => bit(HOST),
             Step::Mail => bit(HOST) | bit(SENDER),
-            _ => Mask::MAX,
+            _ => PartMask::MAX,
         };
         Some(Self {
-            mail: mail.keeping(seen),
+            mail: mail.with_only(seen),
             message,
-            signature: Signature { code, status },
-            fixed,
+            codes: ReplyCodes { code, status },
+            fixed_parts,
             is_limit: meaning.is_known && meaning.limit.is_some(),
             is_of_connection,
             is_of_source: reply.names_our_address(),
-            sleeps: false,
+            awaits_retry: false,
             at,
-            refuted: 0,
+            refuted_extents: 0,
         })
     }
 
     /// Confines the refusal to the recipient's domain, which alone has chosen the host that replied.
-    pub(super) fn confine(&mut self, mail: &Pattern<&str>) {
-        self.mail = mail.keeping(self.mail.mask() | TO_DOMAIN);
-        self.fixed |= TO_DOMAIN;
+    pub(super) fn confine_to_domain(&mut self, mail: &MailPattern<&str>) {
+        self.mail = mail.with_only(self.mail.mask() | TO_DOMAIN);
+        self.fixed_parts |= TO_DOMAIN;
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Evidence {
-    witnesses: VecDeque<Witness>,
+pub(super) struct RecentDeferrals {
+    deferrals: VecDeque<Deferral>,
 }
 
-impl Evidence {
+impl RecentDeferrals {
     /// Counts mail that the destination has taken.
-    pub(super) fn success(&mut self, mail: &Pattern<&str>, now: Instant) {
+    pub(super) fn note_success(&mut self, mail: &MailPattern<&str>, now: Instant) {
         self.forget_old(now);
-        for witness in self.witnesses.iter_mut().filter(|witness| !witness.is_limit) {
-            let Some(shared) = witness.mail.shared(mail) else { continue };
+        for deferral in self.deferrals.iter_mut().filter(|deferral| !deferral.is_limit) {
+            let Some(shared) = deferral.mail.shared_parts(mail) else { continue };
             for (number, extent) in EXTENTS.iter().enumerate() {
-                witness.refuted |= u8::from(extent & shared == *extent) << number;
+                deferral.refuted_extents |= u8::from(extent & shared == *extent) << number;
             }
         }
     }
 
-    /// Counts a refusal. Returns the widest set of mail that the refusals now show to be in trouble, if it is
+    /// Counts a refusal. Returns the widest set of mail that the refusals now show to be throttled, if it is
     /// one that `is_wanted`.
-    pub(super) fn refusal(
+    pub(super) fn note_deferral(
         &mut self,
-        new: &Witness,
-        is_wanted: impl Fn(Mask) -> bool,
-    ) -> Option<Pattern> {
+        new: &Deferral,
+        is_wanted: impl Fn(PartMask) -> bool,
+    ) -> Option<MailPattern> {
         self.forget_old(new.at);
-        if self.witnesses.len() == WITNESSES_MAX {
-            self.witnesses.pop_front();
+        if self.deferrals.len() == DEFERRALS_MAX {
+            self.deferrals.pop_front();
         }
-        self.witnesses.push_back(new.clone());
+        self.deferrals.push_back(new.clone());
         let seen = new.mail.mask();
-        let is_possible = |extent: Mask| extent & seen == extent && extent & new.fixed == new.fixed;
+        let is_possible = |extent: PartMask| {
+            extent & seen == extent && extent & new.fixed_parts == new.fixed_parts
+        };
         let mut extents = EXTENTS.into_iter().enumerate();
         let shown = extents.find(|(number, extent)| {
-            is_possible(*extent) && is_wanted(*extent) && self.shows(new, *number)
+            is_possible(*extent) && is_wanted(*extent) && self.supports_extent(new, *number)
         });
-        shown.map(|(_, extent)| new.mail.keeping(extent))
+        shown.map(|(_, extent)| new.mail.with_only(extent))
     }
 
     /// Returns the refusals of one kind within a set of mail.
-    pub(super) fn within<'a>(
+    pub(super) fn deferrals_within<'a>(
         &'a self,
-        pattern: &'a Pattern,
-        signature: Signature,
-    ) -> impl Iterator<Item = &'a Witness> {
-        self.witnesses
-            .iter()
-            .filter(move |it| it.signature == signature && pattern.matches(&it.mail))
+        pattern: &'a MailPattern,
+        codes: ReplyCodes,
+    ) -> impl Iterator<Item = &'a Deferral> {
+        self.deferrals.iter().filter(move |it| it.codes == codes && pattern.matches(&it.mail))
     }
 
     /// Whether the refusals like `new` differ in everything that one of the [`EXTENTS`] leaves open.
-    fn shows(&self, new: &Witness, number: usize) -> bool {
+    fn supports_extent(&self, new: &Deferral, number: usize) -> bool {
         let extent = EXTENTS[number];
-        let pattern = new.mail.keeping(extent);
-        let alike = self.within(&pattern, new.signature).filter(|it| it.fixed & extent == it.fixed);
+        let pattern = new.mail.with_only(extent);
+        let alike = self
+            .deferrals_within(&pattern, new.codes)
+            .filter(|it| it.fixed_parts & extent == it.fixed_parts);
         let (standing, refuted): (Vec<_>, Vec<_>) =
-            alike.partition(|it| it.refuted & 1 << number == 0);
+            alike.partition(|it| it.refuted_extents & 1 << number == 0);
         let open = new.mail.mask() & !extent;
         if open == 0 {
             // A single message may be refused for what it is.
-            let is_another = |it: &&Witness| it.message != new.message;
+            let is_another = |it: &&Deferral| it.message != new.message;
             return new.is_limit || new.is_of_connection || standing.iter().any(is_another);
         }
         (0..PARTS).filter(|part| open & bit(*part) != 0).all(|part| {
             let values = standing.iter().filter_map(|it| it.mail.part(part));
-            // What was refused while other mail passed has a trouble of its own.
+            // What was refused while other mail passed has a throttle of its own.
             let unrelated =
                 values.filter(|value| refuted.iter().all(|it| it.mail.part(part) != Some(value)));
             unrelated.collect::<BTreeSet<_>>().len() >= UNRELATED_MIN
@@ -193,8 +195,8 @@ impl Evidence {
     }
 
     fn forget_old(&mut self, now: Instant) {
-        while self.witnesses.front().is_some_and(|it| now >= it.at + WITNESS_TIME) {
-            self.witnesses.pop_front();
+        while self.deferrals.front().is_some_and(|it| now >= it.at + DEFERRAL_LIFETIME) {
+            self.deferrals.pop_front();
         }
     }
 }

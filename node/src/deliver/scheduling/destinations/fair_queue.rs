@@ -9,32 +9,32 @@ use std::{
 use ppsw_base::MessageId;
 
 /// Names a transaction in all attempts: its message, and a hash of its first address.
-pub(super) type Key = (MessageId, u64);
+pub(super) type TransactionKey = (MessageId, u64);
 
-/// The lines of a queue, by [`line_of`]. An entry whose ticket is gone, or has another number, is void.
-pub(super) type Lines = [Line<(Key, u64)>; 4];
+/// The fair queues of a destination, by [`fair_queue_index`]. An item whose entry is gone, or has another number, is void.
+pub(super) type FairQueues = [FairQueue<(TransactionKey, u64)>; 4];
 
-/// Returns the index of a line. Mail that was tried before does not hold up fresh mail, nor do large messages hold up small ones.
-pub(super) fn line_of(is_retry: bool, is_large: bool) -> usize {
+/// Returns the index of a fair queue. Mail that was tried before does not hold up fresh mail, nor do large messages hold up small ones.
+pub(super) fn fair_queue_index(is_retry: bool, is_large: bool) -> usize {
     usize::from(is_retry) + 2 * usize::from(is_large)
 }
 
 #[derive(Debug)]
-pub(super) struct Line<T> {
+pub(super) struct FairQueue<T> {
     /// The senders that have mail, beginning with the one whose turn it is.
     senders: VecDeque<Arc<str>>,
     /// Never empty.
     waiting: HashMap<Arc<str>, VecDeque<T>>,
 }
 
-impl<T> Default for Line<T> {
+impl<T> Default for FairQueue<T> {
     fn default() -> Self {
         Self { senders: VecDeque::new(), waiting: HashMap::new() }
     }
 }
 
-impl<T> Line<T> {
-    pub(super) fn join(&mut self, sender: &str, item: T) {
+impl<T> FairQueue<T> {
+    pub(super) fn push(&mut self, sender: &str, item: T) {
         if let Some(waiting) = self.waiting.get_mut(sender) {
             return waiting.push_back(item);
         }
@@ -47,8 +47,8 @@ impl<T> Line<T> {
         self.waiting.get(self.senders.front()?)?.front()
     }
 
-    /// Removes the first item, and returns its sender, who goes to the end of the line.
-    pub(super) fn advance(&mut self) -> Option<Arc<str>> {
+    /// Removes the first item, and returns its sender, who goes to the end of the queue.
+    pub(super) fn pop(&mut self) -> Option<Arc<str>> {
         let sender = self.senders.pop_front()?;
         let waiting = self.waiting.get_mut(&sender)?;
         waiting.pop_front();
@@ -60,7 +60,7 @@ impl<T> Line<T> {
         Some(sender)
     }
 
-    pub(super) fn senders(&self) -> usize {
+    pub(super) fn sender_count(&self) -> usize {
         self.senders.len()
     }
 
@@ -75,11 +75,11 @@ mod tests {
 
     #[test]
     fn senders_take_turns() {
-        let mut line = Line::default();
+        let mut line = FairQueue::default();
         for (sender, item) in [("news", 1), ("news", 2), ("news", 3), ("anna", 4)] {
-            line.join(sender, item);
+            line.push(sender, item);
         }
-        let served = std::iter::from_fn(|| line.first().copied().inspect(|_| _ = line.advance()));
+        let served = std::iter::from_fn(|| line.first().copied().inspect(|_| _ = line.pop()));
         assert_eq!(Vec::from_iter(served), [1, 4, 2, 3]);
         assert!(line.is_empty());
     }
