@@ -432,6 +432,7 @@ impl Index {
         if let Some(due) = head.due_entry(key) {
             self.backlog.enter(due);
             if self.loans.has(key) {
+                self.loans.due.insert(due);
                 self.backlog.note_tried(due);
             } else {
                 self.due.insert(due);
@@ -445,6 +446,7 @@ impl Index {
         if let Some(due) = head.due_entry(key) {
             self.due.remove(&due);
             self.grace.waiting.remove(&due);
+            self.loans.due.remove(&due);
             self.backlog.leave(due);
         }
     }

@@ -132,6 +132,19 @@ impl Drop for OperatorLock<'_> {
 }
 
 impl Claim {
+    fn give_back(&self) {
+        self.replica.give_back(self.id);
+        if self.replica.may_deliver() {
+            return;
+        }
+        // The partition may have a new replica by now, which has lent the message again.
+        for replica in self.claims.context.deps.queues.partitions() {
+            if replica.id() == self.replica.id() {
+                replica.give_back(self.id);
+            }
+        }
+    }
+
     /// Returns what the message has to wait for, if anything. The scheduler must be locked, so that no
     /// slot can become free between this and the start of the wait.
     fn next_event(&self) -> Option<Event> {
@@ -165,7 +178,7 @@ impl Drop for Claim {
             None => {
                 scheduler.remove(key);
                 drop(scheduler);
-                self.replica.give_back(self.id);
+                self.give_back();
             }
         }
         self.claims.wakeup.notify_one();

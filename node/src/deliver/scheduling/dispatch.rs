@@ -27,6 +27,9 @@ use crate::{
 /// Messages that are borrowed from a partition at once: the queue's lock is held meanwhile.
 const BORROW_MAX: usize = 500;
 
+/// Batches that a round borrows from a partition while none of their messages can start.
+const BATCHES_MAX: usize = 20;
+
 /// Shortest pause between two rounds. Each writes the crash journal, and messages may arrive every
 /// millisecond, so one round serves several wake-ups.
 const ROUND_PAUSE: Duration = Duration::from_millis(2);
@@ -101,13 +104,7 @@ impl Dispatcher {
             }
         }
         scheduler.run_timers(clock.instant());
-        for &turn in &turns {
-            round.start_ready(&mut scheduler, turn);
-            for replica in &led {
-                self.borrow(&mut scheduler, replica, turn);
-                round.start_ready(&mut scheduler, turn);
-            }
-        }
+        // Suspects come first, or a busy node would never have room for them.
         for (key, turn) in scheduler.take_suspects() {
             if turns.contains(&turn) && scheduler.room(turn) > 0 {
                 round.start(&mut scheduler, key, turn);
@@ -115,23 +112,13 @@ impl Dispatcher {
                 scheduler.wait(key, turn, Event::Trial);
             }
         }
+        for &turn in &turns {
+            round.start_ready(&mut scheduler, turn);
+            for replica in &led {
+                round.borrow_and_start(&mut scheduler, replica, turn);
+            }
+        }
         round.pending
-    }
-
-    /// Borrows as many due messages as may start.
-    fn borrow(&self, scheduler: &mut Scheduler, replica: &Replica, turn: Turn) {
-        let limit = scheduler.room(turn).min(BORROW_MAX);
-        if limit == 0 || !scheduler.has_capacity() {
-            return;
-        }
-        let due = replica.lend(self.context.deps.clock.now(), turn, limit);
-        if due.len() == limit {
-            // There may be more.
-            self.claims.wakeup.notify_one();
-        }
-        for id in due {
-            scheduler.add((replica.id(), id), turn);
-        }
     }
 
     /// Holds the messages that have caused crashes, whether they are due or not.
@@ -237,7 +224,9 @@ impl Dispatcher {
         // Only now can no other attempt or command change the message.
         let Some(message) = claim.replica.get(claim.id) else { return };
         let now = self.context.deps.clock.now();
-        if message.state != MessageState::Queued || message.not_before > now {
+        // The outcome of a former leader may have deferred it since it was borrowed.
+        let is_due = message.recipients.iter().any(|it| it.is_open() && it.next_due <= now);
+        if message.state != MessageState::Queued || message.not_before > now || !is_due {
             return;
         }
         let dispatcher = Arc::clone(self);
@@ -289,6 +278,33 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
+    /// Borrows as many due messages as may start, and starts them.
+    fn borrow_and_start(&mut self, scheduler: &mut Scheduler, replica: &Replica, turn: Turn) {
+        let room = scheduler.room(turn);
+        if room == 0 || !scheduler.has_capacity() {
+            return;
+        }
+        let now = self.dispatcher.context.deps.clock.now();
+        let mut limit = room.min(BORROW_MAX);
+        for _ in 0..BATCHES_MAX {
+            let due = replica.lend(now, turn, limit);
+            for id in &due {
+                scheduler.add((replica.id(), *id), turn);
+            }
+            self.start_ready(scheduler, turn);
+            if due.len() < limit {
+                return;
+            }
+            if scheduler.room(turn) < room {
+                break;
+            }
+            // After a change of leader, fresh mail comes behind all the messages that are waiting here.
+            limit = BORROW_MAX;
+        }
+        // There may be more.
+        self.dispatcher.claims.wakeup.notify_one();
+    }
+
     fn start_ready(&mut self, scheduler: &mut Scheduler, turn: Turn) {
         while scheduler.room(turn) > 0
             && let Some(key) = scheduler.next_ready(turn)

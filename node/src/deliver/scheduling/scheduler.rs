@@ -95,9 +95,10 @@ impl Scheduler {
         }
     }
 
-    /// Whether more messages may be borrowed from the spool.
+    /// Whether more messages may be borrowed from the spool. Retries that a load limit keeps from
+    /// starting do not count, because they would stop new mail.
     pub(crate) fn has_capacity(&self) -> bool {
-        self.messages.len() < MESSAGES_MAX
+        self.messages.len() < MESSAGES_MAX + self.ready[Turn::Again as usize].len()
     }
 
     /// Adds a due message. After a change of leader, the spool lends messages again, which keep their state.

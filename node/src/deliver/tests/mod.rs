@@ -8,6 +8,7 @@ mod dialogue;
 pub(crate) mod fake;
 mod families;
 mod hints;
+mod leaders;
 #[allow(clippy::disallowed_methods, reason = "tests use the machine as it is")]
 mod lists;
 mod operate;

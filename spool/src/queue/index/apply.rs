@@ -338,7 +338,11 @@ impl Index {
         let (body, bytes, pin) = place(index, id, body, partial)?;
         let pin = pin.min(first);
         let (waits, was_tried) = (self.waits(id), self.was_tried(id));
+        let lent = Key::of(id).filter(|key| self.loans.suspend(*key));
         self.remove(id);
+        if let Some(key) = lent {
+            self.loans.resume(key);
+        }
         let (message, tried) = recorded(id, record, body, bytes);
         self.insert(message, pin, index, tried);
         if was_tried {

@@ -5,13 +5,18 @@ use std::collections::BTreeSet;
 
 use ppsw_base::{MessageId, UnixMs};
 
-use super::{Index, key::Key};
+use super::{
+    Index,
+    key::{Due, Key},
+};
 use crate::queue::message::Turn;
 
 /// The messages that the deliverer has. Not replicated: a new leader has lent nothing.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Loans {
     lent: BTreeSet<Key>,
+    /// Their due times. With these, a change of leader need not decode the messages.
+    pub(super) due: BTreeSet<Due>,
     /// Messages that have got another due time, or have left the queue, while they were lent.
     changed: BTreeSet<Key>,
 }
@@ -25,6 +30,15 @@ impl Loans {
         if self.has(key) {
             self.changed.insert(key);
         }
+    }
+
+    /// Hides a loan from the removal of a message that is only rewritten. Returns whether there is one.
+    pub(super) fn suspend(&mut self, key: Key) -> bool {
+        self.lent.remove(&key)
+    }
+
+    pub(super) fn resume(&mut self, key: Key) {
+        self.lent.insert(key);
     }
 
     pub(super) fn note_removal(&mut self, key: Key) {
@@ -55,6 +69,7 @@ impl Index {
             self.due.remove(&due);
             self.backlog.note_tried(due);
             self.loans.lent.insert(due.key());
+            self.loans.due.insert(due);
             lent.push(id);
         }
         lent
@@ -64,8 +79,11 @@ impl Index {
     pub(in crate::queue) fn give_back(&mut self, id: MessageId) {
         let Some(key) = Key::of(id) else { return };
         self.loans.changed.remove(&key);
-        if self.loans.lent.remove(&key) {
-            self.due.extend(self.due_entry(id));
+        if self.loans.lent.remove(&key)
+            && let Some(due) = self.due_entry(id)
+        {
+            self.loans.due.remove(&due);
+            self.due.insert(due);
         }
     }
 
@@ -81,8 +99,6 @@ impl Index {
 
     /// Ends all loans, because the leader has changed.
     pub(in crate::queue) fn end_loans(&mut self) {
-        for key in std::mem::take(&mut self.loans).lent {
-            self.due.extend(self.due_entry(key.id()));
-        }
+        self.due.append(&mut std::mem::take(&mut self.loans).due);
     }
 }
