@@ -76,7 +76,8 @@ pub fn make_certificate(dir: &Path) {
     let mut params = CertificateParams::new(vec!["mail.elsewhere.example".to_owned()]).unwrap();
     params.not_before = date_time_ymd(2001, 1, 1);
     params.not_after = date_time_ymd(2002, 1, 1);
-    let key = KeyPair::generate().unwrap();
+    // The clients of `bench day` accept no other kind of key.
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = params.self_signed(&key).unwrap();
     let write = |name: &str, text: String| {
         let path: PathBuf = dir.join(name);
