@@ -62,8 +62,8 @@ pub enum Stop {
     },
     /// The data directory is read-only, which does not mean that anything in it is damaged.
     #[error(
-        "{0}. Keep the data. Run `ppswd check --config …` as root: it says whether the systemd unit forbids this \
-         directory, and which drop-in helps. Otherwise check the mount options and the kernel log"
+        "{0}. Keep the data. Check the disk, its mount options and the kernel log. If they are in order, run `ppswd check \
+         --config …` as root: it says whether the systemd unit forbids this directory, and which drop-in helps"
     )]
     ReadOnly(String),
 }
