@@ -56,7 +56,11 @@ impl Runner {
             // Two processes do no harm, because each message has a lock. So nobody can keep the service
             // from its work.
             lock = lock.or_else(|| kept::serve(&dir).ok().flatten());
-            former.retain(|old| kept::list(old).is_ok_and(|paths| !paths.is_empty()));
+            former.retain(|old| match kept::list(old) {
+                Ok(paths) => !paths.is_empty(),
+                // It may still have mail, and the error is reported below.
+                Err(_) => files::exists(old),
+            });
             let paths: Vec<_> =
                 former.iter().chain([&dir]).flat_map(|dir| self.waiting_in(dir)).collect();
             self.attempt_all(&paths);
