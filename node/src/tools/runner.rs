@@ -17,7 +17,8 @@ use std::{
 use ppsw_control::identity;
 use rustix::{
     fs::{FileType, Gid, Uid, fchown, fstat},
-    mount::{MountFlags, MountPropagationFlags, mount, mount_change},
+    io::Errno,
+    mount::{MountFlags, MountPropagationFlags, mount, mount_bind, mount_change},
     net::{UCred, sockopt::socket_peercred},
     thread::{
         UnshareFlags, set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
@@ -37,9 +38,19 @@ use crate::{
     },
 };
 
-/// The directories in `data` with mail, keys or password hashes. A dot and a suffix may follow, as in
+/// The entries of `data` with mail, keys or password hashes. A dot and a suffix may follow, as in
 /// `log.aside-1`. The rest of `data` stays visible, because it is also the home of the node's user.
-const PRIVATE: [&str; 5] = ["identity", "log", "sled", "blobs", "history"];
+const PRIVATE: [&str; 9] = [
+    "identity",
+    "log",
+    "sled",
+    "blobs",
+    "edits",
+    "history",
+    "learned",
+    "joining-key",
+    "rejoining-key",
+];
 
 /// The identity that a program gets.
 struct Account {
@@ -140,7 +151,7 @@ fn account(launch: &Launch, config: &NodeConfig, node: UCred) -> Result<Account,
     Ok(Account { user, groups: groups.map(Gid::from_raw).collect() })
 }
 
-/// Covers the private directories with empty ones, for this process and its children. File
+/// Covers the private files and directories with empty ones, for this process and its children. File
 /// permissions keep other users out, but not the node's own.
 fn hide(data: &Path) -> io::Result<()> {
     #[allow(deprecated, reason = "it is unsound only with the flag for file descriptors")]
@@ -150,8 +161,17 @@ fn hide(data: &Path) -> io::Result<()> {
         let path = entry?.path();
         let is_private =
             path.file_prefix().is_some_and(|name| PRIVATE.iter().any(|it| name == *it));
-        if is_private && path.is_dir() {
-            mount("hidden", &path, "tmpfs", MountFlags::RDONLY, c"mode=0")?;
+        if !is_private {
+            continue;
+        }
+        let covered = if path.is_dir() {
+            mount("hidden", &path, "tmpfs", MountFlags::RDONLY, c"mode=0")
+        } else {
+            mount_bind("/dev/null", &path)
+        };
+        // The node may just have renamed a temporary file.
+        if covered != Err(Errno::NOENT) {
+            covered?;
         }
     }
     // Otherwise the program could use crontab(1) to run outside this namespace.

@@ -198,6 +198,7 @@ const node = fs.readFileSync("/var/spool/spy/pid", "utf8").trim();
 const found = ["", `/proc/${node}/root`].flatMap((root) => [
     can(() => fs.readFileSync(`${root}/var/lib/ppswd/identity/ca-key.pem`)),
     can(() => fs.readdirSync(`${root}/var/lib/ppswd/log`)),
+    can(() => fs.readFileSync(`${root}/var/lib/ppswd/edits`)[0].toString()),
     can(() => fs.statSync(`${root}/run/ppswd-runner/socket`)),
 ]);
 fs.writeFileSync(`/var/spool/spy/${process.argv[2]}`, `${require("os").userInfo().username} ${found}`);
@@ -217,7 +218,7 @@ fn programs_of_the_node_are_kept_from_its_secrets(machines: &[Machine; 3]) {
         );
         wait_until_up(first);
     }
-    first.until("ppswctl tables get users/stores anna");
+    first.until("ppswctl tables get users/stores anna; test -s /var/lib/ppswd/edits");
     let blocks = r#"routers {
     accept "spy" domains="spy.example.edu" transport="spy"
     accept "slow" domains="slow.example.edu" transport="slow"
@@ -228,7 +229,7 @@ transports {
 }"#;
     add_to_policy(first, blocks, "spy.example.edu slow.example.edu");
     first.run(&swaks(first, "a@spy.example.edu,a@slow.example.edu", "spy"));
-    assert_eq!(first.until("grep . /var/spool/spy/pipe"), "ppswd no,no,no,no,no,no\n");
+    assert_eq!(first.until("grep . /var/spool/spy/pipe"), "ppswd no,no,no,no,no,no,no,no\n");
     first.until("ppswctl --json queue summary | grep 'slow transport timed out'");
     first.until("! grep -sx sleep /proc/*/comm");
     first.run("ppswctl queue drop --all --reason test --yes");
