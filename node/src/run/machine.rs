@@ -43,7 +43,8 @@ pub fn obstacles(config: &NodeConfig, path: &Path) -> Vec<String> {
     };
     for (setting, path, access) in config.paths() {
         if access == Access::Write && !may_write(&user, path) {
-            let (name, path) = (&user.name, path.display());
+            let name = &user.name;
+            let path = path.display();
             warnings.push(format!(
                 "`{setting}` is {path}, which does not belong to the node's user; if its disk is \
                  mounted, run `install -d -m 750 -o {name} {path}`"

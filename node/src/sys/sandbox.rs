@@ -14,7 +14,7 @@ pub(crate) const UNIT: &str = "ppswd.service";
 const PROPERTIES: &str = "ExecStart,User,Environment,ProtectSystem,ProtectHome,PrivateTmp,ReadWritePaths,\
                           BindPaths,BindReadOnlyPaths";
 
-/// What the node does with a path.
+/// The kind of access that the node needs to a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
     Read,

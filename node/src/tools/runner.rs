@@ -193,7 +193,8 @@ fn hand_over(streams: &Streams, node: UCred, user: &User) -> io::Result<()> {
 
 /// Gives up root for good.
 fn assume(account: &Account) -> io::Result<()> {
-    let (uid, gid) = (Uid::from_raw(account.user.uid), Gid::from_raw(account.user.gid));
+    let uid = Uid::from_raw(account.user.uid);
+    let gid = Gid::from_raw(account.user.gid);
     set_thread_groups(&account.groups)?;
     set_thread_res_gid(gid, gid, gid)?;
     Ok(set_thread_res_uid(uid, uid, uid)?)

@@ -1,4 +1,4 @@
-//! What a node writes to the journal: lines with priorities, and no error when it stops cleanly.
+//! Tests a node's output to the journal: lines with priorities, and no error when it stops cleanly.
 
 use std::{
     fs,
@@ -21,7 +21,8 @@ fn stream_of(file: &Path) -> PathBuf {
 #[test]
 fn each_line_of_a_fatal_error_has_its_priority_only_in_the_journal() {
     let dir = tempfile::tempdir().unwrap();
-    let (config, journal) = (dir.path().join("ppswd.toml"), dir.path().join("journal"));
+    let config = dir.path().join("ppswd.toml");
+    let journal = dir.path().join("journal");
     fs::write(&config, "name = [\n").unwrap();
     let output = |stream: &Path| {
         let mut command = Command::new(program("ppswd"));
@@ -38,7 +39,8 @@ fn each_line_of_a_fatal_error_has_its_priority_only_in_the_journal() {
 #[test]
 fn clean_stop_under_traffic_logs_no_error() {
     let mut cluster = Cluster::start();
-    let (log, busy) = (cluster.process_log(1), cluster.node(2).smart);
+    let log = cluster.process_log(1);
+    let busy = cluster.node(2).smart;
     cluster.terminate(1);
     for _ in 0..3 {
         let before = fs::read_to_string(&log).unwrap().len();

@@ -34,7 +34,7 @@ pub(crate) enum State {
     Waiting(Event),
 }
 
-/// What a message waits for.
+/// The event that ends the wait of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
     /// A destination has a slot for it, and allows it by its rates. At `review`, it is routed again anyway.

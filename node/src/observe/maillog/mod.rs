@@ -327,7 +327,8 @@ impl MailLog {
 
     /// Logs a wrong password.
     pub fn authentication_failed(&self, peer: Client, mechanism: &str, user: &str) {
-        let (mechanism, user) = (mechanism.to_owned(), user.to_owned());
+        let mechanism = mechanism.to_owned();
+        let user = user.to_owned();
         self.put(Event::AuthenticationFailure { peer, mechanism, user });
     }
 
@@ -343,7 +344,8 @@ impl MailLog {
 
     /// Logs that a connection was refused before an SMTP session began.
     pub fn connection_refused(&self, client: &str, server: &str, why: &str) {
-        let (client, server) = (client.to_owned(), server.to_owned());
+        let client = client.to_owned();
+        let server = server.to_owned();
         self.put(Event::ConnectionRefused { client, server, text: why.to_owned() });
     }
 
@@ -508,7 +510,9 @@ mod tests {
     #[test]
     fn full_queue_still_takes_the_audit_trail() {
         let (events, _unread) = mpsc::channel(LOG_QUEUE_AUDIT_RESERVE + 10);
-        let (clock, signals, spans) = (Arc::new(SystemClock), Arc::default(), Spans::default());
+        let clock = Arc::new(SystemClock);
+        let signals = Arc::default();
+        let spans = Spans::default();
         let log = MailLog { node: 7, clock, events, signals, spans };
         (0..2_000).for_each(|counter| arrival(&log, counter));
         log.help_desk("hal", "looked at the user uma");

@@ -39,7 +39,7 @@ const LINE_BYTES_MAX: usize = 4 << 20;
 /// How long the runner may need to start, or to kill a program.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the runner tells the node.
+/// A message from the runner to the node.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) enum Reply {
     Ready,

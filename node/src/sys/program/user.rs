@@ -72,7 +72,8 @@ fn id(text: &str) -> Option<u32> {
 fn entry(line: &str) -> Option<User> {
     let mut fields = line.split(':');
     let name = fields.next()?.to_owned();
-    let (uid, gid) = (id(fields.nth(1)?)?, id(fields.next()?)?);
+    let uid = id(fields.nth(1)?)?;
+    let gid = id(fields.next()?)?;
     let home = fields.nth(1)?.to_owned();
     Some(User { name, home, uid, gid })
 }

@@ -74,7 +74,8 @@ impl<'a> Outbox<'a> {
     /// # Errors
     /// The message can neither be sent nor stored.
     pub(super) fn send(&mut self, message: &Message) -> io::Result<Sent> {
-        let (dir, now) = (&self.settings.spool, SystemClock.now());
+        let dir = &self.settings.spool;
+        let now = SystemClock.now();
         _ = kept::prepare(dir);
         let sent = match Kept::create(dir, message.clone(), now.0, State::Waiting) {
             Ok(kept) => self.attempt(kept, Patience::Brief),
@@ -126,7 +127,8 @@ impl<'a> Outbox<'a> {
         since: UnixMs,
         patience: Patience,
     ) -> bool {
-        let (settings, now) = (self.settings, SystemClock.now());
+        let settings = self.settings;
+        let now = SystemClock.now();
         let content = (!refused.is_empty())
             .then(|| bounce(message, refused, &settings.domain, since, now))
             .flatten();
@@ -206,7 +208,8 @@ impl<'a> Outbox<'a> {
                 );
             }
         };
-        let (since, sender) = (kept.since, kept.message.sender.clone());
+        let since = kept.since;
+        let sender = kept.message.sender.clone();
         let Sent { refused, remedy, deferred } = match self.attempt(kept, Patience::Long) {
             Ok(sent) => sent,
             Err(error) => {

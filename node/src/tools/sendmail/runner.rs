@@ -41,7 +41,8 @@ impl Runner {
     /// The spool cannot be listed at the start.
     pub(super) fn serve(mut self) -> io::Result<()> {
         kept::list(&self.settings.spool)?;
-        let (mut dir, mut former) = (self.settings.spool.clone(), Vec::new());
+        let mut dir = self.settings.spool.clone();
+        let mut former = Vec::new();
         let mut lock: Option<File> = None;
         loop {
             self.follow_settings();

@@ -57,7 +57,8 @@ mod tests {
 
     #[test]
     fn failure_is_reported_when_it_begins_and_every_hour() {
-        let (mut troubles, start) = (Troubles::default(), SystemClock.instant());
+        let mut troubles = Troubles::default();
+        let start = SystemClock.instant();
         let mut run = |minute: u64, fails: bool| {
             let is_due = fails && troubles.is_due("x", start + Duration::from_secs(60 * minute));
             troubles.end_run();
@@ -69,7 +70,8 @@ mod tests {
 
     #[test]
     fn number_of_reports_is_limited() {
-        let (mut troubles, now) = (Troubles::default(), SystemClock.instant());
+        let mut troubles = Troubles::default();
+        let now = SystemClock.instant();
         let reported = (0..1000).filter(|n| troubles.is_due(&n.to_string(), now));
         assert_eq!(reported.count(), TROUBLES_MAX);
     }

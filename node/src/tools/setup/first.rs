@@ -153,7 +153,8 @@ fn check_names(policy: &Configuration, domain: &str, hostname: &str) -> Result<(
 }
 
 async fn found(config: &NodeConfig) -> Result<(), Failure> {
-    let (admin, viewer) = (unfinished(ADMIN), unfinished(VIEWER));
+    let admin = unfinished(ADMIN);
+    let viewer = unfinished(VIEWER);
     for_owner(&config.data, ppsw_control::init(&config.data, config.control, &admin, &viewer))
         .await?;
     say(&format!(
@@ -164,7 +165,8 @@ async fn found(config: &NodeConfig) -> Result<(), Failure> {
 
 fn write_ctl_settings(config: &NodeConfig) -> Result<(), Failure> {
     let path = std::env::home_dir().unwrap_or_else(|| "/root".into()).join(".config/ppswctl.toml");
-    let (address, shown) = (config.control, path.display());
+    let address = config.control;
+    let shown = path.display();
     let text = format!("address = [\"{address}\"]\ncredentials = \"{ADMIN}\"\n");
     if files::exists(&path) {
         if !files::read(&path, text.len() as u64).is_ok_and(|found| found == text.as_bytes()) {

@@ -81,7 +81,8 @@ impl Settings {
 
     /// Says which ports must not be public.
     pub(super) fn firewall(&self) -> String {
-        let (http, control) = (self.config.http.port(), self.config.control.port());
+        let http = self.config.http.port();
+        let control = self.config.control.port();
         format!(
             "In your firewall, open the ports {http} and {control} only to nodes, operators and monitoring."
         )

@@ -7,7 +7,8 @@ use crate::{good, root, run, said, text};
 
 #[test]
 fn chart_names_the_image_of_this_release() {
-    let (chart, version) = (text("deploy/helm/Chart.yaml"), env!("CARGO_PKG_VERSION"));
+    let chart = text("deploy/helm/Chart.yaml");
+    let version = env!("CARGO_PKG_VERSION");
     assert!(
         chart.contains(&format!("\nversion: {version}\nappVersion: {version}\n")),
         "put {version} into deploy/helm/Chart.yaml, and run deploy/helm/generate"

@@ -59,7 +59,8 @@ impl Engine {
         let image_root = buildah.run(&["mount", &buildah.run(&["from", "ppswitch"])]);
         let subnet = file["networks"]["mail"]["ipam"]["config"][0]["subnet"].as_str().unwrap();
         let gateway = subnet.replace(".0/", ".1/");
-        let (log, prepared) = (buildah.path("holder.log"), buildah.path("prepared"));
+        let log = buildah.path("holder.log");
+        let prepared = buildah.path("prepared");
         let script = format!(
             "mount -t tmpfs tmpfs /run; ip link set lo up; ip link add mail up type bridge; \
              ip address add {gateway} dev mail; touch {}; exec sleep infinity",

@@ -93,7 +93,8 @@ pub(super) struct Machine {
 
 impl Machine {
     pub(super) fn new(network: &Network, dir: &Path, number: u8) -> Self {
-        let (name, address) = (format!("ppsw-{number}"), format!("192.0.2.{number}"));
+        let name = format!("ppsw-{number}");
+        let address = format!("192.0.2.{number}");
         let hosts = format!("127.0.0.1 localhost\n127.0.1.1 {name}.example.edu {name}\n");
         let mut machine = Self { address, dir: dir.join(&name), name, running: None };
         machine.boot(network);
