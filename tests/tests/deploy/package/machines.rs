@@ -198,7 +198,7 @@ const node = fs.readFileSync("/var/spool/spy/pid", "utf8").trim();
 const found = ["", `/proc/${node}/root`].flatMap((root) => [
     can(() => fs.readFileSync(`${root}/var/lib/ppswd/identity/ca-key.pem`)),
     can(() => fs.readdirSync(`${root}/var/lib/ppswd/log`)),
-    can(() => fs.readFileSync(`${root}/var/lib/ppswd/edits`)[0].toString()),
+    can(() => fs.readFileSync(`${root}/var/lib/ppswd/joining-key.pem`)[0].toString()),
     can(() => fs.statSync(`${root}/run/ppswd-runner/socket`)),
 ]);
 fs.writeFileSync(`/var/spool/spy/${process.argv[2]}`, `${require("os").userInfo().username} ${found}`);
@@ -218,7 +218,9 @@ fn programs_of_the_node_are_kept_from_its_secrets(machines: &[Machine; 3]) {
         );
         wait_until_up(first);
     }
-    first.until("ppswctl tables get users/stores anna; test -s /var/lib/ppswd/edits");
+    first.until("ppswctl tables get users/stores anna");
+    // A join that has failed leaves this file behind.
+    first.run("install -o ppswd -m 600 /etc/hosts /var/lib/ppswd/joining-key.pem");
     let blocks = r#"routers {
     accept "spy" domains="spy.example.edu" transport="spy"
     accept "slow" domains="slow.example.edu" transport="slow"
