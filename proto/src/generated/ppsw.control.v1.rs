@@ -3232,7 +3232,7 @@ pub struct QueueItem {
     /// The author's domain may sign the message.
     #[prost(bool, tag = "75")]
     pub signs: bool,
-    /// What the scheduler of the leader does with it. Older nodes do not tell.
+    /// Its state in the leader's scheduler. Older nodes leave this out.
     #[prost(enumeration = "SchedulerState", tag = "76")]
     pub scheduler_state: i32,
 }

@@ -182,7 +182,8 @@ impl Batches {
     /// Sends a batch. The caller must not hold the lock: a runtime that has ended drops the batch
     /// at once, and dropping it takes the lock.
     fn send(&self, batch: Batch) {
-        let (raft, stopping) = (self.inner.raft.clone(), self.inner.stopping.clone());
+        let raft = self.inner.raft.clone();
+        let stopping = self.inner.stopping.clone();
         self.inner.runtime.spawn(async move { stopping.unless(follow(raft, batch)).await });
     }
 
