@@ -45,11 +45,13 @@ pub(super) fn result_of_refusal(
 
 /// Describes the fault, if a reply demands the TLS that has failed in this session.
 pub(super) fn failed_tls_demanded(session: &Session, stage: &str, reply: &Reply) -> Option<String> {
-    let fault = session.tls_fault.as_ref().filter(|fault| **fault != TlsFault::NotOffered)?;
-    (session.encryption.is_none() && reply.demands_tls()).then(|| {
-        printable(&format!(
-            "TLS with remote mail server: {fault}; it refuses plaintext after {stage}: {}",
-            reply.text()
-        ))
-    })
+    let fault = session.tls_fault.as_ref()?;
+    if *fault == TlsFault::NotOffered || !session.encryption.is_none() || !reply.demands_tls() {
+        return None;
+    }
+    let text = format!(
+        "TLS with remote mail server: {fault}; it refuses plaintext after {stage}: {}",
+        reply.text()
+    );
+    Some(printable(&text))
 }

@@ -53,11 +53,14 @@ pub(super) fn rcpt_command(recipient: &Rcpt, offered: Extensions) -> String {
 /// brackets.
 pub(crate) fn is_sendable(address: &str) -> bool {
     let (local, domain) = AddrSpec::new(address).parts_or("");
-    let is_plain = |text: &str| !text.contains(['<', '>', ' ']);
     address.len() <= 1_000
         && !address.chars().any(char::is_control)
         && is_plain(domain)
         && (is_plain(local) || is_quoted(local))
+}
+
+fn is_plain(text: &str) -> bool {
+    !text.contains(['<', '>', ' '])
 }
 
 /// Whether a local part is one quoted string (RFC 5321 §4.1.2), which may contain brackets and

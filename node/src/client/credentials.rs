@@ -42,15 +42,7 @@ impl CredentialQuery<'_> {
             return Some(Match::Any);
         }
         if let Some((local, domain)) = AddrSpec::new(key).parts() {
-            let (own, own_domain) = AddrSpec::new(self.sender).parts()?;
-            let base = own.split_once('+').map_or(own, |(base, _)| base);
-            let kinds = [
-                (own, Match::Sender),
-                (base, Match::SenderWithoutSuffix),
-                ("", Match::SenderDomain),
-            ];
-            let found = kinds.into_iter().find(|(text, _)| text.eq_ignore_ascii_case(local));
-            return found.filter(|_| is_same_name(domain, own_domain)).map(|(_, kind)| kind);
+            return self.matches_sender(local, domain);
         }
         let (name, port) = match key.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             Some((name, rest)) => (name, rest.strip_prefix(':')),
@@ -68,6 +60,23 @@ impl CredentialQuery<'_> {
             None
         }
     }
+
+    fn matches_sender(&self, local: &str, domain: &str) -> Option<Match> {
+        let (sender_local, sender_domain) = AddrSpec::new(self.sender).parts()?;
+        if !is_same_name(domain, sender_domain) {
+            return None;
+        }
+        let base = sender_local.split_once('+').map_or(sender_local, |(base, _)| base);
+        if local.eq_ignore_ascii_case(sender_local) {
+            Some(Match::Sender)
+        } else if local.eq_ignore_ascii_case(base) {
+            Some(Match::SenderWithoutSuffix)
+        } else if local.is_empty() {
+            Some(Match::SenderDomain)
+        } else {
+            None
+        }
+    }
 }
 
 fn is_same_name(a: &str, b: &str) -> bool {
@@ -75,8 +84,17 @@ fn is_same_name(a: &str, b: &str) -> bool {
 }
 
 fn port_number(port: &str) -> Option<u16> {
-    let named = SERVICES.iter().find(|(name, _)| name.eq_ignore_ascii_case(port));
-    named.map(|(_, number)| *number).or_else(|| port.parse().ok())
+    for (name, number) in SERVICES {
+        if name.eq_ignore_ascii_case(port) {
+            return Some(number);
+        }
+    }
+    port.parse().ok()
+}
+
+/// Whether a line is neither empty nor a comment.
+fn is_entry(line: &str) -> bool {
+    !matches!(line.trim().chars().next(), None | Some('#'))
 }
 
 /// Returns the user and the password of the most specific entry. Of equal ones, the first counts.
@@ -87,9 +105,7 @@ pub(super) fn find(
     text: &str,
     wanted: CredentialQuery<'_>,
 ) -> Result<Option<(String, Zeroizing<String>)>, BadLine> {
-    let is_entry =
-        |(_, line): &(usize, &str)| !matches!(line.trim().chars().next(), None | Some('#'));
-    let mut lines = (1..).zip(text.lines()).filter(is_entry).peekable();
+    let mut lines = (1_usize..).zip(text.lines()).filter(|(_, line)| is_entry(line)).peekable();
     let mut best: Option<(Match, usize, Zeroizing<String>)> = None;
     while let Some((number, first)) = lines.next() {
         let mut entry = Zeroizing::new(first.to_owned());
@@ -100,15 +116,20 @@ pub(super) fn find(
             entry.trim().split_once([' ', '\t']).unwrap_or_else(|| (entry.trim(), ""));
         // The space after the key may have been forgotten.
         let is_joined = value.is_empty() && key.trim_start_matches('[').starts_with(wanted.host);
-        if let Some(kind) = wanted.matches(key).or_else(|| is_joined.then_some(Match::Any))
-            && best.as_ref().is_none_or(|(known, ..)| kind < *known)
-        {
+        let kind = match wanted.matches(key) {
+            Some(kind) => kind,
+            None if is_joined => Match::Any,
+            None => continue,
+        };
+        if best.as_ref().is_none_or(|(known, ..)| kind < *known) {
             best = Some((kind, number, Zeroizing::new(value.trim_start().to_owned())));
         }
     }
     let Some((_, number, value)) = best else { return Ok(None) };
-    let pair = value.split_once(':').filter(|(user, _)| !user.is_empty() && !value.contains('\0'));
-    let (user, password) = pair.ok_or(BadLine(number))?;
+    let Some((user, password)) = value.split_once(':') else { return Err(BadLine(number)) };
+    if user.is_empty() || value.contains('\0') {
+        return Err(BadLine(number));
+    }
     Ok(Some((user.to_owned(), Zeroizing::new(password.to_owned()))))
 }
 

@@ -18,7 +18,7 @@ use ppsw_mail::smtp::plain_length;
 pub(crate) struct DotStuffer {
     /// The next byte begins a line.
     line_start: bool,
-    nuls: NulLineState,
+    nul_line_state: NulLineState,
     /// The last byte was a CR, and an LF may follow.
     has_pending_cr: bool,
     strip_nul: bool,
@@ -54,7 +54,7 @@ impl DotStuffer {
     pub(crate) fn new(strip_nul: bool) -> Self {
         Self {
             line_start: true,
-            nuls: NulLineState::Harmless,
+            nul_line_state: NulLineState::Harmless,
             has_pending_cr: false,
             strip_nul,
             doubles_dots: true,
@@ -80,13 +80,15 @@ impl DotStuffer {
                 }
             }
             if !self.strip_nul
-                && self.nuls == NulLineState::Harmless
+                && self.nul_line_state == NulLineState::Harmless
                 && !matches!(first, b'\n' | b'.' | 0)
             {
-                let plain;
-                (plain, chunk) = chunk.split_at(plain_length(chunk));
+                let (plain, rest) = chunk.split_at(plain_length(chunk));
+                chunk = rest;
                 out.extend_from_slice(plain);
-                self.line_start = plain.last().map_or(self.line_start, |last| *last == b'\n');
+                if let Some(&last) = plain.last() {
+                    self.line_start = last == b'\n';
+                }
             }
             let length = memchr::memchr2(b'\r', b'\n', chunk).unwrap_or(chunk.len());
             let (text, rest) = chunk.split_at(length);
@@ -113,11 +115,12 @@ impl DotStuffer {
     }
 
     fn end_line(&mut self, out: &mut Vec<u8>) {
-        if std::mem::replace(&mut self.nuls, NulLineState::Harmless) == NulLineState::AndDot {
+        if self.nul_line_state == NulLineState::AndDot {
             // A server that removes NULs now sees two dots, which mean a line with one dot, not the
             // end.
             out.push(b'.');
         }
+        self.nul_line_state = NulLineState::Harmless;
         out.extend_from_slice(b"\r\n");
         self.line_start = true;
     }
@@ -136,13 +139,13 @@ impl DotStuffer {
         if self.line_start {
             match text.first() {
                 Some(b'.') if self.doubles_dots => out.push(b'.'),
-                Some(0) => self.nuls = NulLineState::Only,
+                Some(0) => self.nul_line_state = NulLineState::Only,
                 _ => {}
             }
             self.line_start = false;
         }
-        if self.nuls != NulLineState::Harmless {
-            self.nuls = self.nuls.followed_by(text);
+        if self.nul_line_state != NulLineState::Harmless {
+            self.nul_line_state = self.nul_line_state.followed_by(text);
         }
         out.extend_from_slice(text);
     }

@@ -154,8 +154,9 @@ impl DeliveryAnswer {
             new.other_host_replies = std::mem::take(&mut self.other_host_replies);
             std::mem::swap(self, &mut new);
         }
-        if let (Some(host), RecipientResult::Deferred { why, .. }, false) =
-            (new.host, new.answer, is_same_host)
+        if !is_same_host
+            && let Some(host) = new.host
+            && let RecipientResult::Deferred { why, .. } = new.answer
         {
             self.other_host_replies.push((host, why.text));
         }

@@ -41,13 +41,14 @@ pub(crate) fn host_addresses(hosts: &[Host], family: IpFamily) -> Vec<HostAddres
         let most = group.iter().map(|host| host.addresses.len()).max().unwrap_or(0);
         for number in 0..most {
             for host in group {
-                out.extend(host.addresses.get(number).map(|address| HostAddress {
+                let Some(address) = host.addresses.get(number) else { continue };
+                out.push(HostAddress {
                     name: host.name.clone(),
                     address: SocketAddr::new(*address, host.port),
                     is_mx: host.mx,
                     demands: host.demands.clone(),
                     preference: host.preference,
-                }));
+                });
             }
         }
         if family != IpFamily::Any {
@@ -75,14 +76,16 @@ impl AddressPicker {
     pub(crate) fn next(&mut self, is_up: impl Fn(&HostAddress) -> bool) -> Option<HostAddress> {
         loop {
             let left = HOSTS_TRIED_MAX.saturating_sub(self.tried_by_family.iter().sum());
-            let next = self.untried.pop_front().filter(|_| left > 0)?;
+            let next = self.untried.pop_front()?;
+            if left == 0 {
+                return None;
+            }
             if !is_up(&next) {
                 continue;
             }
             let family = family(&next);
             let owed = (HOSTS_TRIED_MAX / 2).saturating_sub(self.tried_by_family[1 - family]);
-            let is_owed = |host: &&HostAddress| self::family(host) != family && is_up(host);
-            if left <= owed && self.untried.iter().filter(is_owed).take(left).count() == left {
+            if left <= owed && self.has_enough_of_family(1 - family, left, &is_up) {
                 // It has its turn if the other family fails.
                 self.untried.push_back(next);
                 continue;
@@ -92,16 +95,38 @@ impl AddressPicker {
         }
     }
 
+    /// Whether at least `count` untried addresses of a family are up. `count` must not be zero.
+    fn has_enough_of_family(
+        &self,
+        wanted_family: usize,
+        count: usize,
+        is_up: impl Fn(&HostAddress) -> bool,
+    ) -> bool {
+        let mut found = 0;
+        for host in &self.untried {
+            if family(host) == wanted_family && is_up(host) {
+                found += 1;
+                if found == count {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
     /// Returns an address of the other family that is as good as `host`.
     pub(crate) fn other_family_address(
         &self,
         host: &HostAddress,
         is_up: impl Fn(&HostAddress) -> bool,
     ) -> Option<HostAddress> {
-        let is_rival = |it: &&HostAddress| {
-            family(it) != family(host) && it.preference == host.preference && is_up(it)
-        };
-        self.untried.iter().find(is_rival).cloned()
+        for rival in &self.untried {
+            if family(rival) != family(host) && rival.preference == host.preference && is_up(rival)
+            {
+                return Some(rival.clone());
+            }
+        }
+        None
     }
 
     /// Tries `rival` instead of `host`, which takes its place among the remaining addresses.
@@ -126,7 +151,10 @@ impl AddressPicker {
 }
 
 fn family(host: &HostAddress) -> usize {
-    usize::from(host.address.is_ipv6())
+    match host.address {
+        SocketAddr::V4(_) => 0,
+        SocketAddr::V6(_) => 1,
+    }
 }
 
 /// Limits the transactions at once with each address, for all destinations that lead there. Mail for our own domains is counted apart.

@@ -101,8 +101,10 @@ impl Identity {
             None => Ok(None),
             Some(OwnCertificate::Files { chain, key }) => read_certificate(chain, key).map(Some),
             Some(OwnCertificate::Named(name)) => {
-                let own = connector.certificate(name).await;
-                own.map(Some).ok_or_else(|| FileError::NoCertificate(name.clone()))
+                let Some(own) = connector.certificate(name).await else {
+                    return Err(FileError::NoCertificate(name.clone()));
+                };
+                Ok(Some(own))
             }
         }
     }
@@ -112,20 +114,32 @@ fn read_certificate(
     chain_file: &Path,
     key_file: &Path,
 ) -> Result<Arc<SingleCertAndKey>, FileError> {
-    let bad_chain = |why: String| FileError::new("certificate", chain_file, why);
-    let bad_key = |why: String| FileError::new("key", key_file, why);
-    let pem = read(chain_file, SECRET_FILE_BYTES_MAX).map_err(|e| bad_chain(e.to_string()))?;
+    let chain = read_chain(chain_file)?;
+    let key = read_key(key_file)?;
+    match CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider()) {
+        Ok(own) => Ok(Arc::new(own.into())),
+        Err(error) => {
+            let why = format!("expected the key of {}: {error}", chain_file.display());
+            Err(FileError::new("key", key_file, why))
+        }
+    }
+}
+
+fn read_chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
+    let pem = read(file, SECRET_FILE_BYTES_MAX)
+        .map_err(|error| FileError::new("certificate", file, error))?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-    let chain = chain.ok().filter(|chain| !chain.is_empty());
-    let chain = chain.ok_or_else(|| bad_chain("expected certificates in PEM".to_owned()))?;
-    let pem = read(key_file, SECRET_FILE_BYTES_MAX).map_err(|e| bad_key(e.to_string()))?;
-    let key = PrivateKeyDer::from_pem_slice(&pem)
-        .map_err(|_| bad_key("expected an unencrypted private key in PEM".to_owned()))?;
-    let own =
-        CertifiedKey::from_der(chain, key, &aws_lc_rs::default_provider()).map_err(|error| {
-            bad_key(format!("expected the key of {}: {error}", chain_file.display()))
-        })?;
-    Ok(Arc::new(own.into()))
+    match chain {
+        Ok(chain) if !chain.is_empty() => Ok(chain),
+        _ => Err(FileError::new("certificate", file, "expected certificates in PEM")),
+    }
+}
+
+fn read_key(file: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
+    let pem =
+        read(file, SECRET_FILE_BYTES_MAX).map_err(|error| FileError::new("key", file, error))?;
+    PrivateKeyDer::from_pem_slice(&pem)
+        .map_err(|_| FileError::new("key", file, "expected an unencrypted private key in PEM"))
 }
 
 impl Login {

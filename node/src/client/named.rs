@@ -45,7 +45,8 @@ impl ServerCertVerifier for NameListVerifier {
         let parsed = signature::parse(own)?;
         let presented = alternative_names(&parsed)?;
         let mut result = Err(CertificateError::NotValidForName.into());
-        for name in self.names.iter().filter_map(|wanted| name_to_verify(wanted, &presented)) {
+        for wanted in self.names.iter() {
+            let Some(name) = name_to_verify(wanted, &presented) else { continue };
             result = self.authorities.verify_server_cert(own, chain, &name, ocsp, now);
             if result.is_ok() {
                 break;

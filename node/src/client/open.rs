@@ -15,7 +15,9 @@ pub(crate) async fn open(
     limits: impl Into<OpenLimits>,
 ) -> Result<Session, SessionError> {
     let mut grant = None;
-    if let Some((tokens, file)) = tokens.zip(remote.connection.identity.grant_file()) {
+    if let Some(tokens) = tokens
+        && let Some(file) = remote.connection.identity.grant_file()
+    {
         let token = tokens.get(file).await;
         let token =
             token.map_err(|error| SessionError::Auth { text: error.to_string(), reply: None })?;
@@ -23,7 +25,9 @@ pub(crate) async fn open(
     }
     let token = grant.as_ref().map(|(.., token)| token.as_str());
     let opened = Session::open(connector, RemoteServer { token, ..remote }, name, limits).await;
-    if let (Err(SessionError::Auth { .. }), Some((tokens, file, token))) = (&opened, &grant) {
+    if let Err(SessionError::Auth { .. }) = &opened
+        && let Some((tokens, file, token)) = &grant
+    {
         tokens.discard(file, token).await;
     }
     opened

@@ -23,9 +23,9 @@ pub(super) struct OpportunisticVerifier {
 }
 
 impl OpportunisticVerifier {
-    /// Creates a verifier for one connection, which notes why `trial` would refuse the server.
-    pub(super) fn testing(trial: Arc<dyn ServerCertVerifier>) -> Self {
-        Self { strict_verifier: Some(trial), fault: OnceLock::new() }
+    /// Creates a verifier for one connection, which notes why `strict_verifier` would refuse the server.
+    pub(super) fn testing(strict_verifier: Arc<dyn ServerCertVerifier>) -> Self {
+        Self { strict_verifier: Some(strict_verifier), fault: OnceLock::new() }
     }
 
     pub(super) fn fault(&self) -> Option<&Error> {
@@ -33,7 +33,9 @@ impl OpportunisticVerifier {
     }
 
     fn note_if_refused<T>(&self, check: impl FnOnce(&dyn ServerCertVerifier) -> Result<T, Error>) {
-        if let Some(Err(error)) = self.strict_verifier.as_deref().map(check) {
+        if let Some(verifier) = self.strict_verifier.as_deref()
+            && let Err(error) = check(verifier)
+        {
             self.fault.get_or_init(|| error);
         }
     }
@@ -63,7 +65,9 @@ impl ServerCertVerifier for OpportunisticVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.note_if_refused(|trial| trial.verify_server_cert(own, chain, name, ocsp, now));
+        self.note_if_refused(|strict_verifier| {
+            strict_verifier.verify_server_cert(own, chain, name, ocsp, now)
+        });
         Ok(ServerCertVerified::assertion())
     }
 

@@ -27,6 +27,10 @@ fn is_surplus(session: &Session) -> bool {
     session.connection_counter.as_ref().is_some_and(ConnectionCounter::are_too_many)
 }
 
+fn is_counted_by(session: &Session, counter: &ConnectionCounter) -> bool {
+    session.connection_counter.as_ref().is_some_and(|own| own.is_same(counter))
+}
+
 pub(crate) struct SessionPool {
     clock: Arc<dyn Clock>,
     /// Oldest first.
@@ -67,20 +71,16 @@ impl SessionPool {
         if !of.are_too_many() {
             return None;
         }
-        let is_same = |counted: &ConnectionCounter| counted.is_same(of);
         let mut idle = self.idle.locked();
-        let found =
-            idle.iter().position(|(_, it)| it.connection_counter.as_ref().is_some_and(is_same))?;
+        let found = idle.iter().position(|(_, session)| is_counted_by(session, of))?;
         idle.remove(found).map(|(_, session)| session)
     }
 
     /// Keeps a session that may carry up to `messages_max` messages. Returns a session that the
     /// caller must end: this one if it has reached its limit, or the oldest if there are too many.
     pub(crate) fn put(&self, session: Session, messages_max: u32) -> Option<Session> {
-        if session.transaction_count
-            >= messages_max.min(self.transaction_limit(session.connection.to))
-            || is_surplus(&session)
-        {
+        let limit = messages_max.min(self.transaction_limit(session.connection.to));
+        if session.transaction_count >= limit || is_surplus(&session) {
             return Some(session);
         }
         let mut idle = self.idle.locked();
@@ -111,9 +111,8 @@ impl SessionPool {
         let now = self.clock.instant();
         let mut idle = self.idle.locked();
         let mut out = Vec::new();
-        while idle
-            .front()
-            .is_some_and(|(since, _)| now.saturating_duration_since(*since) > IDLE_CONNECTION_TIME)
+        while let Some((since, _)) = idle.front()
+            && now.saturating_duration_since(*since) > IDLE_CONNECTION_TIME
         {
             out.extend(idle.pop_front().map(|(_, session)| session));
         }
@@ -132,10 +131,9 @@ impl SessionPool {
     fn remove(&self, connection: &ConnectionKey) -> Option<Session> {
         let limit = self.transaction_limit(connection.to);
         let mut idle = self.idle.locked();
-        let fits = |session: &Session| {
+        let found = idle.iter().rposition(|(_, session)| {
             session.connection == *connection && session.transaction_count < limit
-        };
-        let found = idle.iter().rposition(|(_, session)| fits(session))?;
+        })?;
         idle.remove(found).map(|(_, session)| session)
     }
 }

@@ -31,16 +31,10 @@ pub(crate) async fn race(
     rival: Ends,
     limit: Duration,
 ) -> RacedConnector {
-    let attempt = |(has_rival_won, (from, to)): (bool, Ends)| async move {
-        match connector.connect(from, to, limit).await {
-            Err(error) if has_rival_won => Err(error),
-            // A failure of the first address ends the race too, so that the caller can record it.
-            result => Ok((has_rival_won, to, result)),
-        }
-    };
-    let raced = ppsw_dial::race([(false, first), (true, rival)].map(attempt)).await;
-    let (has_rival_won, to, result) = match raced {
-        Ok((has_rival_won, to, result)) => (has_rival_won, to, Some(result)),
+    let attempts =
+        [attempt(&**connector, first, false, limit), attempt(&**connector, rival, true, limit)];
+    let (has_rival_won, to, result) = match ppsw_dial::race(attempts).await {
+        Ok(Attempt { is_rival, to, result }) => (is_rival, to, Some(result)),
         Err(_) => (false, first.1, None),
     };
     RacedConnector {
@@ -48,6 +42,27 @@ pub(crate) async fn race(
         to,
         result: Mutex::new(result),
         connector: Arc::clone(connector),
+    }
+}
+
+/// An attempt to connect that ends the race.
+struct Attempt {
+    is_rival: bool,
+    to: SocketAddr,
+    result: io::Result<Box<dyn Stream>>,
+}
+
+async fn attempt(
+    connector: &dyn Connector,
+    ends: Ends,
+    is_rival: bool,
+    limit: Duration,
+) -> io::Result<Attempt> {
+    let (from, to) = ends;
+    match connector.connect(from, to, limit).await {
+        Err(error) if is_rival => Err(error),
+        // A failure of the first address ends the race too, so that the caller can record it.
+        result => Ok(Attempt { is_rival, to, result }),
     }
 }
 

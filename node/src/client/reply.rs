@@ -162,20 +162,28 @@ impl ReplyBuffer {
 /// Returns the code, whether this is the last line, and the text. The separator may be missing (RFC
 /// 5321 §4.2 asks for tolerance).
 fn parse_line(line: &[u8]) -> Result<(u16, bool, String), ReplyError> {
-    let malformed = || ReplyError::Malformed(printable(&String::from_utf8_lossy(line)));
-    let digits =
-        line.get(..3).filter(|d| d.iter().all(u8::is_ascii_digit)).ok_or_else(malformed)?;
-    let code = digits.iter().fold(0_u16, |code, d| code * 10 + u16::from(d - b'0'));
+    let Some(digits) = line.get(..3) else { return Err(malformed(line)) };
+    let mut code = 0_u16;
+    for digit in digits {
+        if !digit.is_ascii_digit() {
+            return Err(malformed(line));
+        }
+        code = code * 10 + u16::from(digit - b'0');
+    }
     if !(200..600).contains(&code) {
-        return Err(malformed());
+        return Err(malformed(line));
     }
     let (last, text) = match line.get(3) {
         None => (true, &[][..]),
         Some(b'-') => (false, &line[4..]),
         Some(b' ') => (true, &line[4..]),
-        Some(_) => return Err(malformed()),
+        Some(_) => return Err(malformed(line)),
     };
     Ok((code, last, printable(&String::from_utf8_lossy(text))))
+}
+
+fn malformed(line: &[u8]) -> ReplyError {
+    ReplyError::Malformed(printable(&String::from_utf8_lossy(line)))
 }
 
 /// Returns one line of at most 1 KiB without control characters, for queue, log and bounces.

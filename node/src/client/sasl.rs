@@ -37,8 +37,6 @@ impl SaslExchange {
         offered: &[String],
         is_encrypted: bool,
     ) -> Result<Self, SaslError> {
-        let offers = |name: &str| offered.iter().any(|it| it == name);
-        let encoded = |text: &str| Zeroizing::new(BASE64_STANDARD.encode(text));
         let (mechanism, initial, responses) = match login {
             // RFC 4422 §A.2; RFC 4954 §4 writes an empty response as "=".
             Login::External { identity } if identity.is_empty() => {
@@ -52,7 +50,7 @@ impl SaslExchange {
                 ("XOAUTH2", Some(encoded(&bearer)), Vec::new())
             }
             Login::Password { user, password, mechanism: PasswordMechanism::PlainOrLogin }
-                if offers("PLAIN") || !offers("LOGIN") =>
+                if is_offered(offered, "PLAIN") || !is_offered(offered, "LOGIN") =>
             {
                 let plain = Zeroizing::new(format!("\0{user}\0{}", *password.0));
                 ("PLAIN", Some(encoded(&plain)), Vec::new())
@@ -62,7 +60,7 @@ impl SaslExchange {
                 ("LOGIN", None, vec![encoded(user), encoded(&password.0)])
             }
         };
-        if !offers(mechanism) {
+        if !is_offered(offered, mechanism) {
             let offered = if offered.is_empty() { "no AUTH".to_owned() } else { offered.join(" ") };
             return Err(SaslError::NotOffered { wanted: mechanism, offered: printable(&offered) });
         }
@@ -74,6 +72,14 @@ impl SaslExchange {
             responses.iter().map(|it| Zeroizing::new(format!("{}\r\n", **it))).collect();
         Ok(Self { command, responses, has_error_challenge: matches!(login, Login::Token { .. }) })
     }
+}
+
+fn is_offered(offered: &[String], mechanism: &str) -> bool {
+    offered.iter().any(|it| it == mechanism)
+}
+
+fn encoded(text: &str) -> Zeroizing<String> {
+    Zeroizing::new(BASE64_STANDARD.encode(text))
 }
 
 /// Returns the text of a challenge.

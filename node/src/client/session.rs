@@ -231,6 +231,20 @@ impl ConnectionKey {
     }
 }
 
+fn connect_error(connection: &ConnectionKey, error: &io::Error) -> SessionError {
+    let cause = match error.kind() {
+        io::ErrorKind::ConnectionRefused => Cause::Refused,
+        io::ErrorKind::TimedOut => Cause::TimeoutConnect,
+        io::ErrorKind::NetworkUnreachable => Cause::NoRoute,
+        _ => Cause::Other,
+    };
+    let peer = match connection.socket.as_deref() {
+        Some(path) => path.to_owned(),
+        None => connection.to.to_string(),
+    };
+    SessionError::Connect { text: format!("{peer}: {error}"), cause }
+}
+
 /// An open session, between transactions.
 pub(crate) struct Session {
     stream: Box<dyn Stream>,
@@ -310,31 +324,25 @@ impl Session {
                 Some(path) => connector.connect_to_socket(path).await,
                 None => connector.connect(connection.from, connection.to, limit).await,
             },
-            (None, None, Some(exit)) => {
-                connector.connect_from(exit, connection.to).await.map(|(stream, name)| {
+            (None, None, Some(exit)) => match connector.connect_from(exit, connection.to).await {
+                Ok((stream, name)) => {
                     name_of_exit = Some(name);
-                    stream
-                })
-            }
+                    Ok(stream)
+                }
+                Err(error) => Err(error),
+            },
         };
         let name =
             connection.identity.helo_name.as_deref().or(name_of_exit.as_deref()).unwrap_or(name);
-        let stream = opened.map_err(|error| {
-            if tap.is_on() {
-                tap.note([Some(remote.name), None], &format!("connection failed: {error}"));
+        let stream = match opened {
+            Ok(stream) => stream,
+            Err(error) => {
+                if tap.is_on() {
+                    tap.note([Some(remote.name), None], &format!("connection failed: {error}"));
+                }
+                return Err(connect_error(connection, &error));
             }
-            let cause = match error.kind() {
-                io::ErrorKind::ConnectionRefused => Cause::Refused,
-                io::ErrorKind::TimedOut => Cause::TimeoutConnect,
-                io::ErrorKind::NetworkUnreachable => Cause::NoRoute,
-                _ => Cause::Other,
-            };
-            let peer = connection
-                .socket
-                .as_deref()
-                .map_or_else(|| connection.to.to_string(), str::to_owned);
-            SessionError::Connect { text: format!("{peer}: {error}"), cause }
-        })?;
+        };
         let mut session = Self {
             stream,
             buffer: ReplyBuffer::default(),
@@ -371,9 +379,11 @@ impl Session {
             (Tls::May | Tls::Must | Tls::Verify, true) => {
                 let limit =
                     if connection.may_fall_back() { limits.optional_tls } else { Duration::MAX };
-                let late = |_| TlsFault::Handshake(format!("no reply under TLS within {limit:?}"));
-                let started = timeout(limit, session.starttls(remote, name, own)).await;
-                started.map_err(late).map_err(SessionError::Tls)??
+                let Ok(started) = timeout(limit, session.starttls(remote, name, own)).await else {
+                    let text = format!("no reply under TLS within {limit:?}");
+                    return Err(SessionError::Tls(TlsFault::Handshake(text)));
+                };
+                started?
             }
         };
         if let Some(login) = &connection.identity.login {
@@ -470,8 +480,8 @@ impl Session {
     ) -> Result<Self, SessionError> {
         let to = remote.connection.to.ip();
         let trust = &remote.connection.trust;
-        let shaken = tls::handshake(self.stream, remote.name, to, trust, own).await;
-        let (stream, encryption, tls_fault) = shaken.map_err(SessionError::Tls)?;
+        let handshake = tls::handshake(self.stream, remote.name, to, trust, own).await;
+        let (stream, encryption, tls_fault) = handshake.map_err(SessionError::Tls)?;
         let extensions = Extensions::default();
         let mechanisms = Vec::new();
         let mut session = Self { stream, encryption, tls_fault, extensions, mechanisms, ..self };
@@ -505,7 +515,9 @@ impl Session {
         };
         let reply = self.command(stage, &format!("{verb} {name}\r\n")).await?;
         if reply.is_positive() {
-            (self.extensions, self.mechanisms) = extensions(&reply);
+            let (offered, mechanisms) = extensions(&reply);
+            self.extensions = offered;
+            self.mechanisms = mechanisms;
             // The promise counts only over TLS (RFC 8689 §2).
             self.extensions.requiretls &= !self.encryption.is_none();
             return Ok(());
@@ -595,16 +607,15 @@ impl Session {
 
     /// Writes and flushes.
     async fn write(&mut self, stage: &'static str, bytes: &[u8]) -> Result<(), SessionError> {
-        let broken = |error: io::Error| SessionError::Broken {
-            stage,
-            error: ReplyError::Io(error.to_string()),
-        };
         let write = async {
             self.stream.write_all(bytes).await?;
             self.stream.flush().await
         };
         match timeout(DATA_WRITE_TIMEOUT, write).await {
-            Ok(result) => result.map_err(broken),
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(error)) => {
+                Err(SessionError::Broken { stage, error: ReplyError::Io(error.to_string()) })
+            }
             Err(_) => Err(SessionError::Timeout { stage, limit: DATA_WRITE_TIMEOUT }),
         }
     }

@@ -74,16 +74,21 @@ pub(super) fn verify_handshake(
     message: &[u8],
     signature: &[u8],
 ) -> Result<HandshakeSignatureValid, Error> {
-    let unoffered = || Error::from(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme);
-    let (_, algorithm, modern_key) =
-        SCHEMES.iter().find(|(known, ..)| *known == scheme).ok_or_else(unoffered)?;
+    let Some((_, algorithm, modern_key)) = SCHEMES.iter().find(|(known, ..)| *known == scheme)
+    else {
+        return Err(unadvertised_scheme());
+    };
     let certificate = parse(certificate)?;
     if version != ProtocolVersion::TLSv1_2 && modern_key.as_deref() != Some(key_type(&certificate)?)
     {
-        return Err(unoffered());
+        return Err(unadvertised_scheme());
     }
     verify(&certificate, algorithm, message, signature)?;
     Ok(HandshakeSignatureValid::assertion())
+}
+
+fn unadvertised_scheme() -> Error {
+    Error::from(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)
 }
 
 /// Verifies that `issuer` has signed a certificate.
@@ -106,9 +111,9 @@ fn verify(
     let known = ALGORITHMS.iter().find(|known| {
         *known.public_key_alg_id() == *key_type && *known.signature_alg_id() == *algorithm
     });
+    let Some(known) = known else { return Err(CertificateError::BadSignature) };
     let key = &signer.public_key().subject_public_key.data;
-    let verified = known.map(|known| known.verify_signature(key, message, signature));
-    verified.and_then(Result::ok).ok_or(CertificateError::BadSignature)
+    known.verify_signature(key, message, signature).map_err(|_| CertificateError::BadSignature)
 }
 
 fn key_type<'a>(certificate: &X509Certificate<'a>) -> Result<&'a [u8], CertificateError> {
@@ -117,12 +122,19 @@ fn key_type<'a>(certificate: &X509Certificate<'a>) -> Result<&'a [u8], Certifica
 
 /// Returns the content of one field of a DER sequence.
 fn field(sequence: &[u8], index: usize) -> Result<&[u8], CertificateError> {
-    let next = |der| Any::from_der(der).map_err(|_| CertificateError::BadEncoding);
-    let mut rest = next(sequence)?.1.data;
+    let (mut fields, _) = split_element(sequence)?;
     for _ in 0..index {
-        rest = next(rest)?.0;
+        let (_, rest) = split_element(fields)?;
+        fields = rest;
     }
-    Ok(next(rest)?.1.data)
+    let (content, _) = split_element(fields)?;
+    Ok(content)
+}
+
+/// Returns the content of the first DER element, and the bytes that follow it.
+fn split_element(der: &[u8]) -> Result<(&[u8], &[u8]), CertificateError> {
+    let (rest, element) = Any::from_der(der).map_err(|_| CertificateError::BadEncoding)?;
+    Ok((element.data, rest))
 }
 
 /// An algorithm for RSA, with the function that verifies a signature of a short key.

@@ -46,18 +46,27 @@ impl NextTransaction {
 /// Returns how many of the first recipients the server accepts at once, by its announced limits. At
 /// least one.
 pub(super) fn recipient_limit(limits: Limits, recipients: &[Rcpt]) -> usize {
-    let most = |limit: Option<u32>| limit.map_or(usize::MAX, |limit| limit as usize);
+    let mut count = match limits.domains {
+        None => recipients.len(),
+        Some(limit) => count_within_domain_limit(recipients, limit as usize),
+    };
+    if let Some(limit) = limits.recipients {
+        count = count.min(limit as usize);
+    }
+    count.max(1).min(recipients.len())
+}
+
+/// Returns how many of the first recipients have at most `limit` different domains.
+fn count_within_domain_limit(recipients: &[Rcpt], limit: usize) -> usize {
     let mut domains = HashSet::new();
-    let fits = |recipient: &&Rcpt| {
+    for (index, recipient) in recipients.iter().enumerate() {
         let domain = AddrSpec::new(&recipient.address).domain();
         domains.insert(domain.to_ascii_lowercase());
-        domains.len() <= most(limits.domains)
-    };
-    let count = match limits.domains {
-        None => recipients.len(),
-        Some(_) => recipients.iter().take_while(fits).count(),
-    };
-    count.min(most(limits.recipients)).max(1).min(recipients.len())
+        if domains.len() > limit {
+            return index;
+        }
+    }
+    recipients.len()
 }
 
 impl RcptReplies {
@@ -94,11 +103,11 @@ impl RcptReplies {
         answers: &mut [RecipientResult],
     ) -> Option<NextTransaction> {
         let Self {
-            accepted: taken,
+            accepted,
             mut surplus,
             needing_own_transaction,
             has_failure,
-            recipient_limit,
+            mut recipient_limit,
         } = self;
         for number in &surplus {
             if let Some(answer) = answers.get_mut(*number)
@@ -111,15 +120,11 @@ impl RcptReplies {
                 };
             }
         }
-        let is_settled = |number: &usize| {
-            matches!(
-                answers.get(*number),
-                Some(RecipientResult::Delivered(_) | RecipientResult::Failed(_))
-            )
-        };
+        let has_progress = accepted.iter().any(|number| is_settled(answers.get(*number)));
         // A recipient that the host does not know may also have determined the region.
-        let only_failures = taken.is_empty() && has_failure && !needing_own_transaction.is_empty();
-        if recipient_limit.is_none() && !taken.iter().any(is_settled) && !only_failures {
+        let only_failures =
+            accepted.is_empty() && has_failure && !needing_own_transaction.is_empty();
+        if recipient_limit.is_none() && !has_progress && !only_failures {
             return None;
         }
         let at_end = surplus.len();
@@ -128,9 +133,15 @@ impl RcptReplies {
         surplus.dedup();
         // If the host accepted others after a refusal, their number was not the reason.
         let is_full = at_end > 0 && surplus.len() == at_end;
-        let recipient_limit = recipient_limit.or_else(|| is_full.then_some(taken.len()));
+        if recipient_limit.is_none() && is_full {
+            recipient_limit = Some(accepted.len());
+        }
         Some(NextTransaction { recipients: surplus, recipient_limit })
     }
+}
+
+fn is_settled(answer: Option<&RecipientResult>) -> bool {
+    matches!(answer, Some(RecipientResult::Delivered(_) | RecipientResult::Failed(_)))
 }
 
 /// Returns subject and detail of the enhanced status code.

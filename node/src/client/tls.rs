@@ -120,34 +120,37 @@ pub(super) async fn handshake(
     };
     let is_anonymous = own.is_none();
     // Each of these configurations has its own cache, so no session is resumed under another identity.
-    let finish = |builder: Builder| configuration(builder, own);
     let config = match (trust, &trial) {
-        (_, Some(Ok(trial))) => finish(verified_by(Arc::clone(trial) as _)),
+        (_, Some(Ok(trial))) => configuration(verified_by(Arc::clone(trial) as _), own),
         (Trust::Anybody | Trust::Tested(..), _) if is_anonymous => Arc::clone(&ANYBODY),
         (Trust::Anybody | Trust::Tested(..), _) => {
-            finish(verified_by(Arc::new(OpportunisticVerifier::default())))
+            configuration(verified_by(Arc::new(OpportunisticVerifier::default())), own)
         }
         (Trust::Authorities(_, file), _) => {
-            finish(builder_with_cas(file.as_deref()).map_err(TlsFault::Local)?)
+            let builder = builder_with_cas(file.as_deref()).map_err(TlsFault::Local)?;
+            configuration(builder, own)
         }
         (Trust::Named(names, file), _) => {
             let authorities = verifier(file.as_deref()).map_err(TlsFault::Local)?;
-            finish(verified_by(Arc::new(NameListVerifier {
-                names: Arc::clone(names),
-                authorities,
-            })))
+            let name_verifier = NameListVerifier { names: Arc::clone(names), authorities };
+            configuration(verified_by(Arc::new(name_verifier)), own)
         }
-        (Trust::Records(dane), _) => finish(verified_by(Arc::new(TlsaVerifier(dane.clone())))),
+        (Trust::Records(dane), _) => {
+            configuration(verified_by(Arc::new(TlsaVerifier(dane.clone()))), own)
+        }
     };
     let connect = TlsConnector::from(config).connect(name, stream);
-    let late = |_| TlsFault::Handshake(format!("no handshake within {REMOTE_TLS_TIMEOUT:?}"));
-    let stream = timeout(REMOTE_TLS_TIMEOUT, connect).await.map_err(late)??;
+    let Ok(connected) = timeout(REMOTE_TLS_TIMEOUT, connect).await else {
+        return Err(TlsFault::Handshake(format!("no handshake within {REMOTE_TLS_TIMEOUT:?}")));
+    };
+    let stream = connected?;
     let encryption =
         Encryption { cipher: description(stream.get_ref().1), verified: trust.label() };
-    let fault = trial.and_then(|trial| match trial {
-        Ok(trial) => trial.fault().map(TlsFault::from),
-        Err(why) => Some(TlsFault::Local(why)),
-    });
+    let fault = match trial {
+        Some(Ok(trial)) => trial.fault().map(TlsFault::from),
+        Some(Err(why)) => Some(TlsFault::Local(why)),
+        None => None,
+    };
     Ok((Box::new(stream), encryption, fault))
 }
 
@@ -177,22 +180,24 @@ fn builder_with_cas(file: Option<&Path>) -> Result<Builder, String> {
 /// it.
 fn roots(file: Option<&Path>) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
-    match file {
-        None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
-        Some(file) => {
-            let error =
-                |what: String| format!("cannot read CA certificates in {}: {what}", file.display());
-            let pem = files::read(file, AUTHORITIES_BYTES_MAX).map_err(|e| error(e.to_string()))?;
-            for certificate in CertificateDer::pem_slice_iter(&pem) {
-                let certificate = certificate.map_err(|e| error(e.to_string()))?;
-                roots.add(certificate).map_err(|e| error(e.to_string()))?;
-            }
-            if roots.is_empty() {
-                return Err(error("expected certificates in PEM".to_owned()));
-            }
-        }
+    let Some(file) = file else {
+        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
+        return Ok(roots);
+    };
+    let pem =
+        files::read(file, AUTHORITIES_BYTES_MAX).map_err(|error| ca_file_error(file, error))?;
+    for certificate in CertificateDer::pem_slice_iter(&pem) {
+        let certificate = certificate.map_err(|error| ca_file_error(file, error))?;
+        roots.add(certificate).map_err(|error| ca_file_error(file, error))?;
+    }
+    if roots.is_empty() {
+        return Err(ca_file_error(file, "expected certificates in PEM"));
     }
     Ok(roots)
+}
+
+fn ca_file_error(file: &Path, why: impl std::fmt::Display) -> String {
+    format!("cannot read CA certificates in {}: {why}", file.display())
 }
 
 pub(crate) fn unverified_config() -> Arc<ClientConfig> {

@@ -53,6 +53,9 @@ impl From<&Error> for TlsFault {
 impl From<io::Error> for TlsFault {
     fn from(error: io::Error) -> Self {
         let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
-        tls.map_or_else(|| Self::Handshake(error.to_string()), Self::from)
+        match tls {
+            Some(tls) => Self::from(tls),
+            None => Self::Handshake(error.to_string()),
+        }
     }
 }

@@ -102,7 +102,9 @@ async fn send_all(
         let answers = vec![answer; recipients.len()];
         return Outcome { answers, after: SessionState::Reusable, further: None };
     }
-    if let Some(limit) = session.extensions.size_max.filter(|limit| mail.size > *limit) {
+    if let Some(limit) = session.extensions.size_max
+        && mail.size > limit
+    {
         // Some servers hang up at their limit, which would look like a temporary fault.
         let text = format!(
             "the message is too large: it has {} bytes, and the remote mail server accepts at most {limit}",
@@ -132,22 +134,22 @@ async fn send_all(
     let support = Utf8Support::of(session.extensions.smtputf8, session.protocol, client);
     let FittedEnvelope { mail, recipients: fitting, sendable_recipients } =
         FittedEnvelope::new(mail, recipients, utf8_header, support);
-    let Some(able) = sendable_recipients else {
+    let Some(sendable) = sendable_recipients else {
         return send_fitting(session, client, &mail, &fitting, &mut body, fence).await;
     };
     let mut answers = vec![utf8::smtputf8_refusal(); recipients.len()];
-    if able.is_empty() {
+    if sendable.is_empty() {
         return Outcome { answers, after: SessionState::Reusable, further: None };
     }
     let sent = send_fitting(session, client, &mail, &fitting, &mut body, fence).await;
-    for (number, answer) in able.iter().zip(sent.answers) {
+    for (number, answer) in sendable.iter().zip(sent.answers) {
         answers[*number] = answer;
     }
-    let further =
-        sent.further.map(|NextTransaction { recipients, recipient_limit }| NextTransaction {
-            recipients: recipients.iter().filter_map(|at| able.get(*at).copied()).collect(),
-            recipient_limit,
-        });
+    let mut further = sent.further;
+    if let Some(next) = &mut further {
+        next.recipients =
+            next.recipients.iter().filter_map(|at| sendable.get(*at).copied()).collect();
+    }
     Outcome { answers, after: sent.after, further }
 }
 
@@ -174,7 +176,7 @@ async fn send_fitting(
         pending_chunk_replies: 0,
         unsent_content: Vec::new(),
         has_sent_content: false,
-        folder: client.fold_long_lines.then(LineFolder::default),
+        folder: if client.fold_long_lines { Some(LineFolder::default()) } else { None },
     };
     if mail.eight_bit && client.eight_bit_strict && !offered.eight_bit {
         // RFC 6152 §3. It also allows a conversion, which would break signatures.
@@ -224,6 +226,10 @@ fn outcome_of_error(error: &SessionError, fence: &dyn Fence) -> RecipientResult 
             cause: error.cause(),
         },
     }
+}
+
+fn no_answer() -> RecipientResult {
+    RecipientResult::deferred("no answer from remote mail server")
 }
 
 struct Transaction<'a> {
@@ -301,11 +307,12 @@ impl Transaction<'_> {
 
     async fn envelope_at_once(&mut self) -> Result<Option<Reply>, SessionError> {
         self.envelope_replies("DATA\r\n").await?;
-        self.reply("DATA", DATA_REPLY_TIMEOUT).await.map(|reply| {
-            // If everything else was refused, a refusal of DATA says nothing new.
-            let refused = self.answers.iter().all(Option::is_some) && reply.code != 354;
-            (!refused).then_some(reply)
-        })
+        let reply = self.reply("DATA", DATA_REPLY_TIMEOUT).await?;
+        // If everything else was refused, a refusal of DATA says nothing new.
+        if self.answers.iter().all(Option::is_some) && reply.code != 354 {
+            return Ok(None);
+        }
+        Ok(Some(reply))
     }
 
     /// Sends the commands in one write, and reads the replies to all but `last` (RFC 2920).
@@ -346,8 +353,8 @@ impl Transaction<'_> {
         self.reply("DATA", DATA_REPLY_TIMEOUT).await.map(Some)
     }
 
-    /// Sends the content except for its end: the rest in `held` goes with the final dot or in the
-    /// last chunk.
+    /// Sends the content except for its end: the rest in `unsent_content` goes with the final dot
+    /// or in the last chunk.
     async fn send_content(&mut self, body: &mut dyn BodySource) -> Result<(), SessionError> {
         let strip_nul = self.mail.strip_nul;
         let mut stuffer = if self.chunking {
@@ -374,7 +381,9 @@ impl Transaction<'_> {
             if self.unsent_content.len() < CONTENT_HELD_BYTES {
                 continue;
             }
-            self.pending_chunk_replies += usize::from(self.chunking);
+            if self.chunking {
+                self.pending_chunk_replies += 1;
+            }
             self.has_sent_content = true;
             let content = std::mem::take(&mut self.unsent_content);
             if let Err(error) = self.session.send_content(content, self.chunking).await {
@@ -389,7 +398,7 @@ impl Transaction<'_> {
     async fn early_reply(&mut self, error: SessionError) -> SessionError {
         match self.session.read_reply("DATA", QUIT_TIMEOUT).await {
             Ok(reply) if !reply.is_positive() => SessionError::Refused { stage: "DATA", reply },
-            Err(said @ SessionError::Refused { .. }) => said,
+            Err(refusal @ SessionError::Refused { .. }) => refusal,
             Ok(_) | Err(_) => error,
         }
     }
@@ -428,20 +437,22 @@ impl Transaction<'_> {
 
     async fn final_replies(&mut self, stage: &'static str) -> Result<(), SessionError> {
         // The first chunk that was refused says why. The replies to later chunks do not.
-        let mut refused = None;
+        let mut refusal = None;
         for _ in 0..std::mem::take(&mut self.pending_chunk_replies) {
             let reply = self.reply(stage, FINAL_REPLY_TIMEOUT).await?;
-            refused = refused.or_else(|| (!reply.is_positive()).then_some(reply));
+            if refusal.is_none() && !reply.is_positive() {
+                refusal = Some(reply);
+            }
         }
-        if let Some(reply) = refused {
+        if let Some(reply) = refusal {
             self.answer_remaining(&result_of_reply(Step::Data, stage, &reply));
             // LMTP servers may send one reply for each recipient here, or one for all, so the
             // session cannot be used again.
-            return if self.session.protocol == Protocol::Lmtp {
-                Err(SessionError::Refused { stage, reply })
-            } else {
-                self.reply(stage, FINAL_REPLY_TIMEOUT).await.map(|_| ())
-            };
+            if self.session.protocol == Protocol::Lmtp {
+                return Err(SessionError::Refused { stage, reply });
+            }
+            self.reply(stage, FINAL_REPLY_TIMEOUT).await?;
+            return Ok(());
         }
         match self.session.protocol {
             Protocol::Smtp | Protocol::Pipe | Protocol::List | Protocol::Discard => {
@@ -450,9 +461,9 @@ impl Transaction<'_> {
             }
             Protocol::Lmtp => {
                 // RFC 2033 §4.2: one reply for each recipient that was accepted, in their order.
-                let open: Vec<usize> =
+                let accepted: Vec<usize> =
                     (0..self.answers.len()).filter(|i| self.answers[*i].is_none()).collect();
-                for index in open {
+                for index in accepted {
                     let reply = self.reply(stage, FINAL_REPLY_TIMEOUT).await?;
                     self.answers[index] = Some(result_of_reply(Step::Data, stage, &reply));
                 }
@@ -518,9 +529,8 @@ impl Transaction<'_> {
     }
 
     fn outcome(self, after: SessionState) -> Outcome {
-        let unanswered = || RecipientResult::deferred("no answer from remote mail server");
         let mut answers: Vec<RecipientResult> =
-            self.answers.into_iter().map(|a| a.unwrap_or_else(unanswered)).collect();
+            self.answers.into_iter().map(|answer| answer.unwrap_or_else(no_answer)).collect();
         let further = self.rcpt_replies.next_transaction(&mut answers);
         Outcome { answers, after, further }
     }

@@ -57,6 +57,10 @@ fn ascii_original(original: &str) -> String {
     out
 }
 
+fn is_ascii_recipient(recipient: &Rcpt) -> bool {
+    recipient.address.is_ascii() && recipient.original.is_ascii()
+}
+
 /// The extent to which a server can take internationalized mail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Utf8Support {
@@ -73,10 +77,12 @@ impl Utf8Support {
         // A filter returns the envelope that it gets, so the message would lose its own for good.
         let is_store = client.downgrades_utf8.unwrap_or(protocol == Protocol::Lmtp)
             && !client.is_content_filter;
-        match (is_offered, is_store) {
-            (true, _) => Self::Offered,
-            (false, true) => Self::Store,
-            (false, false) => Self::Missing,
+        if is_offered {
+            Self::Offered
+        } else if is_store {
+            Self::Store
+        } else {
+            Self::Missing
         }
     }
 
@@ -85,10 +91,9 @@ impl Utf8Support {
     fn ascii_sender(self, sender: &str, in_header: bool) -> Option<String> {
         let ascii = ascii_address(sender).map(Cow::into_owned);
         if self == Self::Store {
-            ascii.or(Some(String::new()))
-        } else {
-            ascii.filter(|_| !in_header)
+            return Some(ascii.unwrap_or_default());
         }
+        if in_header { None } else { ascii }
     }
 
     /// Returns a recipient in ASCII. A store finds the mailbox without the subaddress (RFC 5233).
@@ -96,9 +101,15 @@ impl Utf8Support {
         if let Some(ascii) = ascii_address(address) {
             return Some(ascii.into_owned());
         }
-        let (local, domain) = AddrSpec::new(address).parts().filter(|_| self == Self::Store)?;
+        if self != Self::Store {
+            return None;
+        }
+        let (local, domain) = AddrSpec::new(address).parts()?;
         let local = unquoted(local);
-        let (user, _) = local.split_once('+').filter(|(user, _)| !user.is_empty())?;
+        let (user, _) = local.split_once('+')?;
+        if user.is_empty() {
+            return None;
+        }
         ascii_address(&format!("{}@{domain}", quoted(user))).map(Cow::into_owned)
     }
 }
@@ -119,8 +130,8 @@ impl<'a> FittedEnvelope<'a> {
         in_header: bool,
         support: Utf8Support,
     ) -> Self {
-        let is_ascii = |to: &Rcpt| to.address.is_ascii() && to.original.is_ascii();
-        let needed = in_header || !mail.sender.is_ascii() || !recipients.iter().all(is_ascii);
+        let needed =
+            in_header || !mail.sender.is_ascii() || !recipients.iter().all(is_ascii_recipient);
         let mail = if needed == mail.smtputf8 {
             Cow::Borrowed(mail)
         } else {
@@ -137,13 +148,15 @@ impl<'a> FittedEnvelope<'a> {
             };
         };
         let mail = Cow::Owned(Mail { smtputf8: false, sender, ..mail.into_owned() });
-        let able = recipients.iter().enumerate().filter_map(|(number, to)| {
-            let address = support.ascii_recipient(&to.address)?;
-            let original = ascii_original(&to.original);
-            Some((number, Rcpt { address, original, notify: to.notify.clone() }))
-        });
-        let (able, recipients): (Vec<usize>, Vec<Rcpt>) = able.unzip();
-        Self { mail, recipients: Cow::Owned(recipients), sendable_recipients: Some(able) }
+        let mut sendable = Vec::new();
+        let mut fitted = Vec::new();
+        for (index, recipient) in recipients.iter().enumerate() {
+            let Some(address) = support.ascii_recipient(&recipient.address) else { continue };
+            let original = ascii_original(&recipient.original);
+            sendable.push(index);
+            fitted.push(Rcpt { address, original, notify: recipient.notify.clone() });
+        }
+        Self { mail, recipients: Cow::Owned(fitted), sendable_recipients: Some(sendable) }
     }
 }
 

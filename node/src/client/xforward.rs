@@ -44,9 +44,14 @@ impl Xforward {
 
     /// Returns a command for each attribute, so that none exceeds the length of a line.
     pub(super) fn commands(&self, offer: XforwardAttributes) -> Vec<String> {
-        let all = ATTRIBUTES.iter().zip(&self.0).zip(offer.0);
-        let offered = all.filter(|(_, is_offered)| *is_offered);
-        offered.map(|((name, value), _)| format!("XFORWARD {name}={}\r\n", xtext(value))).collect()
+        let mut commands = Vec::new();
+        for (index, name) in ATTRIBUTES.iter().enumerate() {
+            if offer.0[index] {
+                let value = xtext(&self.0[index]);
+                commands.push(format!("XFORWARD {name}={value}\r\n"));
+            }
+        }
+        commands
     }
 }
 

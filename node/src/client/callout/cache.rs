@@ -81,8 +81,8 @@ impl Key {
 }
 
 /// How long an answer is kept; `None`: not at all.
-fn lifetime_of(said: &CalloutReply) -> Option<Duration> {
-    match said {
+fn lifetime_of(reply: &CalloutReply) -> Option<Duration> {
+    match reply {
         CalloutReply::Yes => Some(CALLOUT_ADDRESS_YES_TIME),
         CalloutReply::No(_) => Some(CALLOUT_ADDRESS_NO_TIME),
         CalloutReply::Anything => Some(CALLOUT_DOMAIN_YES_TIME),
@@ -99,34 +99,43 @@ impl Default for Cache {
 
 impl Cache {
     pub(super) fn get(&self, key: &Key, now: UnixMs) -> Option<CalloutReply> {
-        [&key.from, &key.domain, &key.address].into_iter().find_map(|name| {
-            let entry = self.entries.get(name)?;
-            (entry.until > now.0).then_some(entry.said)
-        })
+        for name in [&key.from, &key.domain, &key.address] {
+            if let Some(entry) = self.entries.get(name)
+                && entry.until > now.0
+            {
+                return Some(entry.said);
+            }
+        }
+        None
     }
 
-    pub(super) fn insert(&self, key: &Key, said: &CalloutReply, now: UnixMs) {
-        let Some(time) = lifetime_of(said) else { return };
-        let mut said = said.clone();
-        if let CalloutReply::No(text) | CalloutReply::NotFrom(text) = &mut said {
+    pub(super) fn insert(&self, key: &Key, reply: &CalloutReply, now: UnixMs) {
+        let Some(time) = lifetime_of(reply) else { return };
+        let mut reply = reply.clone();
+        if let CalloutReply::No(text) | CalloutReply::NotFrom(text) = &mut reply {
             text.truncate(text.floor_char_boundary(CALLOUT_TEXT_BYTES_MAX));
         }
-        let name = match said {
+        let name = match reply {
             CalloutReply::Anything => &key.domain,
             CalloutReply::NotFrom(_) => &key.from,
             CalloutReply::Yes | CalloutReply::No(_) | CalloutReply::Later(_) => &key.address,
         };
-        self.entries.insert(name.clone(), Entry { said, until: now.plus(time).0 });
+        self.entries.insert(name.clone(), Entry { said: reply, until: now.plus(time).0 });
     }
 
     /// Returns the answers about a domain or an address.
     pub(super) fn recall(&self, name: &str, recall: Recall, now: UnixMs) -> Vec<pb::Remembered> {
         let domain = AddrSpec::new(name).parts().map_or(name, |(_, domain)| domain);
         let mut found = Vec::new();
-        for (key, entry) in self.entries.iter().filter(|(_, entry)| entry.until > now.0) {
+        for (key, entry) in &self.entries {
+            if entry.until <= now.0 {
+                continue;
+            }
             let subject = key.rsplit('\t').next().unwrap_or_default();
             let is_concerned = match AddrSpec::new(subject).parts() {
-                Some((_, its)) => [subject, its].iter().any(|it| it.eq_ignore_ascii_case(name)),
+                Some((_, subject_domain)) => {
+                    subject.eq_ignore_ascii_case(name) || subject_domain.eq_ignore_ascii_case(name)
+                }
                 None => subject.eq_ignore_ascii_case(domain),
             };
             if !is_concerned {
@@ -161,10 +170,12 @@ impl Cache {
         if lines.next() != Some(HEAD) {
             return Err(io::Error::other(format!("it does not begin with {HEAD:?}")));
         }
-        let known = lines.filter_map(|line| serde_json::from_str::<Line>(line).ok());
         let mut count = 0;
-        for Line { key, entry } in known {
-            count += usize::from(self.restore_entry(key, entry, now));
+        for line in lines {
+            let Ok(Line { key, entry }) = serde_json::from_str::<Line>(line) else { continue };
+            if self.restore_entry(key, entry, now) {
+                count += 1;
+            }
         }
         Ok(count)
     }

@@ -88,11 +88,13 @@ pub(super) async fn verify_address(
     let line = format!("MAIL FROM:<{reverse_path}>{parameter}\r\n");
     let reply = command(session, "MAIL", &line, time).await?;
     if !reply.is_positive() {
-        let whole = format!("MAIL FROM:<{reverse_path}> was refused: {}", reply.text());
+        let text = format!("MAIL FROM:<{reverse_path}> was refused: {}", reply.text());
+        if !reply.is_permanent() {
+            return Err(CalloutError::Spent(text));
+        }
         return match reply.meaning(Step::Mail).scope {
-            _ if !reply.is_permanent() => Err(CalloutError::Spent(whole)),
-            Scope::Sender => Ok(CalloutReply::NotFrom(whole)),
-            _ => Ok(CalloutReply::Later(whole)),
+            Scope::Sender => Ok(CalloutReply::NotFrom(text)),
+            _ => Ok(CalloutReply::Later(text)),
         };
     }
     if envelope.tries_random_address
@@ -127,6 +129,8 @@ async fn command(
 ) -> Result<Reply, CalloutError> {
     let reply = timeout(limit, session.command(stage, line)).await;
     let reply = reply.unwrap_or(Err(SessionError::Timeout { stage, limit }))?;
-    failed_tls_demanded(session, stage, &reply)
-        .map_or(Ok(reply), |why| Err(CalloutError::Plaintext(why)))
+    if let Some(why) = failed_tls_demanded(session, stage, &reply) {
+        return Err(CalloutError::Plaintext(why));
+    }
+    Ok(reply)
 }

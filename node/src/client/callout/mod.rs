@@ -61,6 +61,12 @@ enum HostOutcome {
     NoRoute(String),
 }
 
+impl HostOutcome {
+    fn deferral(host: &HostAddress, why: &str) -> Self {
+        Self::Reply(CalloutReply::Later(format!("{}: {why}", host.name)))
+    }
+}
+
 /// Makes callouts over SMTP.
 pub struct CalloutClient {
     connector: Arc<dyn Connector>,
@@ -112,17 +118,17 @@ impl Callouts for CalloutClient {
         }
         let key = Key::new(question.address, question.reverse_path);
         if !question.options.no_cache
-            && let Some(said) = self.cache.get(&key, self.clock.now())
+            && let Some(reply) = self.cache.get(&key, self.clock.now())
         {
-            let answer = said.answer(question.address);
+            let answer = reply.answer(question.address);
             count_callout(&answer, true);
             return answer;
         }
         let time = question.options.time;
         let maxwait = question.options.maxwait.unwrap_or(time * 4);
         // Boxed, so that answers from the cache do not pay for the size of this future.
-        let said = match timeout(maxwait, Box::pin(self.ask_hosts(&question))).await {
-            Ok(Ok(said)) => said,
+        let reply = match timeout(maxwait, Box::pin(self.ask_hosts(&question))).await {
+            Ok(Ok(reply)) => reply,
             Ok(Err(host)) => {
                 let answer = without_smtputf8(&host, question.calls_back);
                 count_callout(&answer, false);
@@ -134,9 +140,9 @@ impl Callouts for CalloutClient {
             }
         };
         if !question.options.no_cache {
-            self.cache.insert(&key, &said, self.clock.now());
+            self.cache.insert(&key, &reply, self.clock.now());
         }
-        let answer = said.answer(question.address);
+        let answer = reply.answer(question.address);
         count_callout(&answer, false);
         answer
     }
@@ -225,36 +231,42 @@ impl CalloutClient {
             Err(why) => return Ok(CalloutReply::Later(why)),
         };
         let question = &Question { destination: &destination, ..*question };
-        let up = |host: &HostAddress| self.down_hosts.is_down(host.address).is_none();
         let hosts = host_addresses(&destination.hosts, destination.client.ip_family);
         let mut tries = AddressPicker::new(hosts.clone());
-        let mut last = None;
+        let mut last_deferral = None;
         let mut without_utf8 = None;
-        while let Some(first) = tries.next(up) {
+        while let Some(first) = tries.next(|host| self.is_up(host)) {
             let (host, raced, permit) = self.choose_address(question, first, &mut tries).await;
-            let connector = raced.as_ref().map_or(&*self.connector, |it| it as &dyn Connector);
+            let connector: &dyn Connector = match &raced {
+                Some(raced) => raced,
+                None => &*self.connector,
+            };
             let outcome = match permit {
                 Ok(_permit) => self.ask_host(question, &host, connector).await,
-                Err(why) => {
-                    HostOutcome::Reply(CalloutReply::Later(format!("{}: {why}", host.name)))
-                }
+                Err(why) => HostOutcome::deferral(&host, why),
             };
             match outcome {
-                HostOutcome::Reply(CalloutReply::Later(why)) => last = Some(why),
-                HostOutcome::Reply(said) => return Ok(said),
+                HostOutcome::Reply(CalloutReply::Later(why)) => last_deferral = Some(why),
+                HostOutcome::Reply(reply) => return Ok(reply),
                 HostOutcome::WithoutUtf8 => without_utf8 = Some(host.name),
                 HostOutcome::NoRoute(why) => {
                     tries.give_back(&host);
-                    last = Some(why);
+                    last_deferral = Some(why);
                 }
             }
         }
-        match without_utf8 {
-            Some(host) if last.is_none() && hosts.iter().all(up) => Err(host),
-            _ => Ok(CalloutReply::Later(
-                last.unwrap_or_else(|| "no host could be reached".to_owned()),
-            )),
+        if let Some(name) = without_utf8
+            && last_deferral.is_none()
+            && hosts.iter().all(|host| self.is_up(host))
+        {
+            return Err(name);
         }
+        let why = last_deferral.unwrap_or_else(|| "no host could be reached".to_owned());
+        Ok(CalloutReply::Later(why))
+    }
+
+    fn is_up(&self, host: &HostAddress) -> bool {
+        self.down_hosts.is_down(host.address).is_none()
     }
 
     /// Returns `first` or its rival of the other family, with its permit. If it has won a race, it
@@ -268,15 +280,19 @@ impl CalloutClient {
         let permit = self.permits.take(first.address.ip(), question.calls_back).await;
         let is_direct = question.destination.client.via.is_none();
         let may_race = permit.is_ok() && is_direct && !self.pool.has_idle_session(first.address);
-        let rival = tries
-            .other_family_address(&first, |host| self.down_hosts.is_down(host.address).is_none());
-        let Some(rival) = rival.filter(|_| may_race) else { return (first, None, permit) };
+        let Some(rival) = tries.other_family_address(&first, |host| self.is_up(host)) else {
+            return (first, None, permit);
+        };
+        if !may_race {
+            return (first, None, permit);
+        }
         let limit = question.options.connect.unwrap_or(question.options.time);
         let ends = (None, first.address);
         let rival_ends = (None, rival.address);
-        let raced = match self.pool.has_idle_session(rival.address) {
-            true => None,
-            false => Some(race(&self.connector, ends, rival_ends, limit).await),
+        let raced = if self.pool.has_idle_session(rival.address) {
+            None
+        } else {
+            Some(race(&self.connector, ends, rival_ends, limit).await)
         };
         if raced.as_ref().is_some_and(|raced| !raced.has_rival_won) {
             return (first, raced, permit);
@@ -293,8 +309,6 @@ impl CalloutClient {
         host: &HostAddress,
         connector: &dyn Connector,
     ) -> HostOutcome {
-        let later =
-            |why: String| HostOutcome::Reply(CalloutReply::Later(format!("{}: {why}", host.name)));
         let envelope = Envelope {
             reverse_path: question.reverse_path,
             address: question.address,
@@ -305,14 +319,14 @@ impl CalloutClient {
         let sender = question.reverse_path;
         let connection = match ConnectionKey::new(connector, destination, host, None, sender) {
             Ok(connection) => connection,
-            Err(error) => return later(error.to_string()),
+            Err(error) => return HostOutcome::deferral(host, &error.to_string()),
         };
         // Number of transactions that a session had carried when the host accepted no more over it.
         let mut limit = None;
         if let Some(session) = self.pool.take(&connection).await {
             let carried = session.transaction_count;
             match self.run_dialogue(session, &envelope).await {
-                Ok(said) => return HostOutcome::Reply(said),
+                Ok(reply) => return HostOutcome::Reply(reply),
                 Err(CalloutError::Utf8) => return HostOutcome::WithoutUtf8,
                 Err(CalloutError::Spent(_)) => limit = Some(carried),
                 // The host may have closed it while it was idle, and TLS may work in a new session.
@@ -326,24 +340,26 @@ impl CalloutClient {
             token: None,
             tracer: &self.tracer,
         };
-        let whole = connect + question.options.time;
-        let limits = OpenLimits { connect, optional_tls: whole / 2 };
+        let total_timeout = connect + question.options.time;
+        let limits = OpenLimits { connect, optional_tls: total_timeout / 2 };
         let opening = open(connector, self.tokens.as_ref(), remote, &self.name, limits);
-        let opened = timeout(whole, opening).await;
+        let opened = timeout(total_timeout, opening).await;
         match opened {
             Ok(Ok(session)) => {
                 self.down_hosts.mark_up(host.address);
                 match self.run_dialogue(session, &envelope).await {
-                    Ok(said) => {
+                    Ok(reply) => {
                         if let Some(limit) = limit {
                             self.pool.learn_limit(host.address, limit);
                         }
-                        HostOutcome::Reply(said)
+                        HostOutcome::Reply(reply)
                     }
                     Err(CalloutError::Utf8) => HostOutcome::WithoutUtf8,
                     Err(CalloutError::Spent(why)) => HostOutcome::Reply(CalloutReply::Later(why)),
-                    Err(CalloutError::Plaintext(why)) => later(why),
-                    Err(CalloutError::Session(error)) => later(error.to_string()),
+                    Err(CalloutError::Plaintext(why)) => HostOutcome::deferral(host, &why),
+                    Err(CalloutError::Session(error)) => {
+                        HostOutcome::deferral(host, &error.to_string())
+                    }
                 }
             }
             // A host that refuses the session has said nothing about the address. One that fails
@@ -353,17 +369,17 @@ impl CalloutClient {
                 | SessionError::Tls(_)
                 | SessionError::Auth { .. }
                 | SessionError::File(_)),
-            )) => later(error.to_string()),
+            )) => HostOutcome::deferral(host, &error.to_string()),
             Ok(Err(error)) if error.cause() == Cause::NoRoute => {
                 HostOutcome::NoRoute(format!("{}: {error}", host.name))
             }
             Ok(Err(error)) => {
                 self.down_hosts.mark_down_for(host.address, error.cause(), CALLOUT_HOST_DOWN_TIME);
-                later(error.to_string())
+                HostOutcome::deferral(host, &error.to_string())
             }
             Err(_) => {
                 self.down_hosts.mark_down_for(host.address, Cause::Timeout, CALLOUT_HOST_DOWN_TIME);
-                later("no greeting in time".to_owned())
+                HostOutcome::deferral(host, "no greeting in time")
             }
         }
     }
@@ -373,8 +389,8 @@ impl CalloutClient {
         mut session: Session,
         envelope: &Envelope<'_>,
     ) -> Result<CalloutReply, CalloutError> {
-        let said = dialogue::verify_address(&mut session, envelope).await;
-        let ended = match &said {
+        let reply = dialogue::verify_address(&mut session, envelope).await;
+        let ended = match &reply {
             Ok(_) if !dialogue::reset(&mut session, envelope.command_timeout).await => None,
             Ok(_) | Err(CalloutError::Utf8) => self.pool.put(session, MESSAGES_PER_CONNECTION_MAX),
             // The host may accept only one connection at a time.
@@ -384,7 +400,7 @@ impl CalloutClient {
         if let Some(session) = ended {
             session.quit().await;
         }
-        said
+        reply
     }
 }
 

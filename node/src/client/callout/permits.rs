@@ -40,6 +40,12 @@ struct Host {
     called_back: u32,
 }
 
+impl Host {
+    fn is_within_window(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.counting_since) < CALLBACK_WINDOW
+    }
+}
+
 /// Permit to ask one host. Dropping it releases it.
 #[derive(Debug)]
 pub(super) struct Permit {
@@ -76,11 +82,11 @@ impl Permits {
 
     fn semaphore(&self, host: IpAddr, calls_back: bool) -> Result<Arc<Semaphore>, &'static str> {
         let now = self.clock.instant();
-        let fresh =
-            |host: &Host| now.saturating_duration_since(host.counting_since) < CALLBACK_WINDOW;
         let mut hosts = self.hosts.locked();
         if hosts.len() >= CALLOUT_HOSTS_MAX && !hosts.contains_key(&host) {
-            hosts.retain(|_, host| fresh(host) || Arc::strong_count(&host.semaphore) > 1);
+            hosts.retain(|_, host| {
+                host.is_within_window(now) || Arc::strong_count(&host.semaphore) > 1
+            });
             if hosts.len() >= CALLOUT_HOSTS_MAX {
                 return Err("too many callouts to different hosts");
             }
@@ -90,8 +96,9 @@ impl Permits {
             counting_since: now,
             called_back: 0,
         });
-        if !fresh(host) {
-            (host.counting_since, host.called_back) = (now, 0);
+        if !host.is_within_window(now) {
+            host.counting_since = now;
+            host.called_back = 0;
         }
         if calls_back {
             if host.called_back >= CALLBACKS_PER_HOST_MAX {

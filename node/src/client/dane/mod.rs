@@ -47,8 +47,18 @@ pub(crate) fn names_authority(record: &Tlsa) -> bool {
 /// Returns the records that count for every sender. Of each usage and selector, some senders use only the strongest
 /// digest (RFC 7671 §9).
 pub(crate) fn decisive_records(records: &[Tlsa]) -> Vec<Tlsa> {
-    let is_displaced = |it: &Tlsa| it.matching == 1 && has_sha512(records, it.usage, it.selector);
-    records.iter().filter(|it| is_usable(it) && !is_displaced(it)).cloned().collect()
+    let mut decisive = Vec::new();
+    for record in records {
+        if !is_usable(record) {
+            continue;
+        }
+        let is_displaced =
+            record.matching == 1 && has_sha512(records, record.usage, record.selector);
+        if !is_displaced {
+            decisive.push(record.clone());
+        }
+    }
+    decisive
 }
 
 fn has_sha512(records: &[Tlsa], usage: u8, selector: u8) -> bool {
@@ -59,11 +69,8 @@ fn has_sha512(records: &[Tlsa], usage: u8, selector: u8) -> bool {
 
 /// Whether all senders that use DANE would accept a server with this chain.
 pub(crate) fn accepts(dane: &Dane, chain: &[CertificateDer<'_>], now: UnixTime) -> bool {
-    let Some(((own, issuers), name)) =
-        chain.split_first().zip(ServerName::try_from(&*dane.base).ok())
-    else {
-        return false;
-    };
+    let Some((own, issuers)) = chain.split_first() else { return false };
+    let Ok(name) = ServerName::try_from(&*dane.base) else { return false };
     let dane = Dane { records: decisive_records(&dane.records), ..dane.clone() };
     TlsaVerifier(dane).verify_server_cert(own, issuers, &name, &[], now).is_ok()
 }
@@ -109,12 +116,19 @@ impl TlsaVerifier {
 
     /// Returns the certificates that a record names as authorities.
     fn authorities<'a>(&'a self, chain: &'a [CertificateDer<'_>]) -> Vec<&'a [u8]> {
+        let mut authorities = Vec::new();
         // A server need not send an authority whose whole certificate is in the record.
-        let whole = self.of_usage(DANE_TA).filter(|it| (it.selector, it.matching) == (0, 0));
-        let sent = chain.iter().map(|certificate| &**certificate);
-        let sent =
-            sent.filter(|sent| self.of_usage(DANE_TA).any(|record| matches_record(record, sent)));
-        whole.map(|record| &*record.data).chain(sent).collect()
+        for record in self.of_usage(DANE_TA) {
+            if record.selector == 0 && record.matching == 0 {
+                authorities.push(&*record.data);
+            }
+        }
+        for certificate in chain {
+            if self.of_usage(DANE_TA).any(|record| matches_record(record, certificate)) {
+                authorities.push(&**certificate);
+            }
+        }
+        authorities
     }
 
     /// Verifies that a certificate has one of the server's names (RFC 7672 §3.2.2, §3.2.3).
@@ -128,10 +142,12 @@ impl TlsaVerifier {
         if presented.is_empty() && !issuers.any(may_constrain_names) {
             presented.extend(own.subject().iter_common_name().filter_map(|cn| cn.as_str().ok()));
         }
-        let mut names = std::iter::once(&self.0.base).chain(&self.0.domains);
-        let is_named =
-            names.any(|name| presented.iter().any(|pattern| name_matches_host(pattern, name)));
-        if is_named { Ok(()) } else { Err(CertificateError::NotValidForName) }
+        for name in std::iter::once(&self.0.base).chain(&self.0.domains) {
+            if presented.iter().any(|pattern| name_matches_host(pattern, name)) {
+                return Ok(());
+            }
+        }
+        Err(CertificateError::NotValidForName)
     }
 }
 
@@ -144,17 +160,18 @@ pub(super) fn alternative_names<'a>(
     };
     let (_, names) = SubjectAlternativeName::from_der(extension.value)
         .map_err(|_| CertificateError::BadEncoding)?;
-    let names = names.general_names.into_iter().filter_map(|name| match name {
-        GeneralName::DNSName(name) => Some(name),
-        _ => None,
-    });
-    Ok(names.collect())
+    let mut dns_names = Vec::new();
+    for name in names.general_names {
+        if let GeneralName::DNSName(name) = name {
+            dns_names.push(name);
+        }
+    }
+    Ok(dns_names)
 }
 
 fn may_constrain_names(issuer: &[u8]) -> bool {
-    signature::parse(issuer).ok().is_none_or(|issuer| {
-        issuer.extensions().iter().any(|extension| extension.oid == OID_X509_EXT_NAME_CONSTRAINTS)
-    })
+    let Ok(issuer) = signature::parse(issuer) else { return true };
+    issuer.extensions().iter().any(|extension| extension.oid == OID_X509_EXT_NAME_CONSTRAINTS)
 }
 
 /// Whether a name in a certificate stands for a host. A wildcard is the whole first label.
@@ -172,11 +189,7 @@ fn verify_version_1(
     authorities: &[&[u8]],
     now: UnixTime,
 ) -> Result<(), CertificateError> {
-    let mut issuers = authorities.iter().filter_map(|der| signature::parse(der).ok());
-    let is_signed = issuers.any(|issuer| {
-        issuer.subject().as_raw() == own.issuer().as_raw()
-            && signature::verify_certificate(own, &issuer).is_ok()
-    });
+    let is_signed = authorities.iter().any(|authority| is_signed_by(own, authority));
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     if !is_signed {
         Err(CertificateError::UnknownIssuer)
@@ -187,6 +200,12 @@ fn verify_version_1(
     } else {
         Ok(())
     }
+}
+
+fn is_signed_by(own: &X509Certificate<'_>, authority: &[u8]) -> bool {
+    let Ok(issuer) = signature::parse(authority) else { return false };
+    issuer.subject().as_raw() == own.issuer().as_raw()
+        && signature::verify_certificate(own, &issuer).is_ok()
 }
 
 impl ServerCertVerifier for TlsaVerifier {

@@ -51,14 +51,14 @@ impl HttpsFetcher {
         let host = host(url).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| FetchError::Unusable(format!("{host:?} is not a valid server name")))?;
-        let ways = self.routes(url, deadline).await?;
+        let routes = self.routes(url, deadline).await?;
         let connect_by = deadline.min(Instant::now() + self.fetch_limits.connect_timeout);
         let name = &name;
         let work = &work;
         let mut attempts = Vec::new();
-        for way in &ways {
+        for route in &routes {
             attempts.push(async move {
-                let stream = self.open(url, way, connect_by).await?;
+                let stream = self.open(url, route, connect_by).await?;
                 let connection = self.shake_hands(stream, name, tls, connect_by).await?;
                 work(connection).await
             });
@@ -83,21 +83,22 @@ impl HttpsFetcher {
         };
         let addresses = self.addresses(&proxy.url, deadline).await;
         let addresses = interleave(addresses.map_err(|error| no_tunnel(url, proxy, &error))?);
-        let mut ways = Vec::new();
+        let mut routes = Vec::new();
         for target in targets {
-            let tunnel = |at: &SocketAddr| Route::Tunnel { proxy, at: *at, target: target.clone() };
-            ways.extend(addresses.iter().map(tunnel));
+            for &at in &addresses {
+                routes.push(Route::Tunnel { proxy, at, target: target.clone() });
+            }
         }
-        Ok(ways)
+        Ok(routes)
     }
 
     async fn open(
         &self,
         url: &Url,
-        way: &Route<'_>,
+        route: &Route<'_>,
         deadline: Instant,
     ) -> Result<Box<dyn Stream>, FetchError> {
-        let (proxy, at, target) = match way {
+        let (proxy, at, target) = match route {
             Route::Direct(to) => return self.connect_tcp(url, *to, deadline).await,
             Route::Tunnel { proxy, at, target } => (proxy, at, target),
         };

@@ -255,16 +255,27 @@ impl HttpsFetcher {
     ) -> Result<Fetched, FetchError> {
         let tls = self.tls_config_for(&source.ca_pem)?;
         let url = source.url.as_url();
-        let fetch = |mut connection: Connection| async move {
-            let response =
-                self.send_request(&mut connection, request(url, source, known)?, deadline).await?;
-            if is_redirection(response.status()) {
-                redirection(url, response.headers())?;
-                return Err(FetchError::RedirectedTooOften(0));
-            }
-            self.read(response, known, deadline).await
-        };
-        self.at_any_address(url, &tls, deadline, fetch).await
+        self.at_any_address(url, &tls, deadline, |connection| {
+            self.request_policy(connection, source, known, deadline)
+        })
+        .await
+    }
+
+    async fn request_policy(
+        &self,
+        mut connection: Connection,
+        source: &Source,
+        known: Option<&Validators>,
+        deadline: Instant,
+    ) -> Result<Fetched, FetchError> {
+        let url = source.url.as_url();
+        let response =
+            self.send_request(&mut connection, request(url, source, known)?, deadline).await?;
+        if is_redirection(response.status()) {
+            redirection(url, response.headers())?;
+            return Err(FetchError::RedirectedTooOften(0));
+        }
+        self.read(response, known, deadline).await
     }
 
     async fn send_request(
@@ -281,14 +292,12 @@ impl HttpsFetcher {
         if ca_pem.is_empty() {
             return Ok(Arc::clone(&self.tls));
         }
-        let unusable =
-            |why: &dyn std::fmt::Display| FetchError::Unusable(format!("the CA file: {why}"));
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
-            let certificate = certificate.map_err(|error| unusable(&error))?;
-            roots.add(certificate).map_err(|error| unusable(&error))?;
+            let certificate = certificate.map_err(unusable_ca_file)?;
+            roots.add(certificate).map_err(unusable_ca_file)?;
         }
-        client_config(roots).map_err(|error| unusable(&error))
+        client_config(roots).map_err(unusable_ca_file)
     }
 
     async fn read(
@@ -324,19 +333,21 @@ impl HttpsFetcher {
             let what = format!("unexpected Content-Encoding {encoding:?}");
             return Err(FetchError::Protocol(what));
         }
-        let too_large = || FetchError::TooLarge { max: self.fetch_limits.bytes_max };
+        let max = self.fetch_limits.bytes_max;
         let mut body = response.into_body();
-        if body.size_hint().lower() > self.fetch_limits.bytes_max {
-            return Err(too_large());
+        if body.size_hint().lower() > max {
+            return Err(FetchError::TooLarge { max });
         }
         let has_length = body.size_hint().exact().is_some();
         let mut content = Vec::new();
         loop {
-            let what = || format!("end of the file ({} bytes received)", content.len());
             let frame = match timeout_at(deadline, body.frame()).await {
                 Ok(Some(frame)) => frame,
                 Ok(None) => return Ok(content),
-                Err(_) => return Err(self.timed_out(&what(), self.fetch_limits.total_timeout)),
+                Err(_) => {
+                    let what = format!("end of the file ({} bytes received)", content.len());
+                    return Err(self.timed_out(&what, self.fetch_limits.total_timeout));
+                }
             };
             let frame = match frame {
                 Ok(frame) => frame,
@@ -351,8 +362,8 @@ impl HttpsFetcher {
                 }
             };
             if let Ok(data) = frame.into_data() {
-                if (content.len() + data.len()) as u64 > self.fetch_limits.bytes_max {
-                    return Err(too_large());
+                if (content.len() + data.len()) as u64 > max {
+                    return Err(FetchError::TooLarge { max });
                 }
                 content.extend_from_slice(&data);
             }
@@ -461,13 +472,17 @@ fn redirection(from: &url::Url, headers: &HeaderMap) -> Result<url::Url, FetchEr
     let Some(location) = location else {
         return Err(FetchError::Protocol("redirect without a Location header".to_owned()));
     };
-    let away = || FetchError::RedirectedAway(shown(location));
-    let to = from.join(location).map_err(|_| away())?;
-    let same = to.scheme() == from.scheme()
+    let Ok(to) = from.join(location) else {
+        return Err(FetchError::RedirectedAway(shown(location)));
+    };
+    let is_same_origin = to.scheme() == from.scheme()
         && to.host() == from.host()
         && to.port_or_known_default() == from.port_or_known_default();
-    let plain = to.username().is_empty() && to.password().is_none();
-    if same && plain { Ok(to) } else { Err(away()) }
+    let has_credentials = !to.username().is_empty() || to.password().is_some();
+    if !is_same_origin || has_credentials {
+        return Err(FetchError::RedirectedAway(shown(location)));
+    }
+    Ok(to)
 }
 
 fn validator(headers: &HeaderMap, name: &HeaderName) -> String {
@@ -496,6 +511,10 @@ fn tls_error(host: &str, error: &io::Error) -> FetchError {
         other => format!("cannot be used: {other}"),
     };
     FetchError::Certificate { host, fault }
+}
+
+fn unusable_ca_file(why: impl std::fmt::Display) -> FetchError {
+    FetchError::Unusable(format!("the CA file: {why}"))
 }
 
 fn protocol_error(error: hyper::Error) -> FetchError {

@@ -53,8 +53,11 @@ impl Exception {
 impl Proxy {
     /// Checks the settings. Errors do not quote the URL, because it may contain a password.
     pub(crate) fn new(url: &str, exceptions: &[String]) -> Result<Self, String> {
-        let url = Url::parse(url).ok().filter(|url| url.scheme() == "http" && url.path() == "/");
-        let url = url.ok_or("https_proxy: expected a URL such as http://proxy.example.org:3128")?;
+        const EXPECTED: &str = "https_proxy: expected a URL such as http://proxy.example.org:3128";
+        let Ok(url) = Url::parse(url) else { return Err(EXPECTED.into()) };
+        if url.scheme() != "http" || url.path() != "/" {
+            return Err(EXPECTED.into());
+        }
         if !url.username().is_empty() || url.password().is_some() {
             return Err("https_proxy: move the user and password to https_proxy_login_file".into());
         }
@@ -65,10 +68,11 @@ impl Proxy {
 
     /// Adds basic authentication with the content of the login file.
     pub(crate) fn with_login(self, content: &[u8]) -> Result<Self, String> {
-        let line = str::from_utf8(content).ok().and_then(|text| text.lines().next());
-        let login = line.filter(|line| line.contains(':'));
-        let login =
-            login.ok_or("https_proxy_login_file: expected USER:PASSWORD in the first line")?;
+        let text = str::from_utf8(content).unwrap_or_default();
+        let login = text.lines().next().unwrap_or_default();
+        if !login.contains(':') {
+            return Err("https_proxy_login_file: expected USER:PASSWORD in the first line".into());
+        }
         let encoded = Zeroizing::new(BASE64_STANDARD.encode(login));
         let authorization = Zeroizing::new(format!("Proxy-Authorization: Basic {}\r\n", *encoded));
         Ok(Self { authorization, ..self })

@@ -73,15 +73,15 @@ impl TlsPolicySources<'_> {
                 failures.insert(PolicyFailure { domain, host, failure });
             }
         }
-        let mut judge = TlsPolicyCheck { records, known, requires_tls, failures };
+        let mut check = TlsPolicyCheck { records, known, requires_tls, failures };
         for target in routed.iter_mut().flatten() {
             if let RouteResult::Deliver(to) = &mut target.result
-                && let Err(result) = judge.restrict(to, AddrSpec::new(&target.address).domain())
+                && let Err(result) = check.restrict(to, AddrSpec::new(&target.address).domain())
             {
                 target.result = result;
             }
         }
-        judge.failures
+        check.failures
     }
 
     /// Like [`Self::apply_tls_policies`], but defers the addresses whose domains do not answer within `limit`.
@@ -110,9 +110,10 @@ impl TlsPolicySources<'_> {
         for (targets, secured) in domains.into_iter().zip(secured.await) {
             let mut secured = secured.into_iter().flatten();
             for target in targets {
-                let unanswered =
-                    || RouteResult::Defer("the domain has not answered yet".to_owned());
-                target.result = secured.next().map_or_else(unanswered, |it| it.result);
+                target.result = match secured.next() {
+                    Some(copy) => copy.result,
+                    None => RouteResult::Defer("the domain has not answered yet".to_owned()),
+                };
             }
         }
     }
@@ -188,8 +189,11 @@ struct TlsPolicyCheck {
 impl TlsPolicyCheck {
     /// Removes the hosts that may get no mail. If none is left, returns the result for the address.
     fn restrict(&mut self, to: &mut Destination, recipient: &str) -> Result<(), RouteResult> {
-        let domains = to.hosts.iter().map(|host| policy_domain(to, host, recipient));
-        let domains: Vec<Option<String>> = domains.map(|it| it.map(str::to_owned)).collect();
+        let mut domains = Vec::with_capacity(to.hosts.len());
+        for host in &to.hosts {
+            let domain = policy_domain(to, host, recipient);
+            domains.push(domain.map(str::to_owned));
+        }
         if self.requires_tls && to.obeys_requiretls() {
             to.tls = Tls::Verify;
         }
@@ -199,26 +203,31 @@ impl TlsPolicyCheck {
                 to.hosts.push(host);
                 continue;
             };
-            if let (Ok(Some(policy)), None) = (&known.policy, &to.client.tls_ca_file) {
+            if let Ok(Some(policy)) = &known.policy
+                && to.client.tls_ca_file.is_none()
+            {
                 to.client.tls_ca_file.clone_from(&policy.ca_file);
             }
-            let Err(unfit) = self.add_demands(&mut host, domain, known) else {
+            let Err(rejection) = self.add_demands(&mut host, domain, known) else {
                 to.hosts.push(host);
                 continue;
             };
             // A host is not missed if a better one remains.
             let is_missed = to.hosts.first().is_none_or(|best| best.preference >= host.preference);
-            if let Some(failure) = unfit.failure().filter(|_| is_missed) {
+            if is_missed && let Some(failure) = rejection.failure() {
                 let domain = domain.clone();
                 let host = host.name;
                 self.failures.insert(PolicyFailure { domain, host, failure });
             }
             // Mail fails only if no host may become fit.
             if matches!(reason, None | Some(HostRejection::Unproven)) {
-                reason = Some(unfit);
+                reason = Some(rejection);
             }
         }
-        reason.filter(|_| to.hosts.is_empty()).map_or(Ok(()), |unfit| Err(unfit.into_result()))
+        match reason {
+            Some(rejection) if to.hosts.is_empty() => Err(rejection.into_result()),
+            _ => Ok(()),
+        }
     }
 
     fn add_demands(
@@ -277,14 +286,13 @@ impl HostRejection {
     }
 
     fn into_result(self) -> RouteResult {
-        let defer = |why: &str| RouteResult::Defer(format!("{} {why}", Status::NO_TLS));
         match self {
-            Self::Unread(why) => defer(&why),
+            Self::Unread(why) => tls_deferral(&why),
             Self::Unlisted => {
-                defer("the MTA-STS policy of the domain lists none of its mail servers")
+                tls_deferral("the MTA-STS policy of the domain lists none of its mail servers")
             }
-            Self::Unknown(error) => defer(&format!("is the domain signed? {error}")),
-            Self::Unavailable(why) => defer(&format!("the sender requires TLS; {why}")),
+            Self::Unknown(error) => tls_deferral(&format!("is the domain signed? {error}")),
+            Self::Unavailable(why) => tls_deferral(&format!("the sender requires TLS; {why}")),
             Self::Unproven => {
                 let why = "the sender requires TLS, but neither DNSSEC nor MTA-STS authenticates \
                            the domain's MX records";
@@ -292,6 +300,10 @@ impl HostRejection {
             }
         }
     }
+}
+
+fn tls_deferral(why: &str) -> RouteResult {
+    RouteResult::Defer(format!("{} {why}", Status::NO_TLS))
 }
 
 /// Whether the names in a server's certificate may decide (RFC 7672 §3.2.2).
@@ -313,10 +325,15 @@ fn public_hosts(routed: &[Vec<Target>]) -> impl Iterator<Item = (&str, &Host)> {
 /// Returns the domain whose publications apply to a host, if it comes from the DNS. A domain without
 /// MX records is its own host: otherwise, hiding the records would hide the policy.
 fn policy_domain<'a>(to: &Destination, host: &'a Host, recipient: &'a str) -> Option<&'a str> {
-    let is_public = |host: &Host| host.mx || host.name.eq_ignore_ascii_case(recipient);
-    let obeys = to.protocol == Protocol::Smtp && matches!(to.tls, Tls::May | Tls::Must);
-    (obeys && (host.mx || to.hosts.iter().all(is_public)))
-        .then(|| host.demands.gateway.as_deref().unwrap_or(recipient))
+    if to.protocol != Protocol::Smtp || !matches!(to.tls, Tls::May | Tls::Must) {
+        return None;
+    }
+    let is_public =
+        host.mx || to.hosts.iter().all(|it| it.mx || it.name.eq_ignore_ascii_case(recipient));
+    if !is_public {
+        return None;
+    }
+    Some(host.demands.gateway.as_deref().unwrap_or(recipient))
 }
 
 #[cfg(test)]

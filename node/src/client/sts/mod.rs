@@ -78,6 +78,13 @@ struct CacheEntry {
     fetch_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
+impl CacheEntry {
+    fn unexpired_file(&self, now: UnixMs) -> Option<&pb::StsPolicy> {
+        let (_, file) = self.policy.as_ref()?;
+        if now.0 < file.expires_ms { Some(file) } else { None }
+    }
+}
+
 /// The last fetch of a policy, which failed.
 #[derive(Clone)]
 struct FailedFetch {
@@ -172,14 +179,9 @@ impl StsPolicies {
         }
         let now = self.now();
         let mut known = self.lock();
-        let without_policy = |failed: Option<&FailedFetch>| match (records, id) {
-            (Err(error @ DnsError::Temporary(_)), _) => Err(Unavailable::Record(error)),
-            (_, None) => Ok(None),
-            (_, Some(id)) => {
-                Err(Unavailable::File(failed.filter(|it| it.id == id).and_then(|it| it.failure)))
-            }
+        let Some(known) = known.get_mut(domain) else {
+            return without_policy(records.err(), id, None);
         };
-        let Some(known) = known.get_mut(domain) else { return without_policy(None) };
         known.last_used = Some(now);
         // Without an answer, the last policy counts until it expires (RFC 8461 §5.1).
         match known.policy.as_ref().filter(|(_, file)| now.0 < file.expires_ms) {
@@ -188,7 +190,7 @@ impl StsPolicies {
                 policy: Arc::clone(policy),
                 ca_file: self.0.ca_file.clone(),
             })),
-            None => without_policy(known.failed.as_ref()),
+            None => without_policy(records.err(), id, known.failed.as_ref()),
         }
     }
 
@@ -219,9 +221,9 @@ impl StsPolicies {
     /// Returns the lines of a domain's policy file, for reports.
     pub(crate) fn policy_text(&self, domain: &str) -> Vec<String> {
         let known = self.lock();
-        let file = known.get(domain).and_then(|known| known.policy.as_ref());
-        let lines = file.into_iter().flat_map(|(_, file)| file.text.lines());
-        lines.filter(|line| !line.trim().is_empty()).map(str::to_owned).collect()
+        let Some(entry) = known.get(domain) else { return Vec::new() };
+        let Some((_, file)) = &entry.policy else { return Vec::new() };
+        file.text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect()
     }
 
     /// Whether the policy with this id should be fetched.
@@ -229,10 +231,14 @@ impl StsPolicies {
         let now = self.0.clock.now();
         let known = self.lock();
         let Some(known) = known.get(domain) else { return true };
-        let has = known.policy.as_ref().is_some_and(|(_, p)| p.id == id && now.0 < p.expires_ms);
-        let failed = known.failed.as_ref();
-        let failed = failed.is_some_and(|it| it.id == id && now.since(it.at) < FETCH_PAUSE);
-        !has && !failed
+        if let Some((_, file)) = &known.policy
+            && file.id == id
+            && now.0 < file.expires_ms
+        {
+            return false;
+        }
+        let Some(failed) = &known.failed else { return true };
+        failed.id != id || now.since(failed.at) >= FETCH_PAUSE
     }
 
     /// Fetches a policy and keeps it, or notes the failure and returns its reason.
@@ -271,17 +277,19 @@ impl StsPolicies {
                 return Err((failure, error.to_string()));
             }
         };
-        let text = String::from_utf8(content).ok();
-        let parsed = text.and_then(|text| Some((Policy::parse(&text)?, text)));
-        parsed.ok_or_else(|| (Some(TlsResultType::StsInvalid), "the file is not valid".to_owned()))
+        if let Ok(text) = String::from_utf8(content)
+            && let Some(policy) = Policy::parse(&text)
+        {
+            return Ok((policy, text));
+        }
+        Err((Some(TlsResultType::StsInvalid), "the file is not valid".to_owned()))
     }
 
     fn source(&self, domain: &str) -> Result<Source, String> {
-        let unread = |error: &dyn std::fmt::Display| format!("the CA file: {error}");
         let ca_pem = match &self.0.ca_file {
             Some(file) => {
-                let pem = files::read(file, CA_BYTES_MAX).map_err(|error| unread(&error))?;
-                String::from_utf8(pem).map_err(|error| unread(&error))?
+                let pem = files::read(file, CA_BYTES_MAX).map_err(ca_file_error)?;
+                String::from_utf8(pem).map_err(ca_file_error)?
             }
             None => String::new(),
         };
@@ -298,7 +306,8 @@ impl StsPolicies {
     fn store(&self, policy: Policy, file: pb::StsPolicy) {
         let domain = file.domain.clone();
         self.update_entry(&domain, |known| {
-            (known.policy, known.failed) = (Some((Arc::new(policy), file)), None);
+            known.policy = Some((Arc::new(policy), file));
+            known.failed = None;
         });
     }
 
@@ -309,11 +318,12 @@ impl StsPolicies {
         let now = self.0.clock.now();
         let mut known = self.lock();
         if known.len() >= HOSTS_KNOWN_MAX && !known.contains_key(domain) {
-            let is_valid = |known: &CacheEntry| Some(now.0 < known.policy.as_ref()?.1.expires_ms);
-            known.retain(|_, known| is_valid(known).unwrap_or(false));
+            known.retain(|_, entry| entry.unexpired_file(now).is_some());
             let oldest =
                 known.iter().min_by_key(|(_, known)| known.last_used).map(|(name, _)| name.clone());
-            if let Some(oldest) = oldest.filter(|_| known.len() >= HOSTS_KNOWN_MAX) {
+            if known.len() >= HOSTS_KNOWN_MAX
+                && let Some(oldest) = oldest
+            {
                 known.remove(&oldest);
             }
         }
@@ -336,13 +346,33 @@ impl StsPolicies {
     /// Returns the policies that have not expired.
     fn unexpired_policies(&self, now: UnixMs) -> Vec<pb::StsPolicy> {
         let known = self.lock();
-        let files = known.values().filter_map(|known| Some(&known.policy.as_ref()?.1));
-        files.filter(|file| now.0 < file.expires_ms).cloned().collect()
+        known.values().filter_map(|entry| entry.unexpired_file(now)).cloned().collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, CacheEntry>> {
         self.0.cache.locked()
     }
+}
+
+/// Returns the result for a domain that has no valid policy in the cache. `dns_error` and `id` come
+/// from the lookup of its TXT record.
+fn without_policy(
+    dns_error: Option<DnsError>,
+    id: Option<String>,
+    failed: Option<&FailedFetch>,
+) -> Result<Option<PublishedPolicy>, Unavailable> {
+    if let Some(error @ DnsError::Temporary(_)) = dns_error {
+        return Err(Unavailable::Record(error));
+    }
+    let Some(id) = id else { return Ok(None) };
+    match failed {
+        Some(failed) if failed.id == id => Err(Unavailable::File(failed.failure)),
+        _ => Err(Unavailable::File(None)),
+    }
+}
+
+fn ca_file_error(error: impl std::fmt::Display) -> String {
+    format!("the CA file: {error}")
 }
 
 /// Returns the time at which a policy was fetched.
@@ -363,12 +393,21 @@ impl Topic for StsPolicies {
     fn take_update(&self) -> pb::ClientNews {
         let update = std::mem::take(&mut *self.0.domains_to_announce.locked());
         let known = self.lock();
-        let file = |domain| Some(known.get(domain)?.policy.as_ref()?.1.clone());
-        pb::ClientNews { policies: update.iter().filter_map(file).collect(), ..<_>::default() }
+        let mut policies = Vec::new();
+        for domain in &update {
+            if let Some(entry) = known.get(domain)
+                && let Some((_, file)) = &entry.policy
+            {
+                policies.push(file.clone());
+            }
+        }
+        pb::ClientNews { policies, ..<_>::default() }
     }
 
     fn learn(&self, update: &mut pb::ClientNews, _: UnixMs) {
-        update.policies.drain(..).for_each(|file| self.adopt(file));
+        for file in update.policies.drain(..) {
+            self.adopt(file);
+        }
     }
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
@@ -397,8 +436,11 @@ impl Persistent for StsPolicies {
     }
 
     fn load(&self, records: Vec<Record>, _: &dyn Clock) {
-        let files = records.iter().filter_map(|(_, file)| pb::StsPolicy::decode(&**file).ok());
-        files.for_each(|file| self.adopt(file));
+        for (_, value) in &records {
+            if let Ok(file) = pb::StsPolicy::decode(&**value) {
+                self.adopt(file);
+            }
+        }
     }
 }
 

@@ -74,14 +74,18 @@ impl Policy {
 /// Returns the id of the policy from the TXT records of `_mta-sts.DOMAIN`. Several records count as
 /// none.
 pub(crate) fn id(records: &[String]) -> Option<String> {
-    let is_ours = |record: &&String| {
-        record.split(';').next().is_some_and(|version| version.trim() == "v=STSv1")
-    };
-    let mut ours = records.iter().filter(is_ours);
-    let (record, None) = (ours.next()?, ours.next()) else { return None };
+    let mut sts_records = records.iter().filter(|record| is_sts_record(record));
+    let record = sts_records.next()?;
+    if sts_records.next().is_some() {
+        return None;
+    }
     let id = record.split(';').find_map(|field| field.trim().strip_prefix("id="))?.trim();
     let is_valid = (1..=32).contains(&id.len()) && id.bytes().all(|b| b.is_ascii_alphanumeric());
-    is_valid.then(|| id.to_owned())
+    if is_valid { Some(id.to_owned()) } else { None }
+}
+
+fn is_sts_record(record: &str) -> bool {
+    record.split(';').next().is_some_and(|version| version.trim() == "v=STSv1")
 }
 
 #[cfg(test)]

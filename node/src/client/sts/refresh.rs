@@ -31,7 +31,7 @@ impl CacheEntry {
             && now.since(self.last_used?) < UNUSED_MAX
             && now.since(fetch_time(policy, file)) >= age
             && self.failed.as_ref().is_none_or(|failed| now.since(failed.at) >= pause);
-        is_due.then(|| (file.id.clone(), policy.mode))
+        if is_due { Some((file.id.clone(), policy.mode)) } else { None }
     }
 }
 
@@ -45,13 +45,19 @@ impl StsPolicies {
     }
 
     pub(super) async fn refresh_due(&self) {
-        let now = self.now();
-        let due: Vec<String> = {
-            let known = self.lock();
-            let due = known.iter().filter(|(_, known)| known.due(now).is_some());
-            due.map(|(domain, _)| domain.clone()).collect()
-        };
+        let due = self.due_domains(self.now());
         stream::iter(due).for_each_concurrent(AT_ONCE, |domain| self.refresh_one(domain)).await;
+    }
+
+    fn due_domains(&self, now: UnixMs) -> Vec<String> {
+        let cache = self.lock();
+        let mut domains = Vec::new();
+        for (domain, entry) in cache.iter() {
+            if entry.due(now).is_some() {
+                domains.push(domain.clone());
+            }
+        }
+        domains
     }
 
     async fn refresh_one(&self, domain: String) {

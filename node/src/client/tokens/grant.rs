@@ -1,7 +1,6 @@
 //! The requests to a token endpoint and its responses (RFC 6749 §4.4, §5 and §6).
 
 use std::{
-    io,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -129,20 +128,22 @@ impl Grant {
     /// Returns the name under which the successors of the refresh token are stored, if the grant has
     /// one. When the operator puts a new token into the file, the name changes, and that token is used.
     pub(super) fn id(&self) -> Option<String> {
-        let parts = [&self.token_url, &self.client_id, &*self.refresh_token];
-        let hash = parts
-            .iter()
-            .fold(Sha256::new(), |hash, part| hash.chain_update(part).chain_update([0]));
-        let is_refreshed = self.grant_type() == GrantType::RefreshToken;
-        is_refreshed.then(|| BASE64_URL_SAFE_NO_PAD.encode(hash.finalize()))
+        if self.grant_type() != GrantType::RefreshToken {
+            return None;
+        }
+        let mut hash = Sha256::new();
+        for part in [&self.token_url, &self.client_id, &*self.refresh_token] {
+            hash.update(part);
+            hash.update([0_u8]);
+        }
+        Some(BASE64_URL_SAFE_NO_PAD.encode(hash.finalize()))
     }
 
     /// Returns the CAs of the token endpoint in PEM. Empty: the public ones.
     pub(super) fn authorities(&self) -> Result<String, TokenError> {
         let Some(file) = &self.ca_file else { return Ok(String::new()) };
-        let pem = files::read(file, CA_BYTES_MAX);
-        let pem = pem.and_then(|pem| String::from_utf8(pem).map_err(io::Error::other));
-        pem.map_err(|error| unusable_file(file, error))
+        let pem = files::read(file, CA_BYTES_MAX).map_err(|error| unusable_file(file, error))?;
+        String::from_utf8(pem).map_err(|error| unusable_file(file, error))
     }
 
     /// Returns the request as a form. `newest` replaces the refresh token of the file, unless it is
@@ -179,16 +180,22 @@ impl Grant {
         let fields: Fields = serde_json::from_slice(&answer.content).unwrap_or_default();
         if answer.status.is_success() && !fields.access_token.is_empty() {
             let Fields { access_token, refresh_token, expires_in, .. } = fields;
-            let seconds = expires_in.as_u64().or_else(|| expires_in.as_str()?.parse().ok());
+            let seconds = match &expires_in {
+                Value::String(text) => text.parse::<u64>().ok(),
+                other => other.as_u64(),
+            };
             let lifetime = Duration::from_secs(seconds.unwrap_or(USUAL_LIFETIME).min(LIFETIME_MAX));
             return Ok(TokenResponse { access_token, lifetime, refresh_token });
         }
-        let parts = [&fields.error, &fields.error_description].map(|field| match field {
-            Value::Null => None,
-            Value::String(text) => Some(text.clone()),
-            other => Some(other.to_string()),
-        });
-        let mut why = parts.into_iter().flatten().collect::<Vec<_>>().join(": ");
+        let mut parts = Vec::new();
+        for field in [&fields.error, &fields.error_description] {
+            match field {
+                Value::Null => {}
+                Value::String(text) => parts.push(text.clone()),
+                other => parts.push(other.to_string()),
+            }
+        }
+        let mut why = parts.join(": ");
         if why.is_empty() {
             why.push_str("expected JSON with access_token or error");
         }
