@@ -7,7 +7,7 @@ use ppsw_base::people::Entry;
 
 use super::{
     Account,
-    words::{escaped, unescaped},
+    words::{escaped, push_word, unescaped},
 };
 use crate::tables::Tables;
 
@@ -159,7 +159,7 @@ impl History {
             && last.since_ms == renamed.until_ms
             && last.is_of_new_person()
             && !Account::of_record(&last.id).has_record(tables);
-        is_nominal.then_some(renamed)
+        if is_nominal { Some(renamed) } else { None }
     }
 
     /// Ends the last period, and adds one. Without an id, it is that of a new person.
@@ -247,37 +247,38 @@ impl History {
     /// Returns the line for the table.
     pub(crate) fn table_line(&self, address: &str) -> Entry {
         let mut words = Vec::new();
-        let mut add = |name: &str, values: &[String]| {
-            let values: Vec<String> = values.iter().map(|value| escaped(value)).collect();
-            words.extend((!values.is_empty()).then(|| format!("{name}={}", values.join(","))));
-        };
         for period in &self.periods {
             let AccountPresence { has_login, has_address, has_mailbox } = period.presence;
             let flags = [has_login, has_address, has_mailbox, period.is_firm, period.is_pending];
-            let flags = FLAGS.into_iter().zip(flags).filter(|(_, is_set)| *is_set);
             let mut values = vec![
                 period.id.clone(),
                 period.since_ms.to_string(),
                 period.until_ms.to_string(),
                 period.password_digest.clone(),
             ];
-            values.extend(flags.map(|(flag, _)| flag.to_owned()));
-            add("owner", &values);
-            add("void", &period.void_grants);
-            add("held", &period.held_grants);
-            add("moved", period.moved_to.as_slice());
+            for (flag, is_set) in FLAGS.into_iter().zip(flags) {
+                if is_set {
+                    values.push(flag.to_owned());
+                }
+            }
+            push_word(&mut words, "owner", &values);
+            push_word(&mut words, "void", &period.void_grants);
+            push_word(&mut words, "held", &period.held_grants);
+            push_word(&mut words, "moved", period.moved_to.as_slice());
             if let Some(Rename { from, displaced, prior_use }) = &period.rename {
                 let state = if prior_use.is_in_use { IN_USE } else { "unused" };
                 let fixed = [from.clone(), displaced.clone(), state.to_owned()];
-                add("renamed", &[&fixed[..], &prior_use.tables].concat());
+                push_word(&mut words, "renamed", &[&fixed[..], &prior_use.tables].concat());
             }
         }
         for handover in &self.handovers {
             let mut values = vec![handover.id.clone(), handover.at_ms.to_string()];
-            values.extend(handover.is_to_newcomer.then(|| TO_NEWCOMER.to_owned()));
-            add("alias", &values);
+            if handover.is_to_newcomer {
+                values.push(TO_NEWCOMER.to_owned());
+            }
+            push_word(&mut words, "alias", &values);
         }
-        let value = (!words.is_empty()).then(|| words.join(" "));
+        let value = if words.is_empty() { None } else { Some(words.join(" ")) };
         Entry { table: NAMES.to_owned(), key: escaped(address), value }
     }
 }

@@ -41,10 +41,15 @@ impl ApplicationPassword {
         let local = local.to_lowercase();
         let domain = canonical(domain);
         let base = local.split_once('+').map_or(&*local, |(base, _)| base);
-        let mut allowed = self.senders.iter().filter_map(|sender| AddrSpec::new(sender).parts());
-        allowed.any(|(own_local, own_domain)| {
-            own_domain == domain && ["", &*local, base].contains(&own_local)
-        })
+        for sender in &self.senders {
+            if let Some((own_local, own_domain)) = AddrSpec::new(sender).parts()
+                && own_domain == domain
+                && ["", &*local, base].contains(&own_local)
+            {
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns `None` if the record is damaged.

@@ -4,7 +4,7 @@ use super::{
     password::ApplicationPassword,
     spam::SpamChoices,
     validity::Validity,
-    words::{escaped, unescaped},
+    words::{push_word, unescaped},
 };
 
 /// Everything that a user has chosen.
@@ -58,36 +58,37 @@ impl Record {
     fn add(&mut self, word: &str) -> Option<()> {
         let (name, values) = word.split_once('=')?;
         let mut values = values.split(',').map(unescaped);
-        let mut next = || values.next();
         match name {
             "forward" => {
-                self.forwarding = Some(Forwarding { address: next()?, keeps_copy: next()? == YES });
+                self.forwarding =
+                    Some(Forwarding { address: values.next()?, keeps_copy: values.next()? == YES });
             }
             "pending" => {
-                let forwarding = Forwarding { address: next()?, keeps_copy: next()? == YES };
-                let hash = next()?;
-                let until_ms = next()?.parse().ok()?;
+                let forwarding =
+                    Forwarding { address: values.next()?, keeps_copy: values.next()? == YES };
+                let hash = values.next()?;
+                let until_ms = values.next()?.parse().ok()?;
                 self.unconfirmed_forwarding =
                     Some(UnconfirmedForwarding { forwarding, hash, until_ms });
             }
-            "deputy" => self.deputy = Some(next()?),
-            "junk" => self.spam.junk = Some(next()?.parse().ok()?),
-            "hold" => self.spam.hold = Some(next()?.parse().ok()?),
-            "reject" => self.spam.reject = Some(next()?.parse().ok()?),
+            "deputy" => self.deputy = Some(values.next()?),
+            "junk" => self.spam.junk = Some(values.next()?.parse().ok()?),
+            "hold" => self.spam.hold = Some(values.next()?.parse().ok()?),
+            "reject" => self.spam.reject = Some(values.next()?.parse().ok()?),
             "accept" => self.spam.accepted.extend(values),
             "refuse" => self.spam.refused.extend(values),
-            "digest" => self.wants_digest = Some(next()? == YES),
-            "tag-sender" => self.tags_sender = Some(next()? == YES),
+            "digest" => self.wants_digest = Some(values.next()? == YES),
+            "tag-sender" => self.tags_sender = Some(values.next()? == YES),
             "password" | LIMITED_PASSWORD => self.passwords.push(ApplicationPassword {
                 validity: match name {
-                    LIMITED_PASSWORD => Validity::read(&next()?)?,
+                    LIMITED_PASSWORD => Validity::read(&values.next()?)?,
                     _ => Validity::default(),
                 },
-                hash: next()?,
-                name: next()?,
-                created_ms: next()?.parse().ok()?,
-                recipients_per_hour: next()?.parse().ok()?,
-                needs_entry: next()? == YES,
+                hash: values.next()?,
+                name: values.next()?,
+                created_ms: values.next()?.parse().ok()?,
+                recipients_per_hour: values.next()?.parse().ok()?,
+                needs_entry: values.next()? == YES,
                 senders: values.collect(),
             }),
             _ => return None,
@@ -99,28 +100,28 @@ impl Record {
     #[must_use]
     pub fn to_value(&self) -> String {
         let mut words = Vec::new();
-        let mut add = |name: &str, values: &[String]| {
-            let values: Vec<String> = values.iter().map(|value| escaped(value)).collect();
-            words.extend((!values.is_empty()).then(|| format!("{name}={}", values.join(","))));
-        };
         if let Some(Forwarding { address, keeps_copy }) = &self.forwarding {
-            add("forward", &[address.clone(), flag(*keeps_copy)]);
-            add("deputy", self.deputy.as_slice());
+            push_word(&mut words, "forward", &[address.clone(), flag(*keeps_copy)]);
+            push_word(&mut words, "deputy", self.deputy.as_slice());
         }
         if let Some(UnconfirmedForwarding { forwarding, hash, until_ms }) =
             &self.unconfirmed_forwarding
         {
             let address = forwarding.address.clone();
             let keeps_copy = flag(forwarding.keeps_copy);
-            add("pending", &[address, keeps_copy, hash.clone(), until_ms.to_string()]);
+            push_word(
+                &mut words,
+                "pending",
+                &[address, keeps_copy, hash.clone(), until_ms.to_string()],
+            );
         }
         for (name, score) in self.spam.thresholds() {
-            add(name, score.map(|score| score.to_string()).as_slice());
+            push_word(&mut words, name, score.map(|score| score.to_string()).as_slice());
         }
-        add("accept", &self.spam.accepted);
-        add("refuse", &self.spam.refused);
-        add("digest", self.wants_digest.map(flag).as_slice());
-        add("tag-sender", self.tags_sender.map(flag).as_slice());
+        push_word(&mut words, "accept", &self.spam.accepted);
+        push_word(&mut words, "refuse", &self.spam.refused);
+        push_word(&mut words, "digest", self.wants_digest.map(flag).as_slice());
+        push_word(&mut words, "tag-sender", self.tags_sender.map(flag).as_slice());
         for password in &self.passwords {
             let fixed = [
                 password.hash.clone(),
@@ -129,9 +130,12 @@ impl Record {
                 password.recipients_per_hour.to_string(),
                 flag(password.needs_entry),
             ];
-            let limits = password.validity.is_limited().then(|| password.validity.to_string());
-            let name = if limits.is_some() { LIMITED_PASSWORD } else { "password" };
-            add(name, &[limits.as_slice(), &fixed, &password.senders].concat());
+            let (name, limits) = if password.validity.is_limited() {
+                (LIMITED_PASSWORD, Some(password.validity.to_string()))
+            } else {
+                ("password", None)
+            };
+            push_word(&mut words, name, &[limits.as_slice(), &fixed, &password.senders].concat());
         }
         words.extend(self.unknown_words.iter().cloned());
         words.join(" ")

@@ -22,11 +22,20 @@ impl SpamChoices {
 
     /// Returns choices that treat these senders as before, and name no others.
     pub(crate) fn restricted_to(&self, senders: &[&str]) -> Self {
-        let those = |test: fn(&Self, &str) -> bool| -> Vec<String> {
-            let matching = senders.iter().filter(|sender| test(self, sender));
-            matching.map(|sender| AddrSpec::new(sender).key()).collect()
-        };
-        Self { accepted: those(Self::accepts), refused: those(Self::refuses), ..*self }
+        let accepted = self.keys_of(senders, Self::accepts);
+        let refused = self.keys_of(senders, Self::refuses);
+        Self { accepted, refused, ..*self }
+    }
+
+    /// Returns the keys of the senders that pass a test.
+    fn keys_of(&self, senders: &[&str], test: fn(&Self, &str) -> bool) -> Vec<String> {
+        let mut keys = Vec::new();
+        for sender in senders {
+            if test(self, sender) {
+                keys.push(AddrSpec::new(sender).key());
+            }
+        }
+        keys
     }
 
     /// Whether a sender is accepted. If both lists have an entry, the more specific one counts.
@@ -46,15 +55,22 @@ fn best_match(entries: &[String], address: &str) -> Option<usize> {
     let domain = canonical(address.parts()?.1);
     let plain = key.split_once('+').map(|(base, _)| format!("{base}@{domain}"));
     let spellings = AddrSpec::new(&key).other_spellings();
-    let matches = |entry: &&String| {
-        **entry == key
-            || spellings.iter().any(|spelling| spelling == *entry)
-            || Some(*entry) == plain.as_ref()
-            || domain
-                .strip_suffix(entry.as_str())
-                .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-    };
-    entries.iter().filter(matches).map(String::len).max()
+    let mut longest: Option<usize> = None;
+    for entry in entries {
+        let is_match = *entry == key
+            || spellings.iter().any(|spelling| spelling == entry)
+            || Some(entry) == plain.as_ref()
+            || is_within(&domain, entry);
+        if is_match {
+            longest = longest.max(Some(entry.len()));
+        }
+    }
+    longest
+}
+
+/// Whether a domain is `parent` or one of its subdomains.
+fn is_within(domain: &str, parent: &str) -> bool {
+    domain.strip_suffix(parent).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 #[cfg(test)]

@@ -66,27 +66,34 @@ impl Validity {
 
     /// Starts the lifetime again. `longest` is the site's maximum.
     pub fn renew(&mut self, longest: Option<Duration>, now_ms: u64) {
-        let lifetime = self.expiry.map(Expiry::lifetime).into_iter().chain(longest).min();
+        let lifetime = match (self.expiry, longest) {
+            (Some(expiry), Some(longest)) => Some(expiry.lifetime().min(longest)),
+            (Some(expiry), None) => Some(expiry.lifetime()),
+            (None, _) => longest,
+        };
         self.expiry = lifetime.map(|lifetime| Expiry::after(lifetime, now_ms));
     }
 
     /// Returns the change that is due, if there is one.
     #[must_use]
     pub fn due_update(&self, longest: Option<Duration>, now_ms: u64) -> Option<ValidityUpdate> {
-        let with = |expiry| Self { expiry: Some(expiry), ..self.clone() };
         // A secret that predates the maximum must not stop working before its owner can react.
-        if let Some(longest) = longest.map(|it| it.max(Duration::from_millis(NOTICE_MS))) {
+        if let Some(longest) = longest {
+            let longest = longest.max(Duration::from_millis(NOTICE_MS));
             let latest = Expiry::after(longest, now_ms);
             if self.expiry.is_none_or(|own| own.lifetime() > longest && own.at_ms > latest.at_ms) {
-                return Some(ValidityUpdate { validity: with(latest), expiry_to_announce: None });
+                let validity = Self { expiry: Some(latest), ..self.clone() };
+                return Some(ValidityUpdate { validity, expiry_to_announce: None });
             }
         }
         let expiry = self.expiry.filter(|expiry| !expiry.is_announced)?;
         let is_near = expiry.at_ms.saturating_sub(now_ms) <= NOTICE_MS.min(expiry.lifetime_ms / 2);
-        is_near.then(|| ValidityUpdate {
-            validity: with(Expiry { is_announced: true, ..expiry }),
-            expiry_to_announce: Some(expiry.at_ms),
-        })
+        if !is_near {
+            return None;
+        }
+        let announced = Expiry { is_announced: true, ..expiry };
+        let validity = Self { expiry: Some(announced), ..self.clone() };
+        Some(ValidityUpdate { validity, expiry_to_announce: Some(expiry.at_ms) })
     }
 
     /// Reads the stored form. A secret whose limits cannot be read must not be accepted.

@@ -21,11 +21,24 @@ pub(super) fn unescaped(word: &str) -> String {
     let mut parts = word.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
-        match part.split_at_checked(2).map(|(digits, rest)| (u8::from_str_radix(digits, 16), rest))
+        if let Some((digits, rest)) = part.split_at_checked(2)
+            && let Ok(byte) = u8::from_str_radix(digits, 16)
         {
-            Some((Ok(byte), rest)) => bytes.extend([byte].into_iter().chain(rest.bytes())),
-            _ => bytes.extend(b"%".iter().copied().chain(part.bytes())),
+            bytes.push(byte);
+            bytes.extend_from_slice(rest.as_bytes());
+        } else {
+            bytes.push(b'%');
+            bytes.extend_from_slice(part.as_bytes());
         }
     }
     String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Adds the word `NAME=VALUE,VALUE`, unless there are no values.
+pub(super) fn push_word(words: &mut Vec<String>, name: &str, values: &[String]) {
+    if values.is_empty() {
+        return;
+    }
+    let values: Vec<String> = values.iter().map(|value| escaped(value)).collect();
+    words.push(format!("{name}={}", values.join(",")));
 }

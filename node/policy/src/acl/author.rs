@@ -63,12 +63,12 @@ impl<'a> User<'a> {
     /// policy has made from one of theirs is theirs too.
     pub(crate) async fn owns(&self, author: &str, routes: &dyn Verifier) -> Option<Ownership> {
         let change = self.rewritten.iter().find(|change| change.new.eq_ignore_ascii_case(author));
-        for address in change.map(|change| change.old.as_str()).into_iter().chain([author]) {
-            if let Some(ownership) = self.owns_as_given(address, routes).await {
-                return Some(ownership);
-            }
+        if let Some(change) = change
+            && let Some(ownership) = self.owns_as_given(&change.old, routes).await
+        {
+            return Some(ownership);
         }
-        None
+        self.owns_as_given(author, routes).await
     }
 
     async fn owns_as_given(&self, author: &str, routes: &dyn Verifier) -> Option<Ownership> {
@@ -77,14 +77,17 @@ impl<'a> User<'a> {
         let local = unquoted(local);
         let author = format!("{local}@{domain}");
         let base = local.split_once('+').map(|(base, _)| format!("{base}@{domain}"));
-        let forms = || [&*author].into_iter().chain(base.as_deref());
-        if forms().any(|form| form.to_lowercase() == self.address.to_lowercase()) {
+        let forms: &[&str] = match &base {
+            Some(base) => &[author.as_str(), base.as_str()],
+            None => &[author.as_str()],
+        };
+        if forms.iter().any(|form| form.to_lowercase() == self.address.to_lowercase()) {
             return Some(Ownership::Own);
         }
-        if forms().any(|form| self.is_granted(form)) && routes.may_use(self.name, SEND_AS) {
+        if forms.iter().any(|form| self.is_granted(form)) && routes.may_use(self.name, SEND_AS) {
             return Some(Ownership::Granted);
         }
-        for address in forms() {
+        for &address in forms {
             let request = Request {
                 address,
                 is_sender: true,
@@ -98,17 +101,25 @@ impl<'a> User<'a> {
         }
         // Only the routers know the suffixes of this site.
         let owner = routes.owner_of(&author)?;
-        owner.address().eq_ignore_ascii_case(&self.address).then_some(Ownership::Own)
+        if owner.address().eq_ignore_ascii_case(&self.address) {
+            Some(Ownership::Own)
+        } else {
+            None
+        }
     }
 
     /// Whether the user's line in the table has the address, `@DOMAIN`, or a pattern for it.
     fn is_granted(&self, author: &str) -> bool {
         let Some(line) = self.definitions.tables.get(SEND_AS, self.name) else { return false };
         let Some((local, domain)) = AddrSpec::new(author).parts() else { return false };
-        let items = line.split([',', ' ', '\t']).filter_map(|item| AddrSpec::new(item).parts());
-        items.into_iter().any(|(locals, domains)| {
-            (locals.is_empty() || NamePattern::new(locals).matches(&local.to_lowercase()))
+        for item in line.split([',', ' ', '\t']) {
+            let Some((locals, domains)) = AddrSpec::new(item).parts() else { continue };
+            if (locals.is_empty() || NamePattern::new(locals).matches(&local.to_lowercase()))
                 && NamePattern::new(domains).matches_domain(domain)
-        })
+            {
+                return true;
+            }
+        }
+        false
     }
 }

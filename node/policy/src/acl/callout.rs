@@ -92,18 +92,23 @@ fn callout_word(
     span: miette::SourceSpan,
     compiler: &mut Compiler<'_>,
 ) {
-    let time = |text| parse_exim_time(text).filter(|time| !time.is_zero());
     match (word, word.split_once('=')) {
         ("use-sender", _) => options.reverse_path = ReversePath::Sender,
         ("use-postmaster", _) => options.reverse_path = ReversePath::Postmaster,
         ("defer-ok", _) => options.defer_ok = true,
         ("no-cache", _) => options.no_cache = true,
         ("random", _) => options.random = true,
-        (_, Some(("connect", text))) if time(text).is_some() => options.connect = time(text),
-        (_, Some(("maxwait", text))) if time(text).is_some() => options.maxwait = time(text),
-        (text, None) if time(text).is_some() => options.time = time(text).unwrap_or(options.time),
+        (_, Some(("connect", text))) if timeout(text).is_some() => options.connect = timeout(text),
+        (_, Some(("maxwait", text))) if timeout(text).is_some() => options.maxwait = timeout(text),
+        (text, None) if timeout(text).is_some() => {
+            options.time = timeout(text).unwrap_or(options.time);
+        }
         _ => compiler.errors.unknown(span, "option of a callout", word, CALLOUT_WORDS),
     }
+}
+
+fn timeout(text: &str) -> Option<Duration> {
+    parse_exim_time(text).filter(|time| !time.is_zero())
 }
 
 /// Names of the options of callouts.

@@ -33,6 +33,7 @@ use crate::{
     },
     limits,
     rate::Rate,
+    tables::Tables,
 };
 
 /// A condition of a rule.
@@ -180,8 +181,20 @@ pub(crate) enum ResultSource {
 impl Declaration<'_> {
     /// Returns the facts of the condition together with those of its templates.
     pub(crate) fn facts(&self) -> FactSet {
-        self.templates.iter().fold(self.direct_facts, |facts, text| facts.union(text.facts()))
+        let mut facts = self.direct_facts;
+        for template in &self.templates {
+            facts = facts.union(template.facts());
+        }
+        facts
     }
+}
+
+fn declare<'a>(
+    nature: ResultSource,
+    reads: &[Fact],
+    templates: Vec<&'a Template>,
+) -> Declaration<'a> {
+    Declaration { direct_facts: FactSet::of(reads), templates, nature }
 }
 
 impl Condition {
@@ -192,11 +205,6 @@ impl Condition {
             ReverseDns, Sender, Server, Size, Tls, User,
         };
         use ResultSource::{Asks, Combines, NeedsLogin, Plain};
-        let declare = |nature, reads: &[Fact], templates| Declaration {
-            direct_facts: FactSet::of(reads),
-            templates,
-            nature,
-        };
         match self {
             Self::InList(member, list) => {
                 let items = list.all_items(named).into_iter();
@@ -375,7 +383,9 @@ pub(crate) fn compile(
             return None;
         }
     };
-    if let Some(fact) = stage.and_then(|stage| missing_fact(&test.condition, stage)) {
+    if let Some(stage) = stage
+        && let Some(fact) = missing_fact(&test.condition, stage)
+    {
         let what =
             format!("{:?} needs {}, which this stage does not have", setting.name, fact.noun());
         compiler.errors.at(setting.span, what);
@@ -406,8 +416,12 @@ fn compile_group(
         compiler.errors.at(setting.span, "conditions are nested too deeply");
         return None;
     }
-    let inner = |child| compile(&Setting::node(child), stage, depth + 1, compiler);
-    let tests: Vec<Test> = children.iter().filter_map(inner).collect();
+    let mut tests = Vec::new();
+    for child in children {
+        if let Some(test) = compile(&Setting::node(child), stage, depth + 1, compiler) {
+            tests.push(test);
+        }
+    }
     Some(match setting.name {
         "any" => Test::new(false, Condition::Any(tests)),
         name => Test::new(name == "not", Condition::All(tests)),
@@ -423,14 +437,16 @@ fn compile_in_list(
     let list = compiler.list_of(member.kind(), setting);
     compiler.is_list_of_logins = false;
     // A named list of local parts may also serve as one of logins, which can have domains.
-    for item in list.items.iter().filter(|_| member == ListSubject::LocalPart) {
-        let is_address = item.text.contains("*@") || item.text.contains("@*");
-        if is_address
-            && matches!(item.matcher, Matcher::Glob(_))
-            && item.text.contains(char::is_alphanumeric)
-        {
-            let what = "a local part has no domain; put that into the condition `domains`";
-            compiler.warn(setting.span, &item.text, Some(what.to_owned()));
+    if member == ListSubject::LocalPart {
+        for item in &list.items {
+            let is_address = item.text.contains("*@") || item.text.contains("@*");
+            if is_address
+                && matches!(item.matcher, Matcher::Glob(_))
+                && item.text.contains(char::is_alphanumeric)
+            {
+                let what = "a local part has no domain; put that into the condition `domains`";
+                compiler.warn(setting.span, &item.text, Some(what.to_owned()));
+            }
         }
     }
     Some(Test::new(false, Condition::InList(member, list)))
@@ -471,12 +487,18 @@ fn compile_lookup(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<
 
 fn compile_has_lines(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {
     let tables = compiler.tables;
-    let fault = |name: &Template| {
-        let name = name.literal().filter(|name| tables.lines(name).is_none())?;
-        Some(format!("there is no list table {name}; expected a name like lists/NAME/members"))
-    };
-    let (negated, name) = compile_template(setting, compiler, fault)?;
+    let (negated, name) =
+        compile_template(setting, compiler, |name| missing_list_table(name, tables))?;
     Some(Test::new(negated, Condition::HasLines(name)))
+}
+
+/// Returns a warning if a constant name is not that of a list table.
+fn missing_list_table(name: &Template, tables: &Tables) -> Option<String> {
+    let name = name.literal()?;
+    if tables.lines(name).is_some() {
+        return None;
+    }
+    Some(format!("there is no list table {name}; expected a name like lists/NAME/members"))
 }
 
 fn compile_helo_equals(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Test> {

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    ops::Range,
     sync::Arc,
 };
 
@@ -100,11 +101,7 @@ impl Connection {
         let (Some(usual), Some(user)) = (&self.usual_login, &self.authenticated) else {
             return key;
         };
-        let is_name = |c: char| c.is_alphanumeric() || "@.".contains(c);
-        let mut places = key.match_indices(user.as_str()).map(|(at, _)| at..at + user.len());
-        let word = places
-            .find(|it| !key[..it.start].ends_with(is_name) && !key[it.end..].starts_with(is_name));
-        if let Some(word) = word {
+        if let Some(word) = find_login(&key, user) {
             key.replace_range(word, usual);
         }
         key
@@ -163,6 +160,21 @@ impl Connection {
     pub fn verified_certificate(&self) -> Option<&ClientCertificate> {
         self.certificate.as_ref().filter(|certificate| certificate.refused.is_none())
     }
+}
+
+/// Finds the first occurrence of a login that is not part of a longer name.
+fn find_login(key: &str, login: &str) -> Option<Range<usize>> {
+    for (start, _) in key.match_indices(login) {
+        let end = start + login.len();
+        if !key[..start].ends_with(is_name_char) && !key[end..].starts_with(is_name_char) {
+            return Some(start..end);
+        }
+    }
+    None
+}
+
+fn is_name_char(c: char) -> bool {
+    c.is_alphanumeric() || "@.".contains(c)
 }
 
 /// The certificate of a client.

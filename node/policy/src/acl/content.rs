@@ -96,10 +96,8 @@ pub(super) fn compile_matches(setting: &Setting<'_>, compiler: &mut Compiler<'_>
     let written = text(subject, "a text like \"{sender}\"", &mut compiler.errors)?;
     let template = compiler.template(subject.span(), written, Scope::Rule)?;
     let written = text(pattern, "a regular expression", &mut compiler.errors)?;
-    Some(Test::new(
-        false,
-        Condition::Matches(template, compile_regex(pattern.span(), written, compiler)?),
-    ))
+    let regex = compile_regex(pattern.span(), written, compiler)?;
+    Some(Test::new(false, Condition::Matches(template, regex)))
 }
 
 pub(super) fn compile_regex(
@@ -118,9 +116,12 @@ pub(super) fn compile_regex(
 
 /// Returns the first file or type that matches, for people.
 pub(crate) fn matching_attachment(parts: &Parts, globs: &[NamePattern]) -> Option<String> {
-    let matches = |text: &str| globs.iter().any(|glob| glob.matches(text));
-    parts.list.iter().chain(&parts.containers).find_map(|part| {
-        let name = part.names.iter().find(|name| matches(name));
-        name.or_else(|| Some(&part.content_type).filter(|kind| matches(kind))).cloned()
-    })
+    for part in parts.list.iter().chain(&parts.containers) {
+        for text in part.names.iter().chain([&part.content_type]) {
+            if globs.iter().any(|glob| glob.matches(text)) {
+                return Some(text.clone());
+            }
+        }
+    }
+    None
 }

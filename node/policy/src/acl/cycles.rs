@@ -23,7 +23,9 @@ pub(crate) fn refuse_cycles(acls: &[Acl], errors: &mut Errors) {
                     let names = names.collect::<Vec<_>>().join(" → ");
                     let help = format!("remove one of these calls: {names}");
                     errors.help(acl.span, "this acl calls itself", &help);
-                    cycle.into_iter().for_each(|index| reported[index] = true);
+                    for index in cycle {
+                        reported[index] = true;
+                    }
                 }
                 break;
             }
@@ -46,31 +48,32 @@ pub(crate) fn refuse_cycles(acls: &[Acl], errors: &mut Errors) {
 
 /// Returns the path from `start` to `last`, without duplicates.
 fn call_path(last: usize, start: usize, callers: &[Option<usize>]) -> Vec<usize> {
-    let mut way = vec![last];
+    let mut path = vec![last];
     let mut at = last;
     while at != start {
         let Some(caller) = callers[at] else { break };
         at = caller;
-        way.push(at);
+        path.push(at);
     }
-    way.reverse();
-    way
+    path.reverse();
+    path
 }
 
 fn called_acls(acl: &Acl) -> Vec<usize> {
     let rules = acl.rules();
-    let tests = rules.iter().flat_map(|rule| &rule.steps).filter_map(|step| match step {
-        Step::Test(test) => Some(test),
-        _ => None,
-    });
     let mut found = Vec::new();
-    for test in tests {
-        condition::collect_called_acls(test, &mut found);
+    for step in rules.iter().flat_map(|rule| &rule.steps) {
+        if let Step::Test(test) = step {
+            condition::collect_called_acls(test, &mut found);
+        }
     }
     // An ACL may search a table that names it, for another key than the one that led to it.
-    let checks = rules.iter().filter_map(|rule| rule.check.as_deref());
-    for check in checks.filter(|check| matches!(check.source, Source::Action(_))) {
-        found.extend(&check.called_acls);
+    for rule in rules {
+        if let Some(check) = &rule.check
+            && matches!(check.source, Source::Action(_))
+        {
+            found.extend(&check.called_acls);
+        }
     }
     found
 }

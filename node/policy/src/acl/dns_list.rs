@@ -46,15 +46,20 @@ impl DnsList {
 
     /// Whether the answers list the subject. Counts and logs a refusal to answer.
     pub(crate) fn is_listing(&self, answers: &[IpAddr]) -> bool {
-        let answers = answers.iter().filter_map(|answer| match answer {
-            IpAddr::V4(v4) => Some(*v4),
-            IpAddr::V6(_) => None,
-        });
-        if answers.clone().any(|answer| self.filter.accepts_answer(answer)) {
-            return true;
+        for answer in answers {
+            if let IpAddr::V4(answer) = *answer
+                && self.filter.accepts_answer(answer)
+            {
+                return true;
+            }
         }
-        if let Some(refusal) = answers.clone().find(|answer| refusals::is_refusal(*answer)) {
-            refusals::report_refusal(&self.zone, refusal);
+        for answer in answers {
+            if let IpAddr::V4(answer) = *answer
+                && refusals::is_refusal(answer)
+            {
+                refusals::report_refusal(&self.zone, answer);
+                break;
+            }
         }
         false
     }
@@ -79,16 +84,10 @@ pub(crate) enum AnswerFilter {
 impl AnswerFilter {
     /// Parses Postfix's notation for answers, such as `127.0.[0..255].[2;4..7]`.
     pub(crate) fn of_pattern(text: &str) -> Option<Self> {
-        let range = |text: &str| {
-            let (first, last) = text.split_once('-').unwrap_or((text, text));
-            Some(first.parse::<u8>().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
-        };
-        let ranges = |part: &str| {
-            let inner = part.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-            inner.unwrap_or(part).split(';').map(range).collect::<Option<Vec<_>>>()
-        };
-        let parts: Vec<_> =
-            text.replace("..", "-").split('.').map(ranges).collect::<Option<_>>()?;
+        let mut parts = Vec::new();
+        for part in text.replace("..", "-").split('.') {
+            parts.push(parse_ranges(part)?);
+        }
         parts.try_into().ok().map(Self::Pattern)
     }
 
@@ -102,12 +101,25 @@ impl AnswerFilter {
                 .iter()
                 .zip(answer.octets())
                 .all(|(ranges, byte)| ranges.iter().any(|range| range.contains(&byte))),
-            Self::Bits(masks) => {
-                let has = |mask: &Ipv4Addr| *mask & answer == *mask;
-                is_listing && masks.iter().any(has)
-            }
+            Self::Bits(masks) => is_listing && masks.iter().any(|mask| *mask & answer == *mask),
         }
     }
+}
+
+/// Parses the values that one byte of an answer may have, such as `2` or `[2;4-7]`.
+fn parse_ranges(part: &str) -> Option<Vec<RangeInclusive<u8>>> {
+    let inner = part.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    let mut ranges = Vec::new();
+    for text in inner.unwrap_or(part).split(';') {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        let first: u8 = first.parse().ok()?;
+        let last: u8 = last.parse().ok()?;
+        if first > last {
+            return None;
+        }
+        ranges.push(first..=last);
+    }
+    Some(ranges)
 }
 
 /// Compiles lists such as `zone`, `zone/{sender_domain}`, `zone=127.0.0.2,127.0.0.3`,
@@ -127,11 +139,7 @@ pub(crate) fn compile(
     for entry in &setting.values {
         let words = text(entry, "names of DNS lists", &mut compiler.errors)?;
         for word in words.split_whitespace() {
-            let weighted = word.rsplit_once('*').map(|(list, n)| (list, n.parse::<i16>()));
-            let (word, weight) = match weighted {
-                Some((list, Ok(weight))) => (list, i32::from(weight)),
-                _ => (word, 1),
-            };
+            let (word, weight) = split_weight(word);
             let (head, subject) = match word.split_once('/') {
                 Some((head, subject)) => (head, Some(subject)),
                 None => (word, None),
@@ -161,6 +169,16 @@ pub(crate) fn compile(
     Some((found, threshold))
 }
 
+/// Splits `zone*2` into the list and its weight, which is 1 by default.
+fn split_weight(word: &str) -> (&str, i32) {
+    if let Some((list, weight)) = word.rsplit_once('*')
+        && let Ok(weight) = weight.parse::<i16>()
+    {
+        return (list, i32::from(weight));
+    }
+    (word, 1)
+}
+
 type MakeFilter = fn(Vec<Ipv4Addr>) -> AnswerFilter;
 
 fn compile_filter(
@@ -173,8 +191,10 @@ fn compile_filter(
     if text.is_empty() {
         return AnswerFilter::All;
     }
-    let pattern = text.strip_prefix('=').filter(|pattern| pattern.contains('['));
-    if let Some(filter) = pattern.and_then(AnswerFilter::of_pattern) {
+    if let Some(pattern) = text.strip_prefix('=')
+        && pattern.contains('[')
+        && let Some(filter) = AnswerFilter::of_pattern(pattern)
+    {
         return filter;
     }
     let known = KINDS.iter().find_map(|(sign, kind)| Some((text.strip_prefix(sign)?, kind)));

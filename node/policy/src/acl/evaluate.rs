@@ -52,7 +52,7 @@ use crate::{
         definitions::Definitions,
         list::{List, Subject, World},
         personality::Personality,
-        template::{Facts, Placeholder},
+        template::{Facts, Placeholder, Template},
     },
     tables::Tables,
 };
@@ -192,7 +192,8 @@ async fn decide(
     let verdict = match rules {
         _ if owes_login => Some(evaluation.defer_for_name()),
         Some(rules) => evaluation.evaluate_rules(rules).await,
-        None => (stage != Stage::Rcpt).then_some(Verdict::Accept),
+        None if stage == Stage::Rcpt => None,
+        None => Some(Verdict::Accept),
     };
     let mut verdict = evaluation.stage_verdict(verdict);
     if is_personal && verdict == Verdict::Accept && !context.is_simulation {
@@ -255,10 +256,11 @@ impl Evaluation<'_> {
                 let noted = self.begin_note();
                 let was_in_warn_rule = self.is_in_warn_rule;
                 self.is_in_warn_rule |= rule.verb == Verb::Warn;
-                let verdict = match self.lacks_name() {
+                let verdict = if self.lacks_name() {
                     // Boxed, so that other clients do not pay for the size of this future.
-                    true => Box::pin(self.rule_without_name(rule)).await,
-                    false => self.evaluate_rule(rule).await,
+                    Box::pin(self.rule_without_name(rule)).await
+                } else {
+                    self.evaluate_rule(rule).await
                 };
                 self.is_in_warn_rule = was_in_warn_rule;
                 self.end_rule(rule);
@@ -275,7 +277,9 @@ impl Evaluation<'_> {
 
     /// Returns the verdict of one rule, or `None` if the next rule must run.
     async fn evaluate_rule(&mut self, rule: &Rule) -> Option<Verdict> {
-        (self.reason, self.codes, self.check_state.hangs_up) = (None, Codes::default(), false);
+        self.reason = None;
+        self.codes = Codes::default();
+        self.check_state.hangs_up = false;
         let mut endpass = false;
         let mut needs_name = false;
         let mut truth = Truth::Yes;
@@ -393,18 +397,25 @@ impl Evaluation<'_> {
             Step::Control(Control::Dkim(on)) => self.switch_dkim(rule, step, *on),
             Step::Control(Control::Rewrite(set)) => self.decision.rewriting = set.clone(),
             Step::Control(Control::Strict(withdrawn)) => {
-                withdrawn.iter().for_each(|it| self.connection.strictness.withdraw(*it));
+                for tolerance in withdrawn {
+                    self.connection.strictness.withdraw(*tolerance);
+                }
             }
             Step::Control(Control::EnforceSyncOff) => self.decision.enforce_sync_off = true,
             Step::Control(Control::PipeliningOff) => self.decision.pipelining_off = true,
             Step::Control(Control::Submission { sender_retain, domain }) => {
-                let qualify = || self.acls.definitions.options.qualify_domain.clone();
-                let domain = domain.as_ref().map(|domain| {
-                    domain.fill(self).filter(|domain| !domain.is_empty()).unwrap_or_else(qualify)
-                });
+                let domain = domain.as_ref().map(|domain| self.submission_domain(domain));
                 let sender_retain = *sender_retain;
                 self.decision.submission = Some(Submission { sender_retain, domain });
             }
+        }
+    }
+
+    /// Fills in the domain of `control="submission"`. The default is `qualify_domain`.
+    fn submission_domain(&self, template: &Template) -> String {
+        match template.fill(self) {
+            Some(domain) if !domain.is_empty() => domain,
+            _ => self.acls.definitions.options.qualify_domain.clone(),
         }
     }
 
@@ -453,7 +464,6 @@ impl Evaluation<'_> {
 impl Facts for Evaluation<'_> {
     fn placeholder(&self, field: Placeholder) -> Cow<'_, str> {
         let connection = &*self.connection;
-        let owned = |address: IpAddr| Cow::Owned(address.to_canonical().to_string());
         let sender = AddrSpec::new(&self.transaction.sender).parts_or("");
         let recipient = self.recipient().unwrap_or(("", ""));
         match field {
@@ -471,9 +481,9 @@ impl Facts for Evaluation<'_> {
             Placeholder::SenderDomain => canonical(sender.1),
             Placeholder::SenderLocalPart => without_needless_quotes(sender.0),
             Placeholder::Helo => connection.helo.as_deref().unwrap_or("").into(),
-            Placeholder::Client => owned(connection.client.ip()),
+            Placeholder::Client => connection.client.ip().to_canonical().to_string().into(),
             Placeholder::ClientName => connection.client_name.as_deref().unwrap_or("").into(),
-            Placeholder::Server => owned(connection.server.ip()),
+            Placeholder::Server => connection.server.ip().to_canonical().to_string().into(),
             Placeholder::User => connection.authenticated.as_deref().unwrap_or("").into(),
             Placeholder::Author => self.author().into(),
             Placeholder::AuthorDomain => AddrSpec::new(self.author()).canonical_domain(),

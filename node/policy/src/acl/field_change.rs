@@ -61,7 +61,7 @@ impl FieldChange {
             Self::PrefixSubject(tag) => header.edit(|field| {
                 let value = field.value_of("Subject")?;
                 let text = field_texts(field.bytes, "Subject").concat();
-                (!is_tagged(&text, tag)).then(|| tagged_subject(tag, value))
+                if is_tagged(&text, tag) { None } else { Some(tagged_subject(tag, value)) }
             }),
         }
     }
@@ -86,13 +86,20 @@ impl FieldPattern {
             errors.at(setting.span, format!("{name:?} is not a valid header name"));
         }
         let compiled = Regex::new(text(pattern, "a regular expression", errors)?);
-        let report = |error| errors.at(pattern.span(), format!("no regular expression: {error}"));
-        let pattern = compiled.map_err(report).ok()?;
+        let pattern = match compiled {
+            Ok(regex) => regex,
+            Err(error) => {
+                errors.at(pattern.span(), format!("no regular expression: {error}"));
+                return None;
+            }
+        };
         let replacement = match replacement {
             Some(entry) => Some(text(entry, "the new text", errors)?),
             None => None,
         };
-        if let Some(group) = replacement.and_then(|text| unknown_group(&pattern, text)) {
+        if let Some(replacement) = replacement
+            && let Some(group) = unknown_group(&pattern, replacement)
+        {
             let help = "write ${1} if letters or digits follow, and $$ for a dollar sign";
             errors.help(setting.span, format!("the expression has no group {group:?}"), help);
         }
@@ -111,12 +118,13 @@ impl FieldPattern {
     /// Returns the bytes that take the place of a field, or `None` if it stays.
     fn changed_field(&self, field: &RawField<'_>) -> Option<Vec<u8>> {
         let value = field.value_of(&self.name)?;
-        let decoded = || field_texts(field.bytes, &self.name).concat();
         let Some(replacement) = &self.replacement else {
-            return self.pattern.is_match(decoded().as_bytes()).then(Vec::new);
+            let decoded = field_texts(field.bytes, &self.name).concat();
+            return if self.pattern.is_match(decoded.as_bytes()) { Some(Vec::new()) } else { None };
         };
         if self.name.eq_ignore_ascii_case("Subject") {
-            let new = self.replace_matches(decoded().as_bytes(), replacement)?;
+            let decoded = field_texts(field.bytes, &self.name).concat();
+            let new = self.replace_matches(decoded.as_bytes(), replacement)?;
             let text = String::from_utf8_lossy(&new);
             return Some(HeaderBuilder::default().text(&self.name, text.trim()).finish().into());
         }
@@ -128,37 +136,51 @@ impl FieldPattern {
 
     /// Replaces all matches. `None`: there is none.
     fn replace_matches(&self, text: &[u8], replacement: &str) -> Option<Vec<u8>> {
+        if !self.pattern.is_match(text) {
+            return None;
+        }
         let count = (VALUE_BYTES_MAX / replacement.len().max(1)).max(1);
-        let replace = || self.pattern.replacen(text, count, replacement.as_bytes()).into_owned();
-        self.pattern.is_match(text).then(replace)
+        Some(self.pattern.replacen(text, count, replacement.as_bytes()).into_owned())
     }
 }
 
 /// Finds a reference that the expression lacks. It would silently stand for nothing.
 fn unknown_group(pattern: &Regex, replacement: &str) -> Option<String> {
-    let is_known = |group: &str| match group.parse::<usize>() {
+    for piece in replacement.split("$$") {
+        for reference in piece.split('$').skip(1) {
+            let group = match reference.strip_prefix('{') {
+                Some(braced) => braced.split('}').next(),
+                None => reference.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next(),
+            };
+            if let Some(group) = group
+                && !group.is_empty()
+                && !has_group(pattern, group)
+            {
+                return Some(group.to_owned());
+            }
+        }
+    }
+    None
+}
+
+fn has_group(pattern: &Regex, group: &str) -> bool {
+    match group.parse::<usize>() {
         Ok(number) => number < pattern.captures_len(),
         Err(_) => pattern.capture_names().any(|name| name == Some(group)),
-    };
-    let references = replacement.split("$$").flat_map(|piece| piece.split('$').skip(1));
-    let mut groups = references.filter_map(|rest| match rest.strip_prefix('{') {
-        Some(braced) => braced.split('}').next(),
-        None => rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next(),
-    });
-    groups.find(|group| !group.is_empty() && !is_known(group)).map(str::to_owned)
+    }
 }
 
 /// Whether a subject begins with the tag, apart from marks of replies and other tags in brackets.
 fn is_tagged(subject: &str, tag: &str) -> bool {
-    let is_mark = |word: &str| {
-        word.ends_with(':') && word.chars().count() <= REPLY_MARK_CHARS_MAX
-            || word.starts_with('[') && word.ends_with(']')
-    };
     let subject = subject.to_lowercase();
-    let before = subject.split_once(&tag.trim().to_lowercase()).map(|(before, _)| before);
-    before.is_some_and(|before| {
-        before.chars().count() <= TAG_OFFSET_MAX && before.split_whitespace().all(is_mark)
-    })
+    let tag = tag.trim().to_lowercase();
+    let Some((before, _)) = subject.split_once(&tag) else { return false };
+    before.chars().count() <= TAG_OFFSET_MAX && before.split_whitespace().all(is_reply_mark_or_tag)
+}
+
+fn is_reply_mark_or_tag(word: &str) -> bool {
+    word.ends_with(':') && word.chars().count() <= REPLY_MARK_CHARS_MAX
+        || word.starts_with('[') && word.ends_with(']')
 }
 
 #[cfg(test)]

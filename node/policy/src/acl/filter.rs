@@ -116,8 +116,10 @@ fn compile_setting(
                 errors.at(setting.span, "only a milter has macros");
             }
             for word in text.split_whitespace() {
-                let (name, value) =
-                    word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
+                let (name, value) = match word.split_once('=') {
+                    Some((name, value)) => (name, Some(value)),
+                    None => (word, None),
+                };
                 let name = name.trim_matches(['{', '}']);
                 if name.is_empty() || word.contains(char::is_control) {
                     errors.at(setting.span, format!("expected NAME or NAME=VALUE, found {word:?}"));
@@ -135,12 +137,12 @@ fn compile_setting(
 
 fn compile_fallback(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Fallback> {
     let word = setting.text("accept, defer or hold", &mut compiler.errors)?;
-    let found = FALLBACKS.into_iter().find(|(name, _)| *name == word);
-    if found.is_none() {
+    let Some((_, fallback)) = FALLBACKS.into_iter().find(|(name, _)| *name == word) else {
         let known = FALLBACKS.map(|(name, _)| name);
         compiler.errors.unknown(setting.span, setting.name, word, known);
-    }
-    found.map(|(_, fallback)| fallback)
+        return None;
+    };
+    Some(fallback)
 }
 
 /// Returns the filters with these names, for `passes`.
@@ -175,10 +177,12 @@ pub(crate) fn of_kind(
     finds_malware: bool,
     compiler: &mut Compiler<'_>,
 ) -> Option<Vec<Arc<Filter>>> {
-    let is_wanted = |filter: &&Arc<Filter>| {
-        filter.protocol != Protocol::Milter && filter.protocol.finds_malware() == finds_malware
-    };
-    let found: Vec<Arc<Filter>> = compiler.filters.iter().filter(is_wanted).cloned().collect();
+    let mut found = Vec::new();
+    for filter in &compiler.filters {
+        if filter.protocol != Protocol::Milter && filter.protocol.finds_malware() == finds_malware {
+            found.push(Arc::clone(filter));
+        }
+    }
     if found.is_empty() {
         let kinds = if finds_malware { "clamd" } else { "rspamd or spamd" };
         let what = format!("{:?} needs a filter of the kind {kinds}", setting.name);

@@ -44,13 +44,17 @@ pub struct Unknowns(u32);
 impl Unknowns {
     #[must_use]
     pub fn of(facts: &[Unknown]) -> Self {
-        facts.iter().fold(Self::default(), |all, fact| all.with(*fact, true))
+        let mut all = Self::default();
+        for fact in facts {
+            all = all.with(*fact, true);
+        }
+        all
     }
 
     /// Adds a fact if `wanted` is true.
     #[must_use]
     pub fn with(self, fact: Unknown, wanted: bool) -> Self {
-        Self(self.0 | u32::from(wanted) << fact as u32)
+        if wanted { Self(self.0 | 1 << fact as u32) } else { self }
     }
 
     #[must_use]
@@ -101,18 +105,23 @@ impl Guesses {
     #[must_use]
     pub fn changed(&self) -> Vec<Unknown> {
         let search = self.0.locked();
-        let all = search.questions.iter().zip(&search.non_default);
-        all.filter(|(_, changed)| **changed).map(|((fact, _), _)| *fact).collect()
+        let mut facts = Vec::new();
+        for ((fact, _), is_changed) in search.questions.iter().zip(&search.non_default) {
+            if *is_changed {
+                facts.push(*fact);
+            }
+        }
+        facts
     }
 
     /// Returns the number of different facts that the last evaluation has asked for.
     #[must_use]
     pub fn facts_asked(&self) -> u32 {
         let search = self.0.locked();
-        let all = search
-            .questions
-            .iter()
-            .fold(Unknowns::default(), |all, (fact, _)| all.with(*fact, true));
+        let mut all = Unknowns::default();
+        for (fact, _) in &search.questions {
+            all = all.with(*fact, true);
+        }
         all.0.count_ones()
     }
 
@@ -142,12 +151,15 @@ impl Guesses {
         subject: usize,
         all: &'a [T],
     ) -> Option<&'a T> {
-        let subject = |number: usize| subject.wrapping_mul(GUESSES_MAX).wrapping_add(number);
-        all.get(
-            (1..all.len())
-                .take_while(|number| self.guesses_opposite(fact, subject(*number)))
-                .count(),
-        )
+        let first_subject = subject.wrapping_mul(GUESSES_MAX);
+        let mut chosen = 0;
+        for number in 1..all.len() {
+            if !self.guesses_opposite(fact, first_subject.wrapping_add(number)) {
+                break;
+            }
+            chosen = number;
+        }
+        all.get(chosen)
     }
 }
 

@@ -13,8 +13,8 @@ pub(crate) fn machine_only<'a>(acl: &'a Acl, named: &[List]) -> Option<Vec<&'a L
     let Body::Stages(stages) = &acl.body else { return None };
     let mut admitted = Vec::new();
     for rule in stages.get(&Stage::Rcpt)? {
-        let is_machine = |list: &&List| list.items.iter().all(|item| is_machine(item, named));
-        match (rule.verb, required_host_lists(rule).find(is_machine)) {
+        let machine_list = required_host_lists(rule).find(|list| has_only_machine(list, named));
+        match (rule.verb, machine_list) {
             (Verb::Require, Some(list)) => {
                 admitted.push(list);
                 break;
@@ -26,7 +26,7 @@ pub(crate) fn machine_only<'a>(acl: &'a Acl, named: &[List]) -> Option<Vec<&'a L
             _ => {}
         }
     }
-    (!admitted.is_empty()).then_some(admitted)
+    if admitted.is_empty() { None } else { Some(admitted) }
 }
 
 /// The lists in which a client must be for a rule to hold.
@@ -40,16 +40,22 @@ fn required_host_lists(rule: &Rule) -> impl Iterator<Item = &List> {
     })
 }
 
+fn has_only_machine(list: &List, named: &[List]) -> bool {
+    list.items.iter().all(|item| is_machine(item, named))
+}
+
 /// Whether an item matches no other host than this machine.
 fn is_machine(item: &Item, named: &[List]) -> bool {
-    !item.negated
-        && match &item.matcher {
-            Matcher::Own => true,
-            Matcher::Net(net) => net.network().is_loopback() && net.broadcast().is_loopback(),
-            // The recursion ends: lists that contain themselves do not compile.
-            Matcher::Named(index) => named
-                .get(*index)
-                .is_some_and(|list| list.items.iter().all(|item| is_machine(item, named))),
-            _ => false,
+    if item.negated {
+        return false;
+    }
+    match &item.matcher {
+        Matcher::Own => true,
+        Matcher::Net(net) => net.network().is_loopback() && net.broadcast().is_loopback(),
+        // The recursion ends: lists that contain themselves do not compile.
+        Matcher::Named(index) => {
+            named.get(*index).is_some_and(|list| has_only_machine(list, named))
         }
+        _ => false,
+    }
 }

@@ -179,11 +179,14 @@ impl Rule {
 
     /// The default codes for a refusal, derived from the conditions.
     pub(crate) fn default_codes(&self) -> Codes {
-        let fault = self.steps.iter().find_map(|step| match step {
-            Step::Test(test) => test.limit_status(),
-            _ => None,
-        });
-        fault.map(Codes::of).unwrap_or_default()
+        for step in &self.steps {
+            if let Step::Test(test) = step
+                && let Some(status) = test.limit_status()
+            {
+                return Codes::of(status);
+            }
+        }
+        Codes::default()
     }
 
     /// Whether the rules after this one can never run.
@@ -246,8 +249,8 @@ pub(crate) fn compile_acl(node: &KdlNode, compiler: &mut Compiler<'_>) -> Acl {
     }
     let name = setting.values.first().and_then(|entry| entry.value().as_string());
     let children = setting.children.map_or(&[][..], KdlDocument::nodes);
-    let is_stage = |node: &KdlNode| parse_stage(node.name().value()).is_some();
-    let body = if children.iter().any(is_stage) {
+    let has_stages = children.iter().any(|child| parse_stage(child.name().value()).is_some());
+    let body = if has_stages {
         Body::Stages(compile_stages(children, compiler))
     } else {
         Body::Rules(rules(children, None, compiler))
@@ -286,13 +289,13 @@ fn compile_stages(children: &[KdlNode], compiler: &mut Compiler<'_>) -> BTreeMap
 fn rules(nodes: &[KdlNode], stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Vec<Rule> {
     let mut found: Vec<Rule> = Vec::new();
     let mut decided = false;
-    let mut said = false;
+    let mut has_reported = false;
     for node in nodes {
-        if decided && !said {
+        if decided && !has_reported {
             let help = "remove it, or put `/-` before it";
             let what = "this rule is unreachable: the one before it always decides";
             compiler.errors.help(node.name().span(), what, help);
-            said = true;
+            has_reported = true;
         }
         let errors = compiler.errors.len();
         let Some(rule) = compile_rule(node, stage, compiler) else { continue };
@@ -348,7 +351,10 @@ fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_
     }
     let accepts = matches!(verb, Verb::Accept | Verb::Discard | Verb::Warn);
     let endpass = rule.steps.iter().any(|step| matches!(step, Step::Endpass));
-    if let Some(span) = code.filter(|_| accepts && !endpass) {
+    if let Some(span) = code
+        && accepts
+        && !endpass
+    {
         let help =
             "it is valid only with deny, require, drop and defer, and with accept and endpass";
         compiler.errors.help(span, "this rule refuses nothing, so it has no code", help);
@@ -379,8 +385,10 @@ fn doubt_codes(setting: &Setting<'_>, text: &str, verb: Verb, compiler: &mut Com
     if matches!(verb, Verb::Accept | Verb::Discard | Verb::Warn) {
         return;
     }
-    let codes = Codes::split(text).map(|(codes, _)| codes).filter(|c| c.enhanced.is_some());
-    if let Some(what) = codes.and_then(|codes| wrong_class(codes, text, verb)) {
+    if let Some((codes, _)) = Codes::split(text)
+        && codes.enhanced.is_some()
+        && let Some(what) = wrong_class(codes, text, verb)
+    {
         compiler.errors.doubt(setting.span, what);
     }
 }
@@ -425,7 +433,7 @@ fn compile_modifier(
             if !matches!(verb, Verb::Accept | Verb::Discard) {
                 compiler.errors.at(setting.span, "endpass is valid only with accept and discard");
             }
-            setting.flag(&mut compiler.errors).then_some(Step::Endpass)
+            if setting.flag(&mut compiler.errors) { Some(Step::Endpass) } else { None }
         }
         "set" => {
             let [name, value] = setting.values.as_slice() else {
@@ -520,11 +528,12 @@ fn compile_control(
             setting.only(&["sender-retain", "domain"], &mut compiler.errors);
             let retain = setting.option("sender-retain");
             let sender_retain = retain.is_some_and(|entry| flag(entry, &mut compiler.errors));
-            let domain = setting.option("domain");
-            let domain = domain.and_then(|entry| {
-                let domain = text(entry, "a domain", &mut compiler.errors)?;
-                compiler.template(entry.span(), domain, Scope::Rule)
-            });
+            let mut domain = None;
+            if let Some(entry) = setting.option("domain")
+                && let Some(written) = text(entry, "a domain", &mut compiler.errors)
+            {
+                domain = compiler.template(entry.span(), written, Scope::Rule);
+            }
             Some(Control::Submission { sender_retain, domain })
         }
         "client-rewriting" => {

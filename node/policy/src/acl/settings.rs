@@ -36,7 +36,9 @@ impl Settings {
     /// Adds the user's own choices, which replace the values from the policy.
     pub(crate) fn choose(&mut self, choices: SpamChoices) {
         for (name, score) in choices.thresholds() {
-            self.chosen.extend(score.map(|score| (name, score.to_string())));
+            if let Some(score) = score {
+                self.chosen.push((name, score.to_string()));
+            }
         }
         self.choices = Some(Arc::new(choices));
     }
@@ -44,13 +46,18 @@ impl Settings {
     /// Drops the entries of the sender lists that concern none of these senders, so that users
     /// whose lists make no difference to a message have equal settings.
     pub(crate) fn narrow(&mut self, senders: &[&str]) {
-        let narrowed = self.choices.take().map(|choices| choices.restricted_to(senders));
-        self.choices = narrowed.filter(|it| *it != SpamChoices::default()).map(Arc::new);
+        let Some(choices) = self.choices.take() else { return };
+        let narrowed = choices.restricted_to(senders);
+        if narrowed != SpamChoices::default() {
+            self.choices = Some(Arc::new(narrowed));
+        }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        let chosen = self.chosen.iter().find(|(known, _)| *known == name).map(|(_, value)| value);
-        chosen.or_else(|| self.by_name.get(name)).map(String::as_str)
+        if let Some((_, value)) = self.chosen.iter().find(|(known, _)| *known == name) {
+            return Some(value);
+        }
+        self.by_name.get(name).map(String::as_str)
     }
 }
 

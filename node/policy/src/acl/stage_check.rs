@@ -34,11 +34,9 @@ pub(crate) fn warnings(acls: Acls<'_>) -> Vec<TableError> {
             }
         }
         let line = rule.place.line as usize;
-        found.extend(faults.into_iter().map(|what| TableError {
-            file: POLICY.to_owned(),
-            line,
-            what,
-        }));
+        for what in faults {
+            found.push(TableError { file: POLICY.to_owned(), line, what });
+        }
     }
     found
 }

@@ -133,9 +133,10 @@ impl<'a> Action<'a> {
             _ if is_number && rest.is_empty() => Self::Permit,
             (_, Some(code)) => Self::Reply(code, RefusalText::parse(rest)),
             _ => {
-                let mut lists = list_items(text).filter(|(name, _)| asks_dns_list(name));
-                if let Some((_, bad)) = lists.find(|(_, list)| dns_list(list).is_none()) {
-                    return Err(BadAction::DnsList(bad.to_owned()));
+                for (name, argument) in list_items(text) {
+                    if asks_dns_list(name) && dns_list(argument).is_none() {
+                        return Err(BadAction::DnsList(argument.to_owned()));
+                    }
                 }
                 Self::Restrictions(text)
             }
@@ -144,12 +145,8 @@ impl<'a> Action<'a> {
 
     /// Whether the action may accept mail that is then delivered.
     pub(crate) fn may_accept(self) -> bool {
-        let may_accept = |name| {
-            use Restriction::{Permit, PermitAuthenticated};
-            matches!(Restriction::named(name), None | Some(Permit | PermitAuthenticated))
-        };
         match self {
-            Self::Restrictions(list) => item_names(list).any(may_accept),
+            Self::Restrictions(list) => item_names(list).any(item_may_accept),
             action => action == Self::Permit,
         }
     }
@@ -158,15 +155,11 @@ impl<'a> Action<'a> {
 impl<'a> Effect<'a> {
     /// Returns `None` if the keyword, which is in upper case, is that of another action.
     pub(super) fn parse(keyword: &str, rest: &'a str) -> Result<Option<Self>, BadAction> {
-        let address = || match AddrSpec::new(rest).parts() {
-            Some(_) => Ok(rest),
-            None => Err(BadAction::Address(rest.to_owned())),
-        };
         Ok(Some(match keyword {
             "DISCARD" => Self::Discard(rest),
             "HOLD" => Self::Hold(rest),
-            "REDIRECT" => Self::Redirect(address()?),
-            "BCC" => Self::Bcc(address()?),
+            "REDIRECT" => Self::Redirect(qualified_address(rest)?),
+            "BCC" => Self::Bcc(qualified_address(rest)?),
             "WARN" | "INFO" => Self::Log(rest),
             _ => return Ok(None),
         }))
@@ -188,9 +181,26 @@ impl<'a> RefusalText<'a> {
 
 impl<'a> Field<'a> {
     pub(super) fn parse(text: &'a str) -> Result<Self, BadAction> {
-        let field = text.split_once(':').map(|(name, value)| Self { name: name.trim_end(), value });
-        let is_name = |name: &str| !name.is_empty() && name.bytes().all(|b| b.is_ascii_graphic());
-        field.filter(|field| is_name(field.name)).ok_or_else(|| BadAction::Field(text.to_owned()))
+        if let Some((name, value)) = text.split_once(':') {
+            let name = name.trim_end();
+            if !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic()) {
+                return Ok(Self { name, value });
+            }
+        }
+        Err(BadAction::Field(text.to_owned()))
+    }
+}
+
+/// Whether the restriction or the ACL with this name may accept.
+fn item_may_accept(name: &str) -> bool {
+    use Restriction::{Permit, PermitAuthenticated};
+    matches!(Restriction::named(name), None | Some(Permit | PermitAuthenticated))
+}
+
+fn qualified_address(text: &str) -> Result<&str, BadAction> {
+    match AddrSpec::new(text).parts() {
+        Some(_) => Ok(text),
+        None => Err(BadAction::Address(text.to_owned())),
     }
 }
 

@@ -57,11 +57,10 @@ impl<'a> HeaderAction<'a> {
 
     /// Returns the fields that take the place of `field`, if the action changes it.
     pub(crate) fn replacement(self, field: &[u8]) -> Option<Vec<u8>> {
-        let bytes = |new: Field<'_>| verbatim_field(new.name, new.value.as_bytes());
         match self {
             Self::Ignore | Self::Strip(_) => Some(Vec::new()),
-            Self::Replace(new) => Some(bytes(new)),
-            Self::Prepend(new) => Some([&bytes(new), field].concat()),
+            Self::Replace(new) => Some(field_bytes(new)),
+            Self::Prepend(new) => Some([&field_bytes(new), field].concat()),
             Self::Dunno | Self::Pass | Self::Reject(_) | Self::Effect(_) => None,
         }
     }
@@ -76,10 +75,13 @@ impl<'a> HeaderAction<'a> {
     }
 }
 
+fn field_bytes(field: Field<'_>) -> Vec<u8> {
+    verbatim_field(field.name, field.value.as_bytes())
+}
+
 pub(crate) fn is_mime_field(field: &[u8]) -> bool {
-    name_and_value(field).is_some_and(|(name, _)| {
-        MIME_FIELDS.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
-    })
+    let Some((name, _)) = name_and_value(field) else { return false };
+    MIME_FIELDS.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
 }
 
 /// Returns a field as patterns see it: with LF between its lines, and no blank before the colon.

@@ -57,7 +57,6 @@ impl Pending {
 /// Adds the change that an action orders, unless it is there already: the rules for recipients order
 /// it again for each of them.
 pub(crate) fn add_edit(edits: &mut Vec<Edit>, edit: &Edit) {
-    let is_redirect = |edit: &Edit| matches!(edit, Edit::Redirect(_));
     match edit {
         Edit::Redirect(_) => edits.retain(|known| !is_redirect(known)),
         // A redirection also replaces the recipients of copies.
@@ -74,4 +73,8 @@ pub(crate) fn add_edit(edits: &mut Vec<Edit>, edit: &Edit) {
         _ => {}
     }
     edits.push(edit.clone());
+}
+
+fn is_redirect(edit: &Edit) -> bool {
+    matches!(edit, Edit::Redirect(_))
 }

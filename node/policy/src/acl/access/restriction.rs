@@ -93,7 +93,7 @@ pub(crate) fn dns_list(text: &str) -> Option<(&str, AnswerFilter)> {
         Some((zone, answers)) => (zone, AnswerFilter::of_pattern(answers)?),
         None => (text, AnswerFilter::All),
     };
-    is_fqdn(zone).then_some((zone, filter))
+    if is_fqdn(zone) { Some((zone, filter)) } else { None }
 }
 
 /// Whether a HELO name is a host name, an address literal or a bare IP address.
@@ -115,14 +115,15 @@ fn without_root(name: &str) -> &str {
 
 /// Checks a name as Postfix does. Unlike RFC 1123 §2.1, it tolerates the underscores of Windows.
 fn is_host_name(name: &str) -> bool {
-    let is_label = |label: &str| {
-        (1..=LABEL_BYTES_MAX).contains(&label.len())
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-            && !label.starts_with('-')
-            && !label.ends_with('-')
-    };
     let is_numeric = name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     name.len() <= NAME_BYTES_MAX && !is_numeric && name.split('.').all(is_label)
+}
+
+fn is_label(label: &str) -> bool {
+    (1..=LABEL_BYTES_MAX).contains(&label.len())
+        && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+        && !label.starts_with('-')
+        && !label.ends_with('-')
 }
 
 #[cfg(test)]

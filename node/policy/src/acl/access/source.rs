@@ -146,36 +146,45 @@ pub(crate) fn compile(
         settings.iter().partition(|setting| setting.name == WARN_ONLY);
     let warns_only = switches.last().is_some_and(|switch| switch.flag(&mut compiler.errors));
     let is_content = sources.iter().all(|setting| content_tables::WORDS.contains(&setting.name));
-    let Some(setting) = sources.first().filter(|_| is_content || sources.len() == 1) else {
+    if sources.is_empty() || sources.len() > 1 && !is_content {
         let what = format!("a check rule needs one source of actions, but has {}", sources.len());
         let help = "write one rule for each table, policy-service or action, such as \
                     check sender-access=\"TABLE\"";
         compiler.errors.help(span, what, help);
         return None;
-    };
+    }
+    let setting = sources[0];
     let source = if is_content {
         Source::Content(ContentTables::compile(&sources, compiler))
     } else {
         compile_source(setting, compiler)?
     };
-    if let Some(needed) = stage.and_then(|stage| missing_fact(&source, stage)) {
+    if let Some(stage) = stage
+        && let Some(needed) = missing_fact(&source, stage)
+    {
         let what = format!("{:?} needs {needed}, which this stage does not have", setting.name);
         compiler.errors.at(setting.span, what);
     }
-    let classes = called_acls(&source, compiler);
+    let called_acls = called_acls(&source, compiler);
     let accepts_names = accepts_names(&source, compiler);
-    Some(Box::new(Check { source, warns_only, called_acls: classes, accepts_names }))
+    Some(Box::new(Check { source, warns_only, called_acls, accepts_names }))
 }
 
 fn accepts_names(source: &Source, compiler: &Compiler<'_>) -> bool {
     let Source::Table(Key::Client, search) = source else { return false };
+    for table in &search.tables {
+        for (key, action, _) in compiler.tables.values(table) {
+            if Action::parse(action).is_ok_and(Action::may_accept) && is_client_name(key) {
+                return true;
+            }
+        }
+    }
+    false
+}
+
+fn is_client_name(key: &str) -> bool {
     // IPv6 networks have letters too. In a pattern table, they may be negated or in brackets.
-    let is_name = |key: &str| {
-        key.contains(char::is_alphabetic) && !looks_like_net(&key.replace(['!', '[', ']'], ""))
-    };
-    let mut entries = search.tables.iter().flat_map(|table| compiler.tables.values(table));
-    entries
-        .any(|(key, action, _)| Action::parse(action).is_ok_and(Action::may_accept) && is_name(key))
+    key.contains(char::is_alphabetic) && !looks_like_net(&key.replace(['!', '[', ']'], ""))
 }
 
 fn compile_source(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Source> {
@@ -191,10 +200,8 @@ fn compile_source(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<
         "sender-logins" => {
             setting.only(&["mismatch"], &mut compiler.errors);
             let mismatch = compile_mismatch(setting, compiler)?;
-            return Some(Source::SenderLogins(
-                compile_search(setting, Order::Address, compiler)?,
-                mismatch,
-            ));
+            let search = compile_search(setting, Order::Address, compiler)?;
+            return Some(Source::SenderLogins(search, mismatch));
         }
         "milter-header-checks" => {
             setting.only(&[], &mut compiler.errors);
@@ -229,12 +236,12 @@ fn compile_mismatch(
 ) -> Option<SenderLoginCheck> {
     let Some(entry) = setting.option("mismatch") else { return Some(SenderLoginCheck::Any) };
     let word = text(entry, "a word", &mut compiler.errors)?;
-    let found = MISMATCHES.into_iter().find(|(name, _)| *name == word);
-    if found.is_none() {
+    let Some((_, mismatch)) = MISMATCHES.into_iter().find(|(name, _)| *name == word) else {
         let known = MISMATCHES.map(|(name, _)| name);
         compiler.errors.unknown(entry.span(), "kind of mismatch", word, known);
-    }
-    found.map(|(_, mismatch)| mismatch)
+        return None;
+    };
+    Some(mismatch)
 }
 
 fn compile_service(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<PolicyService> {
@@ -242,8 +249,13 @@ fn compile_service(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option
     let server = setting.text("HOST:PORT or the path of a socket", &mut compiler.errors)?;
     // Postfix's form `inet:HOST:PORT` would pass for the name of a host.
     let plain = server.strip_prefix("inet:").or_else(|| server.strip_prefix("unix:"));
-    let server = check_server(plain.unwrap_or(server));
-    let server = server.map_err(|what| compiler.errors.at(setting.span, what)).ok()?;
+    let server = match check_server(plain.unwrap_or(server)) {
+        Ok(server) => server,
+        Err(what) => {
+            compiler.errors.at(setting.span, what);
+            return None;
+        }
+    };
     let mut timeout = TIMEOUT;
     if let Some(entry) = setting.option("timeout") {
         timeout = duration(entry, &mut compiler.errors)?;
@@ -271,9 +283,10 @@ fn check_action<'a>(entry: &'a KdlEntry, compiler: &mut Compiler<'_>) -> Option<
     match Action::parse(written) {
         Ok(Action::Restrictions(list)) => {
             let acls = &compiler.acl_names;
-            let is_unknown =
-                |name: &&str| Restriction::named(name).is_none() && !acls.contains_key(*name);
-            for name in item_names(list).filter(is_unknown) {
+            for name in item_names(list) {
+                if Restriction::named(name).is_some() || acls.contains_key(name) {
+                    continue;
+                }
                 let known = RESTRICTIONS.iter().map(|(name, _)| *name);
                 let known = known.chain(acls.keys().map(String::as_str));
                 compiler.errors.unknown(entry.span(), "action, restriction or acl", name, known);
@@ -298,58 +311,88 @@ pub(crate) fn lone_code(action: &str) -> Option<String> {
 
 /// Names the fact that a source needs, if a stage lacks it.
 fn missing_fact(source: &Source, stage: Stage) -> Option<&'static str> {
-    let needs_party = |party| match party {
-        EnvelopeRole::Sender => {
-            (!(Stage::Mail..=Stage::Data).contains(&stage)).then_some("a sender")
-        }
-        EnvelopeRole::Recipient => {
-            (!(Stage::Rcpt..=Stage::Data).contains(&stage)).then_some("a recipient")
-        }
-    };
-    let needs_helo = (stage == Stage::Connect).then_some("a HELO name");
     match source {
-        Source::Table(Key::Address(party) | Key::Mx(party), _) => needs_party(*party),
-        Source::SenderLogins(..) => needs_party(EnvelopeRole::Sender),
-        Source::Table(Key::Helo, _) => needs_helo,
-        Source::Table(Key::Login, _) => (stage < Stage::Mail).then_some("a login"),
+        Source::Table(Key::Address(role) | Key::Mx(role), _) => missing_address(*role, stage),
+        Source::SenderLogins(..) => missing_address(EnvelopeRole::Sender, stage),
+        Source::Table(Key::Helo, _) => missing_helo(stage),
+        Source::Table(Key::Login, _) => {
+            if stage < Stage::Mail {
+                Some("a login")
+            } else {
+                None
+            }
+        }
         Source::Content(_) | Source::MilterFields(_) => {
-            (stage != Stage::Data).then_some("a message")
+            if stage == Stage::Data {
+                None
+            } else {
+                Some("a message")
+            }
         }
-        Source::Action(action) => {
-            let Ok(Action::Restrictions(list)) = Action::parse(action) else { return None };
-            item_names(list).filter_map(Restriction::named).find_map(
-                |restriction| match restriction {
-                    Restriction::NonFqdn(party) | Restriction::UnknownDomain(party) => {
-                        needs_party(party)
-                    }
-                    Restriction::MultiRecipientBounce => needs_party(EnvelopeRole::Recipient),
-                    Restriction::InvalidHelo
-                    | Restriction::NonFqdnHelo
-                    | Restriction::UnknownHelo => needs_helo,
-                    _ => None,
-                },
-            )
-        }
+        Source::Action(action) => missing_fact_of_action(action, stage),
         Source::Table(Key::Client | Key::ReverseClient, _) | Source::Service(_) => None,
     }
 }
 
+fn missing_fact_of_action(action: &str, stage: Stage) -> Option<&'static str> {
+    let Ok(Action::Restrictions(list)) = Action::parse(action) else { return None };
+    for restriction in item_names(list).filter_map(Restriction::named) {
+        let missing = match restriction {
+            Restriction::NonFqdn(role) | Restriction::UnknownDomain(role) => {
+                missing_address(role, stage)
+            }
+            Restriction::MultiRecipientBounce => missing_address(EnvelopeRole::Recipient, stage),
+            Restriction::InvalidHelo | Restriction::NonFqdnHelo | Restriction::UnknownHelo => {
+                missing_helo(stage)
+            }
+            _ => None,
+        };
+        if missing.is_some() {
+            return missing;
+        }
+    }
+    None
+}
+
+fn missing_address(role: EnvelopeRole, stage: Stage) -> Option<&'static str> {
+    let (first_stage, fact) = match role {
+        EnvelopeRole::Sender => (Stage::Mail, "a sender"),
+        EnvelopeRole::Recipient => (Stage::Rcpt, "a recipient"),
+    };
+    if (first_stage..=Stage::Data).contains(&stage) { None } else { Some(fact) }
+}
+
+fn missing_helo(stage: Stage) -> Option<&'static str> {
+    if stage == Stage::Connect { Some("a HELO name") } else { None }
+}
+
 fn called_acls(source: &Source, compiler: &Compiler<'_>) -> Vec<usize> {
     let mut found = BTreeSet::new();
-    let mut add = |action: &str| {
-        if let Ok(Action::Restrictions(list)) = Action::parse(action) {
-            let classes = item_names(list).filter(|name| Restriction::named(name).is_none());
-            found.extend(classes.filter_map(|name| compiler.acl_names.get(name).copied()));
-        }
-    };
     match source {
         Source::Table(_, search) => {
-            let entries = search.tables.iter().flat_map(|table| compiler.tables.values(table));
-            entries.for_each(|(_, action, _)| add(action));
+            for table in &search.tables {
+                for (_, action, _) in compiler.tables.values(table) {
+                    collect_named_acls(action, compiler, &mut found);
+                }
+            }
         }
-        Source::Action(action) => add(action),
-        Source::Service(service) => add(&service.default_action),
+        Source::Action(action) => collect_named_acls(action, compiler, &mut found),
+        Source::Service(service) => {
+            collect_named_acls(&service.default_action, compiler, &mut found);
+        }
         Source::SenderLogins(..) | Source::Content(_) | Source::MilterFields(_) => {}
     }
     found.into_iter().collect()
+}
+
+/// Collects the indexes of the ACLs that an action names as restriction classes.
+fn collect_named_acls(action: &str, compiler: &Compiler<'_>, found: &mut BTreeSet<usize>) {
+    let Ok(Action::Restrictions(list)) = Action::parse(action) else { return };
+    for name in item_names(list) {
+        if Restriction::named(name).is_none()
+            && let Some(index) = compiler.acl_names.get(name)
+        {
+            found.insert(*index);
+        }
+    }
 }

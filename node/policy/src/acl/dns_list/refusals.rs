@@ -45,12 +45,11 @@ pub(super) fn report_refusal(list: &str, answer: Ipv4Addr) {
 impl LastReports {
     /// Whether a refusal of this list must be reported now.
     fn is_due(&mut self, list: &str, now: Instant) -> bool {
-        let is_recent = |noted: &Instant| now.saturating_duration_since(*noted) < PERIOD;
-        if self.0.get(list).is_some_and(is_recent) {
+        if self.0.get(list).is_some_and(|reported| is_recent(*reported, now)) {
             return false;
         }
         if self.0.len() >= LISTS_MAX {
-            self.0.retain(|_, noted| is_recent(noted));
+            self.0.retain(|_, reported| is_recent(*reported, now));
         }
         let has_room = self.0.len() < LISTS_MAX;
         if has_room {
@@ -58,6 +57,10 @@ impl LastReports {
         }
         has_room
     }
+}
+
+fn is_recent(reported: Instant, now: Instant) -> bool {
+    now.saturating_duration_since(reported) < PERIOD
 }
 
 #[cfg(test)]

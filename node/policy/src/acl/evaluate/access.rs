@@ -18,11 +18,33 @@ use crate::{
     dns::DnsError,
     language::{list::domain_literal, listing::has_route},
     limits,
-    tables::{Search, line::folded},
+    tables::{Hit, Search, Tables, line::folded},
 };
 
 /// Stands for the name of a client that has none.
 pub(super) const UNKNOWN: &str = "unknown";
+
+/// Returns the entry for the first key that has one. `lacks_name`: the keys are those of a client
+/// whose name is not available.
+fn find_entry<'t>(
+    tables: &'t Tables,
+    search: &'t Search,
+    keys: &[String],
+    lacks_name: bool,
+) -> Option<Hit<'t>> {
+    for key in keys {
+        let Some(hit) = tables.search(search, key) else { continue };
+        // An entry for clients without a name must not admit one whose name was not checked.
+        if lacks_name
+            && key == UNKNOWN
+            && matches!(Action::parse(&hit.found.value), Ok(Action::Permit))
+        {
+            continue;
+        }
+        return Some(hit);
+    }
+    None
+}
 
 impl Evaluation<'_> {
     /// Returns the verdict of a `check` rule whose conditions hold.
@@ -31,7 +53,7 @@ impl Evaluation<'_> {
         if check.accepts_names && self.lacks_name() {
             self.assume_no_name();
         }
-        let warned = self.check_state.warns_only;
+        let outer_warns_only = self.check_state.warns_only;
         self.check_state.warns_only |= check.warns_only;
         let verdict = match &check.source {
             Source::Table(key, search) => self.look_up_access_table(rule, *key, search).await,
@@ -44,7 +66,7 @@ impl Evaluation<'_> {
             },
             Source::Action(action) => self.apply_action(rule, action, self.latest_fact()).await,
         };
-        self.check_state.warns_only = warned;
+        self.check_state.warns_only = outer_warns_only;
         verdict
     }
 
@@ -70,14 +92,7 @@ impl Evaluation<'_> {
         let keys = self.lookup_keys(key).await;
         let tables = &self.acls.definitions.tables;
         let lacks_name = key == Key::Client && self.lacks_name();
-        // An entry for clients without a name must not admit one whose name was not checked.
-        let applies = |text: &str, action: &str| {
-            !(lacks_name && text == UNKNOWN && matches!(Action::parse(action), Ok(Action::Permit)))
-        };
-        let find = |text: &String| {
-            tables.search(search, text).filter(|hit| applies(text, &hit.found.value))
-        };
-        let Some(hit) = keys.iter().find_map(find) else {
+        let Some(hit) = find_entry(tables, search, &keys, lacks_name) else {
             self.explain_effect(|| format!("no entry for {}", keys.join(" or ")));
             return None;
         };
@@ -92,10 +107,8 @@ impl Evaluation<'_> {
         });
         match self.apply_action(rule, &found.value, key).await {
             Some(Verdict::Accept) if !key.may_permit() => {
-                Some(self.defer_as_misconfigured(&format!(
-                    "{table}, line {} must not accept",
-                    found.line
-                )))
+                let why = format!("{table}, line {} must not accept", found.line);
+                Some(self.defer_as_misconfigured(&why))
             }
             // The entry is meant for the domain, not for the one to which the local part leads.
             Some(Verdict::Accept)
@@ -115,22 +128,21 @@ impl Evaluation<'_> {
                 let name = self.reverse_name().await.unwrap_or_else(|_| UNKNOWN.to_owned());
                 vec![name, self.connection.client.ip().to_canonical().to_string()]
             }
-            Key::Mx(party) => self.mail_hosts(party).await,
+            Key::Mx(role) => self.mail_hosts(role).await,
             Key::Client | Key::Helo | Key::Address(_) | Key::Login => self.given_keys(key),
         }
     }
 
     /// Like [`Self::lookup_keys`], but empty for the keys that have to be looked up in the DNS.
     pub(in crate::acl) fn given_keys(&self, key: Key) -> Vec<String> {
-        let one = |text: Option<&str>| text.map(str::to_owned).into_iter().collect();
         match key {
             Key::Client => {
                 let name = self.connection.client_name.as_deref().unwrap_or(UNKNOWN);
                 vec![name.to_owned(), self.connection.client.ip().to_canonical().to_string()]
             }
-            Key::Helo => one(self.connection.helo.as_deref()),
-            Key::Address(party) => one(self.envelope_address(party)),
-            Key::Login => one(self.connection.authenticated.as_deref()),
+            Key::Helo => Vec::from_iter(self.connection.helo.clone()),
+            Key::Address(role) => Vec::from_iter(self.envelope_address(role).map(str::to_owned)),
+            Key::Login => Vec::from_iter(self.connection.authenticated.clone()),
             Key::ReverseClient | Key::Mx(_) => Vec::new(),
         }
     }
@@ -145,9 +157,9 @@ impl Evaluation<'_> {
         Ok(name.trim_end_matches('.').to_ascii_lowercase())
     }
 
-    /// Returns the name of each mail host of a party, followed by its addresses.
-    async fn mail_hosts(&self, party: EnvelopeRole) -> Vec<String> {
-        let mailbox = AddrSpec::new(self.envelope_address(party).unwrap_or_default());
+    /// Returns the name of each mail host of the sender or recipient, followed by its addresses.
+    async fn mail_hosts(&self, role: EnvelopeRole) -> Vec<String> {
+        let mailbox = AddrSpec::new(self.envelope_address(role).unwrap_or_default());
         if let Some(address) = domain_literal(mailbox.domain()) {
             return vec![address.to_string()];
         }
@@ -165,7 +177,10 @@ impl Evaluation<'_> {
         let with_addresses = hosts.map(|host| async move {
             let addresses = dns.addresses(&host).await.unwrap_or_default();
             let addresses = addresses.iter().take(limits::HOST_ADDRESSES_MAX);
-            [host].into_iter().chain(addresses.map(IpAddr::to_string)).collect::<Vec<_>>()
+            let mut keys = Vec::with_capacity(1 + addresses.len());
+            keys.push(host);
+            keys.extend(addresses.map(IpAddr::to_string));
+            keys
         });
         let with_addresses: Vec<_> = with_addresses.collect();
         futures::future::join_all(with_addresses).await.concat()

@@ -71,6 +71,15 @@ fn score_exceeds(score: i32, threshold: i32) -> bool {
     score > threshold.saturating_mul(100)
 }
 
+/// Like [`score_exceeds`], for a threshold that the user may not have chosen.
+fn exceeds_choice(score: i32, threshold: Option<i32>) -> bool {
+    threshold.is_some_and(|max| score_exceeds(score, max))
+}
+
+fn sender_refusal(address: &str) -> Verdict {
+    Verdict::Deny(format!("This application password may not send as {address}"))
+}
+
 impl Evaluation<'_> {
     /// Returns the verdict on a recipient or a message that the rules have accepted.
     pub(super) async fn personal_verdict(&mut self) -> Verdict {
@@ -90,25 +99,21 @@ impl Evaluation<'_> {
     }
 
     async fn check_password_rate(&mut self, password: &ApplicationPassword) -> Option<Verdict> {
-        let Transaction { sender, authors, rewritten_authors, .. } = self.transaction;
-        let refusal = |address: &str| {
-            Some(Verdict::Deny(format!("This application password may not send as {address}")))
-        };
+        let Transaction { sender, authors, .. } = self.transaction;
         if self.stage == Stage::Data {
             if authors.form() > FromForm::Valid {
                 let text = "The message needs exactly one From field with a valid address";
                 return Some(Verdict::Deny(text.to_owned()));
             }
-            let is_allowed = |author: &&String| {
-                let change =
-                    rewritten_authors.iter().find(|it| it.new.eq_ignore_ascii_case(author));
-                self.password_allows_sender(password, author)
-                    || change.is_some_and(|it| self.password_allows_sender(password, &it.old))
-            };
-            return refusal(authors.addresses().iter().find(|author| !is_allowed(author))?);
+            for author in authors.addresses() {
+                if !self.password_allows_author(password, author) {
+                    return Some(sender_refusal(author));
+                }
+            }
+            return None;
         }
         if !sender.is_empty() && !self.password_allows_sender(password, sender) {
-            return refusal(sender);
+            return Some(sender_refusal(sender));
         }
         let is_over = match password.rate() {
             Some(rate) => {
@@ -117,26 +122,38 @@ impl Evaluation<'_> {
             }
             None => true,
         };
-        is_over.then(|| {
-            let max = password.recipients_per_hour;
-            Verdict::Defer(format!(
-                "This application password may send to {max} recipients an hour"
-            ))
-        })
+        if !is_over {
+            return None;
+        }
+        let max = password.recipients_per_hour;
+        Some(Verdict::Defer(format!(
+            "This application password may send to {max} recipients an hour"
+        )))
+    }
+
+    /// Whether a password may use an address in `From`, as it is now or as it was before rewriting.
+    fn password_allows_author(&self, password: &ApplicationPassword, author: &str) -> bool {
+        let rewritten = &self.transaction.rewritten_authors;
+        let change = rewritten.iter().find(|it| it.new.eq_ignore_ascii_case(author));
+        self.password_allows_sender(password, author)
+            || change.is_some_and(|it| self.password_allows_sender(password, &it.old))
     }
 
     /// Whether a password may send as an address. A name with the site's delimiter in it may be
     /// another person's.
     fn password_allows_sender(&self, password: &ApplicationPassword, address: &str) -> bool {
         let (local, domain) = AddrSpec::new(address).parts_or("");
-        let owner = |address: &str| self.context.verifier.owner_of(address);
-        let is_suffixed = |(base, _): (&str, &str)| {
-            let base = format!("{base}@{domain}");
-            password.allows(&base) && owner(address).is_some_and(|it| Some(it) == owner(&base))
-        };
-        password.allows(address)
-            || split_suffix(local, self.acls.definitions.options.delimiters())
-                .is_some_and(is_suffixed)
+        if password.allows(address) {
+            return true;
+        }
+        let delimiters = self.acls.definitions.options.delimiters();
+        let Some((base, _)) = split_suffix(local, delimiters) else { return false };
+        let base = format!("{base}@{domain}");
+        if !password.allows(&base) {
+            return false;
+        }
+        let owner = self.context.verifier.owner_of(address);
+        owner.is_some() && owner == self.context.verifier.owner_of(&base)
     }
 
     /// Adds the recipient's choices to their settings. Returns a refusal of the envelope sender.
@@ -162,16 +179,14 @@ impl Evaluation<'_> {
             return Some(NOT_FROM_SENDER);
         }
         let score = self.score?;
-        let is_over =
-            |threshold: Option<i32>| threshold.is_some_and(|max| score_exceeds(score, max));
-        if !choices.thresholds().into_iter().any(|(_, threshold)| is_over(threshold)) {
+        if !choices.thresholds().into_iter().any(|(_, max)| exceeds_choice(score, max)) {
             return None;
         }
         self.decision.bad_mail.get_or_insert(ClientEvent::Spam);
-        if is_over(choices.reject) {
+        if exceeds_choice(score, choices.reject) {
             return Some("The recipient does not accept mail that looks like spam");
         }
-        if is_over(choices.hold) {
+        if exceeds_choice(score, choices.hold) {
             let reason = format!("it looks like spam ({} points)", f64::from(score) / 100.0);
             let is_spam = !self.suspects_virus;
             self.add_edit(Edit::Hold { reason, score: Some(score), recheck: None, is_spam });
@@ -224,7 +239,8 @@ impl Evaluation<'_> {
         }
         if self.is_accepted_sender {
             if result.spam {
-                (result.verdict, result.codes) = (Verdict::Accept, Codes::default());
+                result.verdict = Verdict::Accept;
+                result.codes = Codes::default();
             }
             result.edits.retain(|edit| !matches!(edit, Edit::Hold { is_spam: true, .. }));
             result.score = None;
@@ -237,13 +253,21 @@ impl Evaluation<'_> {
 
     /// Whether a rule looks at the spam score of a message, and at nothing else in it.
     pub(super) fn is_about_spam(&self, rule: &Rule) -> bool {
-        let tests = rule.steps.iter().filter_map(|step| match step {
-            Step::Test(test) if !test.is_plain => Some(test),
-            _ => None,
-        });
-        let mut scores =
-            tests.map(|test| !test.negated && matches!(test.condition, Condition::ScoreOver(..)));
-        !self.suspects_virus && scores.next() == Some(true) && scores.all(|is_score| is_score)
+        if self.suspects_virus {
+            return false;
+        }
+        let mut reads_score = false;
+        for step in &rule.steps {
+            if let Step::Test(test) = step
+                && !test.is_plain
+            {
+                if test.negated || !matches!(test.condition, Condition::ScoreOver(..)) {
+                    return false;
+                }
+                reads_score = true;
+            }
+        }
+        reads_score
     }
 }
 

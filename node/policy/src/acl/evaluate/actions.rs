@@ -17,6 +17,11 @@ use crate::{
     language::template::bounded,
 };
 
+/// Appends the optional text of an action to its cause, for the log.
+fn cause_with_text(cause: &str, text: &str) -> String {
+    if text.is_empty() { cause.to_owned() } else { format!("{cause}: {text}") }
+}
+
 impl Evaluation<'_> {
     /// Carries out an action. `about` is the fact that has led to it. `None`: the next rule runs.
     pub(super) async fn apply_action(
@@ -25,32 +30,27 @@ impl Evaluation<'_> {
         action: &str,
         about: Key,
     ) -> Option<Verdict> {
-        let refusal = |reply, wording: RefusalText<'_>, default: &str| {
-            let codes = Codes { reply: None, enhanced: wording.status };
-            Refusal::new(reply, "5.7.1", self.postfix_rejection_text(about, wording.or(default)))
-                .with(codes)
-        };
         match Action::parse(action) {
             Ok(Action::Permit) => Some(Verdict::Accept),
             Ok(Action::Dunno) => None,
             Ok(Action::Reject(wording)) => {
-                let refusal = refusal(554, wording, "Access denied");
+                let refusal = self.action_refusal(about, 554, wording, "Access denied");
                 self.reject(rule, refusal.with(rule.codes))
             }
             Ok(Action::Defer(wording)) => {
-                let refusal = refusal(450, wording, "Access denied");
+                let refusal = self.action_refusal(about, 450, wording, "Access denied");
                 self.reject(rule, refusal)
             }
             Ok(Action::Reply(code, wording)) => {
-                let refusal = refusal(code, wording, "Access denied");
+                let refusal = self.action_refusal(about, code, wording, "Access denied");
                 self.reject(rule, refusal)
             }
             Ok(Action::DeferIfPermit(wording)) => {
-                let refusal = refusal(450, wording, "Service unavailable");
+                let refusal = self.action_refusal(about, 450, wording, "Service unavailable");
                 self.defer_if_permit(refusal)
             }
             Ok(Action::DeferIfReject(wording)) => {
-                let refusal = refusal(450, wording, "Service unavailable");
+                let refusal = self.action_refusal(about, 450, wording, "Service unavailable");
                 self.defer_if_reject(refusal)
             }
             Ok(Action::Effect(effect)) => {
@@ -68,6 +68,19 @@ impl Evaluation<'_> {
         }
     }
 
+    /// Returns the refusal that an action orders. `default` is its text if the action has none.
+    fn action_refusal(
+        &self,
+        about: Key,
+        reply: u16,
+        wording: RefusalText<'_>,
+        default: &str,
+    ) -> Refusal {
+        let codes = Codes { reply: None, enhanced: wording.status };
+        let text = self.postfix_rejection_text(about, wording.or(default));
+        Refusal::new(reply, "5.7.1", text).with(codes)
+    }
+
     async fn apply_restrictions(&mut self, rule: &Rule, list: &str, about: Key) -> Option<Verdict> {
         for (name, argument) in list_items(list) {
             let verdict = match (Restriction::named(name), self.acls.get(name)) {
@@ -75,9 +88,10 @@ impl Evaluation<'_> {
                     self.apply_restriction(rule, restriction, argument, about).await
                 }
                 (None, Some(acl)) => self.run_restriction_class(acl).await,
-                (None, None) => Some(
-                    self.defer_as_misconfigured(&BadAction::Unknown(name.to_owned()).to_string()),
-                ),
+                (None, None) => {
+                    let why = BadAction::Unknown(name.to_owned()).to_string();
+                    Some(self.defer_as_misconfigured(&why))
+                }
             };
             if verdict.is_some() {
                 return verdict;
@@ -88,16 +102,12 @@ impl Evaluation<'_> {
 
     /// Applies an action that concerns the whole message. `cause` describes what has matched.
     pub(super) fn apply_effect(&mut self, effect: Effect<'_>, cause: &str) -> Option<Verdict> {
-        let with = |text: &str| match text {
-            "" => cause.to_owned(),
-            text => format!("{cause}: {text}"),
-        };
         if matches!(effect, Effect::Discard(_) | Effect::Redirect(_)) && self.must_withhold_action()
         {
             return Some(self.defer_for_name());
         }
         match effect {
-            Effect::Log(text) => self.log(&with(text)),
+            Effect::Log(text) => self.log(&cause_with_text(cause, text)),
             Effect::Hold(text) => {
                 let reason = bounded(if text.is_empty() { cause } else { text });
                 self.schedule_edit(&Edit::Hold {
@@ -118,7 +128,7 @@ impl Evaluation<'_> {
                 self.schedule_edit(&Edit::AddRecipient(EnvelopeAddress { address, parameters }));
             }
             Effect::Discard(text) => {
-                self.log(&format!("discarding because of {}", with(text)));
+                self.log(&format!("discarding because of {}", cause_with_text(cause, text)));
                 if self.stage < Stage::Data {
                     self.connection.pending.record(self.stage, |actions| actions.discards = true);
                 }
@@ -161,12 +171,12 @@ impl Evaluation<'_> {
             return None;
         }
         self.check_state.defer_if_permit.get_or_insert_with(|| Box::new(refusal));
-        self.is_deferred_anyway().then_some(Verdict::Accept)
+        if self.is_deferred_anyway() { Some(Verdict::Accept) } else { None }
     }
 
     pub(super) fn defer_if_reject(&mut self, refusal: Refusal) -> Option<Verdict> {
         self.check_state.defer_if_reject.get_or_insert_with(|| Box::new(refusal));
-        self.is_deferred_anyway().then_some(Verdict::Accept)
+        if self.is_deferred_anyway() { Some(Verdict::Accept) } else { None }
     }
 
     /// Whether the remaining rules of the ACL cannot change the result.
@@ -201,37 +211,37 @@ impl Evaluation<'_> {
 
     fn describe_subject(&self, about: Key) -> (String, &'static str) {
         let connection = &*self.connection;
-        let own = |text: Option<&str>| text.unwrap_or_default().to_owned();
         match about {
             Key::Client | Key::ReverseClient => {
                 let name = connection.client_name.as_deref().unwrap_or("unknown");
                 (format!("{name}[{}]", connection.client.ip().to_canonical()), "Client host")
             }
-            Key::Helo => (own(connection.helo.as_deref()), "Helo command"),
+            Key::Helo => (connection.helo.clone().unwrap_or_default(), "Helo command"),
             Key::Address(EnvelopeRole::Sender) | Key::Mx(EnvelopeRole::Sender) => {
                 (self.transaction.sender.clone(), "Sender address")
             }
             Key::Address(EnvelopeRole::Recipient) | Key::Mx(EnvelopeRole::Recipient) => {
-                (own(self.envelope_address(EnvelopeRole::Recipient)), "Recipient address")
+                let recipient = self.envelope_address(EnvelopeRole::Recipient).unwrap_or_default();
+                (recipient.to_owned(), "Recipient address")
             }
-            Key::Login => (own(connection.authenticated.as_deref()), "SASL login name"),
+            Key::Login => (connection.authenticated.clone().unwrap_or_default(), "SASL login name"),
         }
     }
 
     /// Returns an address of the envelope, if this stage has it. After `RCPT`, the recipient is
     /// known only if there is no other.
-    pub(super) fn envelope_address(&self, party: EnvelopeRole) -> Option<&str> {
+    pub(super) fn envelope_address(&self, role: EnvelopeRole) -> Option<&str> {
         let transaction = self.transaction;
-        match party {
+        match role {
             _ if !(Stage::Mail..=Stage::Data).contains(&self.stage) => None,
             EnvelopeRole::Sender => Some(&transaction.sender),
             EnvelopeRole::Recipient if self.stage <= Stage::Rcpt => {
                 transaction.recipient.as_deref()
             }
-            EnvelopeRole::Recipient => transaction
-                .last_recipient
-                .as_deref()
-                .filter(|_| transaction.recipients_accepted == 1),
+            EnvelopeRole::Recipient if transaction.recipients_accepted == 1 => {
+                transaction.last_recipient.as_deref()
+            }
+            EnvelopeRole::Recipient => None,
         }
     }
 }

@@ -64,24 +64,28 @@ impl Evaluation<'_> {
         let is_named =
             before.any(|step| matches!(step, Step::Test(test) if self.names_client(test)));
         let was_named = self.connection.dkim == Some(DkimSwitch::OnForNamedClient);
-        self.connection.dkim = Some(match on {
-            false => DkimSwitch::Off,
-            true if is_named || was_named => DkimSwitch::OnForNamedClient,
-            true => DkimSwitch::On,
-        });
+        self.connection.dkim = if !on {
+            Some(DkimSwitch::Off)
+        } else if is_named || was_named {
+            Some(DkimSwitch::OnForNamedClient)
+        } else {
+            Some(DkimSwitch::On)
+        };
     }
 
     /// Whether a condition holds only for clients that the policy knows.
     fn names_client(&self, test: &Test) -> bool {
-        !test.negated
-            && match &test.condition {
-                Condition::InList(ListSubject::Client, list) => !STRANGERS
-                    .iter()
-                    .any(|other| self.is_in_list(list, Subject::Host(*other, None, None))),
-                Condition::InList(ListSubject::Certificate, _)
-                | Condition::Verify(Verify::Certificate, _)
-                | Condition::ClientParameter(_) => true,
-                _ => false,
+        if test.negated {
+            return false;
+        }
+        match &test.condition {
+            Condition::InList(ListSubject::Client, list) => {
+                !STRANGERS.iter().any(|ip| self.is_in_list(list, Subject::Host(*ip, None, None)))
             }
+            Condition::InList(ListSubject::Certificate, _)
+            | Condition::Verify(Verify::Certificate, _)
+            | Condition::ClientParameter(_) => true,
+            _ => false,
+        }
     }
 }

@@ -65,8 +65,11 @@ pub(super) fn without_rules(
     if has_rules || stage == Stage::Rcpt {
         return None;
     }
-    let edits = actions.filter(|_| stage == Stage::Data).map(|all| all.edits.clone());
-    Some(Decision { edits: edits.unwrap_or_default(), ..Decision::default() })
+    let edits = match actions {
+        Some(actions) if stage == Stage::Data => actions.edits.clone(),
+        _ => Vec::new(),
+    };
+    Some(Decision { edits, ..Decision::default() })
 }
 
 impl Evaluation<'_> {
@@ -110,10 +113,13 @@ impl Evaluation<'_> {
 
     /// Returns the verdict of an ACL, given that of its rules. If none has decided, it refuses.
     fn end_rules(&mut self, verdict: Option<Verdict>) -> Verdict {
-        let verdict = verdict.unwrap_or_else(|| {
-            self.record_no_rule();
-            Verdict::Deny(self.refusal_text(None, Class::Never))
-        });
+        let verdict = match verdict {
+            Some(verdict) => verdict,
+            None => {
+                self.record_no_rule();
+                Verdict::Deny(self.refusal_text(None, Class::Never))
+            }
+        };
         match (verdict, self.check_state.defer_if_reject.take()) {
             (Verdict::Deny(_) | Verdict::Drop(_) | Verdict::Discard, _)
                 if self.check_state.needs_name =>
@@ -158,11 +164,13 @@ impl Evaluation<'_> {
         let needs_name = std::mem::replace(&mut self.check_state.needs_name, outer_needs_name);
         match verdict {
             Verdict::Defer(_) if needs_name => {
-                (self.reason, self.codes) = (None, Codes::default());
+                self.reason = None;
+                self.codes = Codes::default();
                 Truth::NeedsName
             }
             Verdict::Accept => {
-                (self.reason, self.codes) = (None, Codes::default());
+                self.reason = None;
+                self.codes = Codes::default();
                 Truth::Yes
             }
             // No result of a condition can stand for this verdict, so it ends the callers too.

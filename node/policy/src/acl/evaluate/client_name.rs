@@ -26,6 +26,11 @@ use crate::{
 
 const NAME_UNAVAILABLE: &str = "Your host name cannot be looked up now, please try later";
 
+/// Whether a step may be left out when its `accept` rule is skipped.
+fn is_harmless(step: &Step) -> bool {
+    matches!(step, Step::Test(_) | Step::Log(_) | Step::Control(_))
+}
+
 impl Evaluation<'_> {
     /// Whether the client may have a name that is not known.
     pub(super) const fn lacks_name(&self) -> bool {
@@ -110,11 +115,10 @@ impl Evaluation<'_> {
     /// Returns the verdict of a rule that depends on the name.
     pub(super) async fn verdict_without_name(&mut self, rule: &Rule) -> Option<Verdict> {
         self.begin_speculation();
-        let is_harmless = |step| matches!(step, &Step::Test(_) | &Step::Log(_) | &Step::Control(_));
         // A later rule may accept the client too, and then its name does not matter.
         let is_skipped = rule.verb == Verb::Accept
             && (rule.steps.iter().all(is_harmless) || !is_strict(rule) && self.is_excused().await);
-        (!is_skipped).then(|| self.defer_for_name())
+        if is_skipped { None } else { Some(self.defer_for_name()) }
     }
 
     /// Notes that the rules from here on depend on the name.

@@ -135,16 +135,16 @@ impl Evaluation<'_> {
             Condition::Service(services) => services.contains(&connection.service),
             Condition::Encrypted => connection.tls.is_some(),
             Condition::LoadOver(n) => self.context.facts.load().is_some_and(|load| load > *n),
-            Condition::SizeOver(n) => self
-                .transaction
-                .size
-                .or(self.transaction.size_declared)
-                .is_some_and(|size| size > *n),
+            Condition::SizeOver(n) => {
+                let size = self.transaction.size.or(self.transaction.size_declared);
+                size.is_some_and(|size| size > *n)
+            }
             Condition::RecipientsOver(n) => self.transaction.recipients_accepted as u64 > *n,
             Condition::Lookup(template) => template.fill(self).is_some_and(|text| found(&text)),
-            Condition::HasLines(name) => name.fill(self).is_some_and(|name| {
+            Condition::HasLines(name) => {
+                let Some(name) = name.fill(self) else { return false };
                 self.acls.definitions.tables.lines(&name).is_some_and(|lines| !lines.is_empty())
-            }),
+            }
             Condition::Variable { name, value, .. } => {
                 let known = connection.variables.get(&**name).map_or("", String::as_str);
                 match value {
@@ -155,9 +155,10 @@ impl Evaluation<'_> {
             Condition::ClientParameter(name) => self.parameter_of(connection.client.ip(), name),
             Condition::ServerParameter(name) => self.parameter_of(connection.server.ip(), name),
             Condition::HeloIsAddress => helo.parse::<IpAddr>().is_ok(),
-            Condition::HeloEquals(template) => template
-                .fill(self)
-                .is_some_and(|text| !text.is_empty() && text.eq_ignore_ascii_case(helo)),
+            Condition::HeloEquals(template) => {
+                let Some(text) = template.fill(self) else { return false };
+                !text.is_empty() && text.eq_ignore_ascii_case(helo)
+            }
             Condition::Matches(text, regex) => text.fill(self).is_some_and(|t| regex.is_match(&t)),
             Condition::BareRecipient => self.transaction.recipient_was_bare,
             Condition::DeferralPending => self.check_state.defer_if_permit.is_some(),
@@ -191,9 +192,10 @@ impl Evaluation<'_> {
             ListSubject::User => {
                 connection.authenticated.as_deref().map(Subject::LocalPart).is_some_and(has)
             }
-            ListSubject::Certificate => connection
-                .verified_certificate()
-                .is_some_and(|own| own.names.iter().any(|name| has(Subject::Domain(name)))),
+            ListSubject::Certificate => {
+                let Some(certificate) = connection.verified_certificate() else { return false };
+                certificate.names.iter().any(|name| has(Subject::Domain(name)))
+            }
             ListSubject::Sender => has(Subject::Address(sender)),
             ListSubject::SenderDomain => has(Subject::Domain(AddrSpec::new(sender).domain())),
             ListSubject::Domain => self.recipient().is_some_and(|(_, it)| has(Subject::Domain(it))),
@@ -217,7 +219,6 @@ impl Evaluation<'_> {
         let connection = &*self.connection;
         let client = connection.client.ip().to_canonical();
         let helo = connection.helo.as_deref().unwrap_or("");
-        let reason = || self.reason.clone().unwrap_or_default().replace('\n', " | ");
         match condition {
             Condition::InList(member, list) => self.explain_list_match(*member, list),
             Condition::Service(_) => match connection.service {
@@ -250,12 +251,10 @@ impl Evaluation<'_> {
             },
             Condition::Matches(text, _) => format!("the text is {:?}", text.fill_reply(self)),
             Condition::BareRecipient => String::new(),
-            Condition::DeferralPending => self
-                .check_state
-                .defer_if_permit
-                .as_ref()
-                .map(|reply| reply.text.clone())
-                .unwrap_or_default(),
+            Condition::DeferralPending => match &self.check_state.defer_if_permit {
+                Some(deferral) => deferral.text.clone(),
+                None => String::new(),
+            },
             Condition::HasLines(name) => {
                 let name = name.fill(self).unwrap_or_default();
                 let lines = self.acls.definitions.tables.lines(&name).map_or(0, <[String]>::len);
@@ -293,7 +292,9 @@ impl Evaluation<'_> {
             | Condition::RateOver(..)
             | Condition::Reputation(_)
             | Condition::Greylist(_)
-            | Condition::Checked(..) => reason(),
+            | Condition::Checked(..) => {
+                self.reason.clone().unwrap_or_default().replace('\n', " | ")
+            }
             Condition::Passes(_) | Condition::Malware(_) | Condition::ScoreOver(..) => {
                 self.filter_results.clone()
             }
@@ -345,9 +346,9 @@ impl Evaluation<'_> {
         let client = connection.client.ip();
         let name = connection.client_name.as_deref();
         match &connection.certificate {
-            Some(own) => match &own.refused {
-                Some(why) => format!("{}: {why}", own.subject),
-                None => own.subject.clone(),
+            Some(certificate) => match &certificate.refused {
+                Some(why) => format!("{}: {why}", certificate.subject),
+                None => certificate.subject.clone(),
             },
             None if connection.tls.is_none() => "in clear".to_owned(),
             None if self.acls.definitions.asks_certificate(client, name) => {

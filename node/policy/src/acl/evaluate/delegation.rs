@@ -66,6 +66,8 @@ impl Evaluation<'_> {
         let certificate = connection.verified_certificate();
         let subject = certificate.and_then(|own| own.names.first()).map_or("", String::as_str);
         let user = connection.authenticated.as_deref();
+        let sasl_method =
+            if user.is_some() { connection.mechanism.unwrap_or("EXTERNAL") } else { "" };
         let attributes: [(&str, &str); 29] = [
             ("request", "smtpd_access_policy"),
             ("protocol_state", state),
@@ -85,7 +87,7 @@ impl Evaluation<'_> {
             ("size", &size.to_string()),
             ("etrn_domain", ""),
             ("stress", ""),
-            ("sasl_method", user.map_or("", |_| connection.mechanism.unwrap_or("EXTERNAL"))),
+            ("sasl_method", sasl_method),
             ("sasl_username", user.unwrap_or_default()),
             ("sasl_sender", ""),
             ("ccert_subject", subject),

@@ -68,9 +68,12 @@ fn rates_in<'a>(
     match &test.condition {
         Condition::RateOver(rate, key) => found.push((*rate, key.clone())),
         Condition::Any(tests) | Condition::All(tests) => {
-            tests.iter().for_each(|test| rates_in(acls, test, seen, found));
+            for test in tests {
+                rates_in(acls, test, seen, found);
+            }
         }
-        Condition::Acl(index) if !std::mem::replace(&mut seen[*index], true) => {
+        Condition::Acl(index) if !seen[*index] => {
+            seen[*index] = true;
             rates_of(acls, &acls.list[*index].body, seen, found);
         }
         _ => {}

@@ -75,7 +75,10 @@ impl Evaluation<'_> {
         if let Some(verdict) = ended {
             return verdict;
         }
-        let excerpts = checks.parts().excerpts.as_ref().filter(|_| tables.reads_parts())?;
+        let excerpts = checks.parts().excerpts.as_ref()?;
+        if !tables.reads_parts() {
+            return None;
+        }
         for (section, text) in &excerpts.list {
             for item in lookup_items(*section, text) {
                 let (LookupItem::Field(bytes) | LookupItem::Line(bytes)) = item;
@@ -170,8 +173,10 @@ impl Evaluation<'_> {
                     _ => Refusal::new(550, "5.7.1", text).with(codes).with(rule.codes),
                 };
                 self.log(&format!("REJECT for {cause}"));
-                self.reject(rule, refusal)
-                    .map_or(FieldOutcome::Keep, |end| FieldOutcome::End(Some(end)))
+                match self.reject(rule, refusal) {
+                    Some(verdict) => FieldOutcome::End(Some(verdict)),
+                    None => FieldOutcome::Keep,
+                }
             }
             Ok(HeaderAction::Effect(effect)) => match self.apply_effect(effect, &cause) {
                 None if !matches!(effect, Effect::Redirect(_)) => FieldOutcome::Keep,

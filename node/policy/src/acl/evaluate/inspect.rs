@@ -30,7 +30,7 @@ impl Evaluation<'_> {
         // An auxiliary ACL may run in a stage without a message.
         let Some(checks) = self.transaction.checks.clone() else { return Truth::No };
         let finding = checks.finding(check).await;
-        self.reason = Some(finding.why).filter(|why| !why.is_empty());
+        self.reason = if finding.why.is_empty() { None } else { Some(finding.why) };
         Truth::of(words.iter().any(|word| finding.words.contains(word)))
     }
 
@@ -39,12 +39,16 @@ impl Evaluation<'_> {
         let Some(checks) = self.transaction.checks.clone() else { return Truth::No };
         let found = match content {
             Content::Header { name, text, single } => {
-                let matches =
-                    |value: &String| text.as_ref().is_none_or(|text| text.is_match(value));
-                let fields = Some(checks.fields(name))
-                    .filter(|all| !single || all.len() == 1 && !checks.is_header_broken());
-                let value = fields.into_iter().flatten().find(matches);
-                value.map(|value| format!("{name}: {value}"))
+                let fields = checks.fields(name);
+                if *single && (fields.len() != 1 || checks.is_header_broken()) {
+                    None
+                } else {
+                    let value = match text {
+                        Some(regex) => fields.iter().find(|value| regex.is_match(value)),
+                        None => fields.first(),
+                    };
+                    value.map(|value| format!("{name}: {value}"))
+                }
             }
             Content::Attachments(globs) => matching_attachment(checks.parts(), globs),
             Content::BrokenMime => checks.parts().fault.map(str::to_owned),
@@ -70,10 +74,13 @@ impl Evaluation<'_> {
                 Verdict::Defer(text) => (Truth::Later, Some(text)),
             };
             if truth != Truth::Yes {
-                (self.reason, self.codes) = (text, filter_result.codes);
+                self.reason = text;
+                self.codes = filter_result.codes;
                 return truth;
             }
-            filter_result.edits.into_iter().for_each(|edit| self.add_edit(edit));
+            for edit in filter_result.edits {
+                self.add_edit(edit);
+            }
         }
         self.reason = Some(self.filter_results.clone());
         Truth::Yes
@@ -98,7 +105,9 @@ impl Evaluation<'_> {
                     truth = Truth::Later;
                 }
                 // A message that must not pass unchecked is held.
-                filter_result.edits.into_iter().for_each(|edit| self.add_edit(edit));
+                for edit in filter_result.edits {
+                    self.add_edit(edit);
+                }
             }
         }
         self.reason = Some(self.filter_results.clone());
@@ -163,7 +172,8 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
             | Step::Hold(_)
             | Step::Redirect(_) => wanted.content = true,
             Step::Control(Control::AuthenticationResults) => {
-                (wanted.content, wanted.needs.sender) = (true, true);
+                wanted.content = true;
+                wanted.needs.sender = true;
             }
             Step::Test(test) => wanted.add(test),
             _ => {}
@@ -179,11 +189,13 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
         }
     }
     // An accepted sender counts only if the message is not forged.
-    let scores =
-        |filter: &Arc<Filter>| matches!(filter.protocol, Protocol::Rspamd | Protocol::Spamd);
-    wanted.needs.sender |=
-        acls.definitions.offers_spam_page(acl) && wanted.needs.filters.iter().any(scores);
-    wanted.content.then_some(wanted.needs)
+    wanted.needs.sender |= acls.definitions.offers_spam_page(acl)
+        && wanted.needs.filters.iter().any(|filter| gives_scores(filter));
+    if wanted.content { Some(wanted.needs) } else { None }
+}
+
+fn gives_scores(filter: &Filter) -> bool {
+    matches!(filter.protocol, Protocol::Rspamd | Protocol::Spamd)
 }
 
 /// Whether recipients may have personal settings.
@@ -233,7 +245,11 @@ pub(crate) fn reachable_rules<'a>(acls: Acls<'a>, acl: &str, stage: Stage) -> Ve
         }
         called.extend(rule.check.iter().flat_map(|check| &check.called_acls));
         found.push(rule);
-        for index in called.drain(..).filter(|index| !std::mem::replace(&mut seen[*index], true)) {
+        for index in called.drain(..) {
+            if seen[index] {
+                continue;
+            }
+            seen[index] = true;
             if let Body::Rules(inner) = &acls.list[index].body {
                 rules.extend(inner);
             }
@@ -264,12 +280,17 @@ impl ContentNeeds {
     /// Returns the function that begins to read the parts of a message, if rules need them.
     #[must_use]
     pub fn part_reader(&self) -> Option<PartReader> {
-        let reader: PartReader = match (self.body, self.raw_header) {
-            (true, _) => MimeScan::with_bodies,
-            (false, true) => MimeScan::with_fields,
-            (false, false) => MimeScan::new,
+        if !self.parts {
+            return None;
+        }
+        let reader: PartReader = if self.body {
+            MimeScan::with_bodies
+        } else if self.raw_header {
+            MimeScan::with_fields
+        } else {
+            MimeScan::new
         };
-        self.parts.then_some(reader)
+        Some(reader)
     }
 }
 
@@ -282,7 +303,10 @@ struct NeedsCollector {
 impl NeedsCollector {
     fn add(&mut self, test: &Test) {
         match &test.condition {
-            Condition::Checked(..) => (self.content, self.needs.sender) = (true, true),
+            Condition::Checked(..) => {
+                self.content = true;
+                self.needs.sender = true;
+            }
             Condition::Content(content) => {
                 self.content = true;
                 self.needs.parts |= content.needs_parts();
@@ -299,7 +323,9 @@ impl NeedsCollector {
                 }
             }
             Condition::Any(tests) | Condition::All(tests) => {
-                tests.iter().for_each(|test| self.add(test));
+                for test in tests {
+                    self.add(test);
+                }
             }
             _ => {}
         }

@@ -45,7 +45,7 @@ impl Evaluation<'_> {
     /// Returns the milters that a message has passed whichever rule accepts it.
     fn mandatory_milters(&self, rules: &[Rule]) -> Vec<Arc<Filter>> {
         let mut passed: Vec<&Arc<Filter>> = Vec::new();
-        let mut binding: Option<Vec<&Arc<Filter>>> = None;
+        let mut mandatory: Option<Vec<&Arc<Filter>>> = None;
         for rule in rules {
             let needed = tests_of(rule).filter(|test| !test.negated).flat_map(milters_of);
             match rule.verb {
@@ -54,8 +54,10 @@ impl Evaluation<'_> {
                 Verb::Deny | Verb::Drop => {
                     let mut open =
                         tests_of(rule).filter(|test| self.constant_result(test) != Some(true));
-                    if let (Some(only), None) = (open.next(), open.next()) {
-                        passed.extend(milters_of(only).filter(|_| only.negated));
+                    if let (Some(only), None) = (open.next(), open.next())
+                        && only.negated
+                    {
+                        passed.extend(milters_of(only));
                     }
                 }
                 Verb::Check if !rule.check.as_ref().is_some_and(|check| check.may_accept()) => {}
@@ -64,13 +66,13 @@ impl Evaluation<'_> {
                         continue;
                     }
                     let all: Vec<_> = passed.iter().copied().chain(needed).collect();
-                    binding.get_or_insert_with(|| all.clone()).retain(|one| all.contains(one));
+                    mandatory.get_or_insert_with(|| all.clone()).retain(|one| all.contains(one));
                 }
                 Verb::Defer | Verb::Warn => {}
             }
         }
         let mut chain = Vec::new();
-        for milter in binding.unwrap_or(passed) {
+        for milter in mandatory.unwrap_or(passed) {
             if !chain.contains(milter) {
                 chain.push(Arc::clone(milter));
             }
@@ -84,19 +86,26 @@ impl Evaluation<'_> {
             Condition::InList(ListSubject::Client, list) => self.has_client(list).is_some(),
             condition => {
                 let declaration = condition.declaration(&self.acls.definitions.lists);
-                let is_settled = |fact| match fact {
-                    Fact::Client | Fact::Server => true,
-                    Fact::User | Fact::Tls | Fact::Certificate => self.stage >= Stage::Mail,
-                    _ => false,
-                };
                 let reads = declaration.direct_facts;
                 test.is_plain
                     && declaration.templates.is_empty()
                     && !reads.is_empty()
-                    && reads.iter().all(is_settled)
+                    && reads.iter().all(|fact| self.is_settled(fact))
             }
         };
-        is_known.then(|| self.evaluate_simple_condition(&test.condition) != test.negated)
+        if !is_known {
+            return None;
+        }
+        Some(self.evaluate_simple_condition(&test.condition) != test.negated)
+    }
+
+    /// Whether a fact cannot change before the end of the next message.
+    fn is_settled(&self, fact: Fact) -> bool {
+        match fact {
+            Fact::Client | Fact::Server => true,
+            Fact::User | Fact::Tls | Fact::Certificate => self.stage >= Stage::Mail,
+            _ => false,
+        }
     }
 }
 

@@ -30,7 +30,7 @@ impl Evaluation<'_> {
             None => self.decision.rule = None,
             Some(Verdict::Accept) => {
                 let is_wanted = self.depth == 0 && self.connection.guesses.is_some();
-                self.decision.rule = is_wanted.then(|| rule.place.clone());
+                self.decision.rule = if is_wanted { Some(rule.place.clone()) } else { None };
             }
             Some(_) if is_own || self.decision.rule.is_none() => {
                 self.decision.rule = Some(rule.place.clone());
@@ -48,7 +48,9 @@ impl Evaluation<'_> {
 
     /// Returns the fact that a condition depends on, if this evaluation has to guess it.
     pub(super) fn guessed_fact(&self, test: &Test) -> Option<Unknown> {
-        self.connection.guesses.as_ref().filter(|_| !self.context.is_simulation)?;
+        if self.connection.guesses.is_none() || self.context.is_simulation {
+            return None;
+        }
         let declaration = test.condition.declaration(&self.acls.definitions.lists);
         // Even if a log has the name that is looked up, it lacks the answer of the list.
         if declaration.direct_facts.has(Fact::DnsList) {
@@ -60,21 +62,25 @@ impl Evaluation<'_> {
     /// Guesses the action of an access table whose key this evaluation does not know. `None`: the
     /// table is searched as usual.
     pub(super) fn guessed_action(&self, rule: &Rule, key: Key, search: &Search) -> Option<String> {
-        let guesses = self.connection.guesses.as_ref().filter(|_| !self.context.is_simulation)?;
+        let guesses = self.connection.guesses.as_ref()?;
+        if self.context.is_simulation {
+            return None;
+        }
         let subject = std::ptr::from_ref(rule).addr();
         match key {
-            Key::Helo if guesses.is_unknown(Unknown::Helo) => guesses
-                .choose(Unknown::Helo, subject, &["DUNNO", "OK"])
-                .map(|action| (*action).to_owned()),
+            Key::Helo if guesses.is_unknown(Unknown::Helo) => {
+                let action = *guesses.choose(Unknown::Helo, subject, &["DUNNO", "OK"])?;
+                Some(action.to_owned())
+            }
             Key::ReverseClient if self.connection.client_name.is_some() => None,
             Key::ReverseClient | Key::Mx(_) if guesses.guesses_opposite(Unknown::Dns, subject) => {
                 let tables = &self.acls.definitions.tables;
                 let entries = search.tables.iter().flat_map(|table| tables.values(table));
                 let actions: BTreeSet<&str> =
                     entries.take(ENTRIES_MAX).map(|(_, action, _)| action).collect();
-                guesses
-                    .choose(Unknown::Dns, subject, &Vec::from_iter(actions))
-                    .map(|action| (*action).to_owned())
+                let actions = Vec::from_iter(actions);
+                let action = *guesses.choose(Unknown::Dns, subject, &actions)?;
+                Some(action.to_owned())
             }
             _ => None,
         }
@@ -89,9 +95,10 @@ impl Evaluation<'_> {
         };
         let subject = std::ptr::from_ref(condition).addr();
         let guesses = self.connection.guesses.as_ref();
-        match guesses.is_some_and(|guesses| guesses.guesses_opposite(fact, subject)) {
-            true => Truth::of(truth != Truth::Yes),
-            false => truth,
+        if guesses.is_some_and(|guesses| guesses.guesses_opposite(fact, subject)) {
+            Truth::of(truth != Truth::Yes)
+        } else {
+            truth
         }
     }
 }

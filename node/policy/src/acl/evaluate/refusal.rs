@@ -43,18 +43,24 @@ const SENDER: VerificationCodes = VerificationCodes {
 impl VerificationCodes {
     /// Returns the equivalent of a code for a recipient, which is how routers see every address.
     fn equivalent_code(&self, code: Enhanced) -> Enhanced {
-        let pairs = [
-            (RECIPIENT.mailbox, self.mailbox),
-            (RECIPIENT.domain, self.domain),
-            (RECIPIENT.null_mx, self.null_mx),
-        ];
-        pairs.iter().find(|(of_recipient, _)| *of_recipient == code).map_or(code, |(_, own)| *own)
+        if code == RECIPIENT.mailbox {
+            self.mailbox
+        } else if code == RECIPIENT.domain {
+            self.domain
+        } else if code == RECIPIENT.null_mx {
+            self.null_mx
+        } else {
+            code
+        }
     }
 }
 
 /// Splits off the status code of a permanent failure, as in `5.2.1 This mailbox is closed`.
 fn leading_status(reason: &str) -> Option<(Enhanced, &str)> {
-    let (word, text) = reason.split_once(' ').filter(|_| reason.starts_with('5'))?;
+    if !reason.starts_with('5') {
+        return None;
+    }
+    let (word, text) = reason.split_once(' ')?;
     Some((Enhanced::parse(word)?, text))
 }
 
@@ -91,16 +97,15 @@ impl Evaluation<'_> {
         text
     }
 
-    /// Returns the codes for the result of a verification. `calls`: the rule has a callout.
-    /// `by_host`: a host has refused the address.
+    /// Returns the codes for the result of a verification. `by_host`: a host refused the address.
     pub(super) async fn codes_of(
         &mut self,
         verify: Verify,
-        calls: bool,
+        has_callout: bool,
         truth: Truth,
         by_host: bool,
     ) -> Codes {
-        let faults = match (truth, verify) {
+        let status_codes = match (truth, verify) {
             (Truth::Yes, _) | (_, Verify::Helo | Verify::Certificate) => return Codes::default(),
             (Truth::No, Verify::ReverseHost) => return Codes::of(NO_NAME),
             (_, Verify::ReverseHost) => return Codes::of(DIRECTORY),
@@ -118,18 +123,18 @@ impl Evaluation<'_> {
             && let Some((code, text)) = leading_status(&reason)
         {
             self.reason = Some(text.to_owned());
-            return Codes::of(faults.equivalent_code(code));
+            return Codes::of(status_codes.equivalent_code(code));
         }
-        let told = if calls { Enhanced::find(&reason) } else { None };
-        self.reason = Some(reason).filter(|reason| !reason.is_empty());
-        Codes::of(match (truth, told) {
+        let remote_code = if has_callout { Enhanced::find(&reason) } else { None };
+        self.reason = if reason.is_empty() { None } else { Some(reason) };
+        Codes::of(match (truth, remote_code) {
             // The host that is responsible for the recipient sent this code.
-            (_, Some(told)) if !is_sender => told,
-            (Truth::Later, Some(told)) => told,
-            (Truth::Later, None) if calls => NETWORK,
+            (_, Some(remote_code)) if !is_sender => remote_code,
+            (Truth::Later, Some(remote_code)) => remote_code,
+            (Truth::Later, None) if has_callout => NETWORK,
             (Truth::Later, None) => self.temporary_failure_code(is_sender),
-            (_, Some(_)) => faults.mailbox,
-            (_, None) => self.failure_code(is_sender, by_host, &faults).await,
+            (_, Some(_)) => status_codes.mailbox,
+            (_, None) => self.failure_code(is_sender, by_host, &status_codes).await,
         })
     }
 
@@ -139,13 +144,16 @@ impl Evaluation<'_> {
         &self,
         is_sender: bool,
         by_host: bool,
-        faults: &VerificationCodes,
+        status_codes: &VerificationCodes,
     ) -> Enhanced {
         let domain = self.context.verifier.domain_in_dns(&self.verification_request(is_sender));
-        let Some(domain) = domain.filter(|_| !by_host) else { return faults.mailbox };
+        let Some(domain) = domain else { return status_codes.mailbox };
+        if by_host {
+            return status_codes.mailbox;
+        }
         match self.context.dns.mx(&domain).await {
-            Ok(hosts) if hosts.iter().all(|mx| mx.host.is_empty()) => faults.null_mx,
-            _ => faults.domain,
+            Ok(hosts) if hosts.iter().all(|mx| mx.host.is_empty()) => status_codes.null_mx,
+            _ => status_codes.domain,
         }
     }
 

@@ -38,36 +38,40 @@ impl Evaluation<'_> {
         argument: &str,
         about: Key,
     ) -> Option<Verdict> {
-        let refusal = |reply, status, text| {
-            Refusal::new(reply, status, self.postfix_rejection_text(about, text))
-        };
         let refusal = match restriction {
             Restriction::Permit => return Some(Verdict::Accept),
             Restriction::PermitAuthenticated => {
-                return self.connection.authenticated.is_some().then_some(Verdict::Accept);
+                let is_authenticated = self.connection.authenticated.is_some();
+                return if is_authenticated { Some(Verdict::Accept) } else { None };
             }
             Restriction::DeferIfPermit => {
-                let refusal = refusal(450, "4.7.0", "defer_if_permit requested");
+                let refusal =
+                    self.postfix_refusal(about, 450, "4.7.0", "defer_if_permit requested");
                 return self.defer_if_permit(refusal);
             }
             Restriction::DeferIfReject => {
-                let refusal = refusal(450, "4.7.0", "defer_if_reject requested");
+                let refusal =
+                    self.postfix_refusal(about, 450, "4.7.0", "defer_if_reject requested");
                 return self.defer_if_reject(refusal);
             }
-            Restriction::Reject => refusal(554, "5.7.1", "Access denied"),
-            Restriction::Defer => refusal(450, "4.3.2", "Try again later"),
+            Restriction::Reject => self.postfix_refusal(about, 554, "5.7.1", "Access denied"),
+            Restriction::Defer => self.postfix_refusal(about, 450, "4.3.2", "Try again later"),
             Restriction::Plaintext if self.connection.tls.is_some() => return None,
-            Restriction::Plaintext => refusal(450, "4.7.1", "Session encryption is required"),
+            Restriction::Plaintext => {
+                self.postfix_refusal(about, 450, "4.7.1", "Session encryption is required")
+            }
             Restriction::MultiRecipientBounce => {
-                let current = usize::from(self.stage == Stage::Rcpt);
-                let count = self.transaction.recipients_accepted + current;
+                let mut count = self.transaction.recipients_accepted;
+                if self.stage == Stage::Rcpt {
+                    count += 1;
+                }
                 if count < 2 || self.envelope_address(EnvelopeRole::Sender) != Some("") {
                     return None;
                 }
-                refusal(550, "5.5.3", "Multi-recipient bounce")
+                self.postfix_refusal(about, 550, "5.5.3", "Multi-recipient bounce")
             }
             Restriction::InvalidHelo | Restriction::NonFqdnHelo => self.helo_fault(restriction)?,
-            Restriction::NonFqdn(party) => self.unqualified_refusal(party)?,
+            Restriction::NonFqdn(role) => self.unqualified_refusal(role)?,
             // A simulation asks whom the rules admit if the DNS has no objection.
             _ if self.context.is_simulation => return None,
             Restriction::UnknownClient | Restriction::UnknownReverseClient => {
@@ -78,24 +82,29 @@ impl Evaluation<'_> {
                 None => return self.unknown_helo(rule).await,
             },
             Restriction::Listed(fact) => Box::pin(self.dns_list_refusal(fact, argument)).await?,
-            Restriction::UnknownDomain(party) => return self.unknown_domain(rule, party).await,
+            Restriction::UnknownDomain(role) => return self.unknown_domain(rule, role).await,
         };
         self.reject(rule, refusal.with(rule.codes))
+    }
+
+    fn postfix_refusal(&self, about: Key, reply: u16, status: &str, text: &str) -> Refusal {
+        Refusal::new(reply, status, self.postfix_rejection_text(about, text))
     }
 
     /// Returns the refusal if a DNS list has an entry for a fact.
     async fn dns_list_refusal(&mut self, fact: DnsListKey, list: &str) -> Option<Refusal> {
         let (zone, filter) = dns_list(list)?;
-        let text = |placeholder: Placeholder| Subject::Text(placeholder.into());
         let (subject, about) = match fact {
             DnsListKey::Address => (Subject::Client, Key::Client),
-            DnsListKey::Name => (text(Placeholder::ClientName), Key::Client),
+            DnsListKey::Name => (Subject::Text(Placeholder::ClientName.into()), Key::Client),
             DnsListKey::ReverseName => (Subject::ReverseName, Key::Client),
-            DnsListKey::Helo => (text(Placeholder::Helo), Key::Helo),
-            DnsListKey::Domain(party @ EnvelopeRole::Sender) => {
-                (text(Placeholder::SenderDomain), Key::Address(party))
+            DnsListKey::Helo => (Subject::Text(Placeholder::Helo.into()), Key::Helo),
+            DnsListKey::Domain(role @ EnvelopeRole::Sender) => {
+                (Subject::Text(Placeholder::SenderDomain.into()), Key::Address(role))
             }
-            DnsListKey::Domain(party) => (text(Placeholder::Domain), Key::Address(party)),
+            DnsListKey::Domain(role) => {
+                (Subject::Text(Placeholder::Domain.into()), Key::Address(role))
+            }
         };
         let list = DnsList { zone: zone.into(), subject, filter, weight: 1 };
         if self.dns_lists(&[list], 1).await != Truth::Yes {
@@ -103,11 +112,7 @@ impl Evaluation<'_> {
         }
         // The name of the zone may contain the key of a subscription, so only the log gets it.
         self.log(&format!("listed at {zone}"));
-        Some(Refusal::new(
-            554,
-            "5.7.1",
-            self.postfix_rejection_text(about, "Blocked by a DNS list"),
-        ))
+        Some(self.postfix_refusal(about, 554, "5.7.1", "Blocked by a DNS list"))
     }
 
     fn helo_fault(&self, restriction: Restriction) -> Option<Refusal> {
@@ -119,22 +124,22 @@ impl Evaluation<'_> {
             Restriction::NonFqdnHelo if !is_fqdn(helo) => (504, "need fully-qualified hostname"),
             _ => return None,
         };
-        Some(Refusal::new(reply, "5.5.2", self.postfix_rejection_text(Key::Helo, text)))
+        Some(self.postfix_refusal(Key::Helo, reply, "5.5.2", text))
     }
 
-    fn unqualified_refusal(&self, party: EnvelopeRole) -> Option<Refusal> {
-        let address = AddrSpec::new(self.envelope_address(party).filter(|one| !one.is_empty())?);
+    fn unqualified_refusal(&self, role: EnvelopeRole) -> Option<Refusal> {
+        let address = AddrSpec::new(self.envelope_address(role).filter(|one| !one.is_empty())?);
         let domain = address.domain();
         // This recipient needs no domain (RFC 5321 §4.5.1).
         let is_postmaster = address.local().eq_ignore_ascii_case("postmaster");
-        let was_bare = match party {
+        let was_bare = match role {
             EnvelopeRole::Sender => self.transaction.sender_was_bare,
             EnvelopeRole::Recipient => self.transaction.recipient_was_bare && !is_postmaster,
         };
         if !was_bare && (domain.starts_with('[') || is_fqdn(domain)) {
             return None;
         }
-        let text = self.postfix_rejection_text(Key::Address(party), "need fully-qualified address");
+        let text = self.postfix_rejection_text(Key::Address(role), "need fully-qualified address");
         Some(Refusal::new(504, "5.5.2", text))
     }
 
@@ -161,39 +166,37 @@ impl Evaluation<'_> {
 
     async fn unknown_helo(&mut self, rule: &Rule) -> Option<Verdict> {
         let helo = self.connection.helo.as_deref().filter(|helo| !helo.starts_with('['))?;
-        let refusal =
-            Refusal::new(450, "4.7.1", self.postfix_rejection_text(Key::Helo, "Host not found"));
+        let refusal = self.postfix_refusal(Key::Helo, 450, "4.7.1", "Host not found");
         let is_name = is_valid_helo(helo) && helo.parse::<std::net::IpAddr>().is_err();
-        match if is_name { self.look_up_presence(helo).await } else { DnsPresence::Missing } {
+        let presence =
+            if is_name { self.look_up_presence(helo).await } else { DnsPresence::Missing };
+        match presence {
             DnsPresence::Found | DnsPresence::NullMx => None,
             DnsPresence::Missing => self.reject(rule, refusal.with(rule.codes)),
             DnsPresence::Unknown => self.defer_if_permit(refusal),
         }
     }
 
-    async fn unknown_domain(&mut self, rule: &Rule, party: EnvelopeRole) -> Option<Verdict> {
-        let domain = AddrSpec::new(self.envelope_address(party)?).canonical_domain().into_owned();
+    async fn unknown_domain(&mut self, rule: &Rule, role: EnvelopeRole) -> Option<Verdict> {
+        let domain = AddrSpec::new(self.envelope_address(role)?).canonical_domain().into_owned();
         if domain.is_empty() || domain.starts_with('[') {
             return None;
         }
         // RFC 3463 §3.2 and RFC 7505 §4.
-        let (missing, (reply, null_mx)) = match party {
+        let (missing, (reply, null_mx)) = match role {
             EnvelopeRole::Sender => ("4.1.8", (550, "5.7.27")),
             EnvelopeRole::Recipient => ("4.1.2", (556, "5.1.10")),
         };
-        let about = Key::Address(party);
-        let refusal =
-            Refusal::new(450, missing, self.postfix_rejection_text(about, "Domain not found"));
+        let about = Key::Address(role);
+        let refusal = self.postfix_refusal(about, 450, missing, "Domain not found");
         match self.look_up_presence(&domain).await {
             DnsPresence::Found => None,
             DnsPresence::Missing => self.reject(rule, refusal.with(rule.codes)),
             DnsPresence::Unknown => self.defer_if_permit(refusal),
             DnsPresence::NullMx => {
                 let text = format!("Domain {domain} does not accept mail (nullMX)");
-                self.reject(
-                    rule,
-                    Refusal::new(reply, null_mx, self.postfix_rejection_text(about, &text)),
-                )
+                let refusal = self.postfix_refusal(about, reply, null_mx, &text);
+                self.reject(rule, refusal)
             }
         }
     }

@@ -47,7 +47,8 @@ impl Evaluation<'_> {
             },
             Verify::Certificate => {
                 let verified = self.connection.verified_certificate().is_some();
-                self.reason = (!verified).then(|| "No verified certificate".to_owned());
+                self.reason =
+                    if verified { None } else { Some("No verified certificate".to_owned()) };
                 Truth::of(verified)
             }
         };
@@ -139,22 +140,13 @@ impl Evaluation<'_> {
         if lists.iter().any(|list| matches!(list.subject, Subject::ReverseName)) {
             reverse_name = Box::pin(self.reverse_name()).await.ok();
         }
-        let questions: Vec<Option<String>> = lists
-            .iter()
-            .map(|list| match &list.subject {
-                Subject::Client => Some(format!("{}.{}", reversed_address(client), list.zone)),
-                Subject::ReverseName => {
-                    reverse_name.as_ref().map(|name| format!("{name}.{}", list.zone))
-                }
-                Subject::Text(subject) => subject
-                    .fill(self)
-                    .filter(|subject| !subject.is_empty() && !subject.starts_with('['))
-                    .map(|subject| format!("{subject}.{}", list.zone)),
-            })
-            .collect();
+        let mut queries = Vec::with_capacity(lists.len());
+        for list in lists {
+            queries.push(self.dns_list_query(list, client, reverse_name.as_deref()));
+        }
         let dns = self.context.dns;
-        let answers = join_all(questions.iter().map(|question| async move {
-            match question {
+        let answers = join_all(queries.iter().map(|query| async move {
+            match query {
                 Some(name) => dns.listing(name).await.unwrap_or_default(),
                 None => Vec::new(),
             }
@@ -162,25 +154,51 @@ impl Evaluation<'_> {
         .await;
         let mut score = 0;
         let mut heaviest = None::<(&DnsList, String)>;
-        for ((list, question), answers) in lists.iter().zip(questions).zip(answers) {
-            let Some(name) = question.filter(|_| list.is_listing(&answers)) else { continue };
+        for ((list, query), answers) in lists.iter().zip(queries).zip(answers) {
+            let Some(name) = query else { continue };
+            if !list.is_listing(&answers) {
+                continue;
+            }
             score += list.weight;
             if heaviest.as_ref().is_none_or(|(known, _)| list.weight > known.weight) {
                 heaviest = Some((list, name));
             }
         }
-        let Some((list, name)) = heaviest.filter(|_| score >= threshold) else {
+        let Some((list, name)) = heaviest else { return Truth::No };
+        if score < threshold {
             return Truth::No;
-        };
+        }
         // The text costs a query for each listed client, and lists limit or charge for queries.
-        let texts = match self.acls.definitions.uses_dns_text || self.notes.is_some() {
-            true => dns.texts(&name).await.unwrap_or_default(),
-            false => Vec::new(),
+        let texts = if self.acls.definitions.uses_dns_text || self.notes.is_some() {
+            dns.texts(&name).await.unwrap_or_default()
+        } else {
+            Vec::new()
         };
         let zone = list.zone.to_string();
         self.reason = Some(format!("listed at {zone}"));
         self.dns_list_hit = Some((zone, texts.join(" ")));
         Truth::Yes
+    }
+
+    /// Returns the name to look up in a list. `None`: the session has no subject for it.
+    fn dns_list_query(
+        &self,
+        list: &DnsList,
+        client: IpAddr,
+        reverse_name: Option<&str>,
+    ) -> Option<String> {
+        let zone = &list.zone;
+        match &list.subject {
+            Subject::Client => Some(format!("{}.{zone}", reversed_address(client))),
+            Subject::ReverseName => reverse_name.map(|name| format!("{name}.{zone}")),
+            Subject::Text(template) => {
+                let subject = template.fill(self)?;
+                if subject.is_empty() || subject.starts_with('[') {
+                    return None;
+                }
+                Some(format!("{subject}.{zone}"))
+            }
+        }
     }
 }
 

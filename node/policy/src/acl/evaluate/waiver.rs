@@ -100,10 +100,6 @@ impl Evaluation<'_> {
 
 /// Whether a rule grants nothing because of the name.
 fn may_do_without_name(rule: &Rule) -> bool {
-    let needs_login = |step: &Step| {
-        matches!(step, Step::Test(test)
-            if !test.negated && matches!(test.condition, Condition::InList(ListSubject::User, _)))
-    };
     let is_harmless = match rule.verb {
         Verb::Deny | Verb::Drop | Verb::Defer | Verb::Discard | Verb::Require => true,
         Verb::Accept => rule.steps.iter().any(needs_login),
@@ -112,6 +108,11 @@ fn may_do_without_name(rule: &Rule) -> bool {
         Verb::Warn => false,
     };
     is_harmless && !is_strict(rule)
+}
+
+fn needs_login(step: &Step) -> bool {
+    let Step::Test(test) = step else { return false };
+    !test.negated && matches!(test.condition, Condition::InList(ListSubject::User, _))
 }
 
 /// Whether a rule withdraws the allowance. It may do so after the condition that needs the name.

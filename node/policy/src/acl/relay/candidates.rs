@@ -8,7 +8,10 @@ use ppsw_mail::AddrSpec;
 
 use super::question::{AccessRuling, Question, Stranger, TextSlot, Topic};
 use crate::{
-    acl::condition::{Condition, ListSubject},
+    acl::{
+        condition::{Condition, ListSubject},
+        decision::Stage,
+    },
     language::{
         example::Example,
         fact::Fact,
@@ -73,17 +76,24 @@ pub(super) fn default_texts(fact: Fact, stranger: &Stranger<'_>) -> Vec<Example>
         }
         _ => names.chain([String::new()]).collect(),
     };
-    let example =
-        |text: &String| if text.is_empty() { Example::default() } else { Example::chosen(text) };
-    texts.iter().map(example).collect()
+    texts.iter().map(|text| chosen_or_empty(text)).collect()
+}
+
+fn chosen_or_empty(text: &str) -> Example {
+    if text.is_empty() { Example::default() } else { Example::chosen(text) }
 }
 
 fn default_addresses(fact: Fact) -> Vec<String> {
     if fact == Fact::Sender {
         return SENDERS.map(str::to_owned).into();
     }
-    let with_domains = |local_part| DOMAINS.map(|domain| format!("{local_part}@{domain}"));
-    LOCAL_PARTS.into_iter().flat_map(with_domains).collect()
+    let mut addresses = Vec::with_capacity(LOCAL_PARTS.len() * DOMAINS.len());
+    for local_part in LOCAL_PARTS {
+        for domain in DOMAINS {
+            addresses.push(format!("{local_part}@{domain}"));
+        }
+    }
+    addresses
 }
 
 /// Passes the candidates for a question to `visit` until that returns false.
@@ -103,7 +113,7 @@ pub(super) fn visit(
             visitor.part = part_of_member(member);
             visitor.visit_matcher(matcher);
             visitor.is_complete &=
-                question.templates.iter().all(|it| it.facts().chosen_in(question.stage).is_empty());
+                question.templates.iter().all(|text| is_known(text, question.stage));
             visitor.visit_templates(question, stranger);
         }
         Topic::Entry(_, search, ruling) => {
@@ -145,6 +155,11 @@ pub(crate) fn addresses(
         visitor.visit_matcher(&item.matcher);
     }
     found
+}
+
+/// Whether a template reads nothing that the stranger chooses in a stage.
+fn is_known(text: &Template, stage: Stage) -> bool {
+    text.facts().chosen_in(stage).is_empty()
 }
 
 const fn part_of_member(member: ListSubject) -> Part {
@@ -222,7 +237,9 @@ impl<'v> Visitor<'v> {
                 _ => {}
             }
         }
-        if let Some(first) = parts.first().filter(|first| parts.iter().all(|it| it == *first)) {
+        if let Some(first) = parts.first()
+            && parts.iter().all(|part| part == first)
+        {
             self.part = *first;
         }
         self.is_direct = self.separators.is_empty() && parts.len() <= 1;
@@ -247,22 +264,25 @@ impl<'v> Visitor<'v> {
 
     /// Visits the texts with which templates could compare the fact, or in which they look it up.
     fn visit_templates(&mut self, question: &Question<'_>, stranger: &Stranger<'_>) {
-        let is_known = |text: &Template| text.facts().chosen_in(question.stage).is_empty();
         for text in &question.templates {
-            if is_known(text) {
+            if is_known(text, question.stage) {
                 let value = stranger.fill(question.stage, text).unwrap_or_default();
                 self.visit_with_fragments(&Example::fixed(&value), true);
                 continue;
             }
             for piece in text.all_pieces() {
                 match piece {
-                    Piece::Table { table, .. } if !is_known(table) => self.table_names(),
-                    Piece::Table { table, key } if !is_known(key) => {
+                    Piece::Table { table, .. } if !is_known(table, question.stage) => {
+                        self.table_names()
+                    }
+                    Piece::Table { table, key } if !is_known(key, question.stage) => {
                         let name = stranger.fill(question.stage, table).unwrap_or_default();
                         self.visit_table(&name, None);
                     }
-                    Piece::Search { search, key } if !is_known(key) => {
-                        search.tables.iter().for_each(|table| self.visit_table(table, None));
+                    Piece::Search { search, key } if !is_known(key, question.stage) => {
+                        for table in &search.tables {
+                            self.visit_table(table, None);
+                        }
                     }
                     _ => {}
                 }
@@ -278,7 +298,9 @@ impl<'v> Visitor<'v> {
             }
             Matcher::Expression(expression) => self.visit_expression(expression),
             Matcher::Table { .. } | Matcher::Search(_) => {
-                matcher.tables().iter().for_each(|table| self.visit_table(table, None));
+                for table in matcher.tables() {
+                    self.visit_table(table, None);
+                }
             }
             // These name only the site's own domains, but they are not spelled out here.
             Matcher::Own | Matcher::Created(_) => self.is_complete = false,
@@ -318,12 +340,16 @@ impl<'v> Visitor<'v> {
         for (expression, must_match) in rule.expressions.iter().copied() {
             // The examples of a negated expression are those that escape the rule.
             let is_positive = must_match && expression.sources().count() == 1;
-            self.origin = is_positive.then(|| Origin {
-                table: table.to_owned(),
-                rule: Rc::clone(rule),
-                expression,
-                has_matched: false,
-            });
+            self.origin = if is_positive {
+                Some(Origin {
+                    table: table.to_owned(),
+                    rule: Rc::clone(rule),
+                    expression,
+                    has_matched: false,
+                })
+            } else {
+                None
+            };
             self.visit_expression(expression);
             is_each_possible &= self.origin.take().is_none_or(|origin| origin.has_matched);
         }

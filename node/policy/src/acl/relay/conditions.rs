@@ -18,6 +18,7 @@ use crate::{
         list::{List, Matcher},
         template::{Piece, Placeholder, Template},
     },
+    tables::Tables,
 };
 
 impl<'a> RelaySearch<'_, 'a> {
@@ -85,18 +86,23 @@ impl<'a> RelaySearch<'_, 'a> {
                 self.never_true(sessions)
             }
             ResultSource::Asks => {
-                // A list that names a foreign domain makes it one of the site's partners.
-                let is_free = |fact| self.said.slot(fact).is_none_or(|slot| !slot.is_foreign);
-                let is_chosen = |text: &&Template| {
-                    text.facts().chosen_in(self.stage).iter().any(is_free)
-                        || text.variables().next().is_some()
-                };
-                let is_open =
-                    direct_facts.iter().any(Fact::is_chosen) || templates.iter().any(is_chosen);
+                let is_open = direct_facts.iter().any(Fact::is_chosen)
+                    || templates.iter().any(|text| self.is_chosen_freely(text));
                 if is_open { self.any_result(sessions) } else { Split::of(false, sessions) }
             }
             ResultSource::Combines => self.any_result(sessions),
         }
+    }
+
+    /// Whether the stranger may be able to choose the value of a template.
+    fn is_chosen_freely(&self, text: &Template) -> bool {
+        for fact in text.facts().chosen_in(self.stage).iter() {
+            // A list that names a foreign domain makes it one of the site's partners.
+            if self.said.slot(fact).is_none_or(|slot| !slot.is_foreign) {
+                return true;
+            }
+        }
+        text.variables().next().is_some()
     }
 
     /// Evaluates conditions until one has the result `decisive`.
@@ -209,7 +215,10 @@ impl<'a> RelaySearch<'_, 'a> {
         let variables = self.variables.templates(values);
         let templates: Vec<Template> =
             texts.iter().map(|text| text.with_variables(&variables)).collect();
-        let facts = templates.iter().fold(reads, |facts, text| facts.union(text.facts()));
+        let mut facts = reads;
+        for template in &templates {
+            facts = facts.union(template.facts());
+        }
         let cost = self.cost(topic, &templates);
         let question = Question { topic, stage: self.stage, variables, templates, cost };
         let chosen: Vec<Fact> = facts.chosen_in(self.stage).iter().collect();
@@ -220,19 +229,20 @@ impl<'a> RelaySearch<'_, 'a> {
         if needs_entries && !question.templates.iter().all(|text| self.may_be_filled(text)) {
             return Split::of(false, sessions);
         }
-        let Some(slot) = self.said.slot(chosen[0]).filter(|_| chosen.len() == 1) else {
-            return self.split_by_free_choice(sessions);
-        };
+        let [fact] = chosen[..] else { return self.split_by_free_choice(sessions) };
+        let Some(slot) = self.said.slot(fact) else { return self.split_by_free_choice(sessions) };
         if slot.is_foreign && !self.may_hold(&question, slot, facts) {
             return Split::of(false, sessions);
         }
         let key = (topic.id(), slot, values.iter().map(|(_, value)| *value).collect());
-        let number = self.question_numbers.get(&key).copied().or_else(|| {
-            let number = self.sets.new_question()?;
+        if let Some(&number) = self.question_numbers.get(&key) {
+            return self.split_by_question(Some(number), sessions);
+        }
+        let number = self.sets.new_question();
+        if let Some(number) = number {
             self.question_numbers.insert(key, number);
             self.questions.insert(number, (slot, question));
-            Some(number)
-        });
+        }
         self.split_by_question(number, sessions)
     }
 
@@ -242,15 +252,20 @@ impl<'a> RelaySearch<'_, 'a> {
         let tables = &self.stranger.acls.definitions.tables;
         let names = texts.iter().flat_map(Template::table_names);
         let names = names.chain(topic.tables().iter().map(|name| &**name));
-        let patterns = names.filter(|name| tables.is_patterns(name)).map(|name| tables.len(name));
-        1 + patterns.sum::<usize>() / PATTERNS_IN_STEP
+        let mut patterns = 0;
+        for name in names {
+            if tables.is_patterns(name) {
+                patterns += tables.len(name);
+            }
+        }
+        1 + patterns / PATTERNS_IN_STEP
     }
 
     /// Whether the answer is yes for some name that a stranger can own.
     fn may_hold(&mut self, question: &Question<'a>, slot: TextSlot, facts: FactSet) -> bool {
         let is_general = question.variables.is_empty() && facts.iter().all(|it| it == slot.fact);
         let key = question.topic.id();
-        if let Some(holds) = self.memory.holds_abroad.get(&key).filter(|_| is_general) {
+        if is_general && let Some(holds) = self.memory.holds_abroad.get(&key) {
             return *holds;
         }
         let mut holds = false;
@@ -267,29 +282,27 @@ impl<'a> RelaySearch<'_, 'a> {
 
     /// Whether the tables may have all the entries that a template needs, whatever the stranger says.
     pub(super) fn may_be_filled(&self, text: &Template) -> bool {
+        text.all_pieces().into_iter().all(|piece| self.piece_may_be_filled(piece))
+    }
+
+    fn piece_may_be_filled(&self, piece: &Piece) -> bool {
+        let alone = Template::of_piece(piece.clone());
+        if alone.facts().chosen_in(self.stage).is_empty() {
+            return self.stranger.fill(self.stage, &alone).is_some();
+        }
+        let Piece::Table { table, key } = piece else { return true };
+        let Some(name_pattern) = self.pattern_of(table) else { return false };
+        let key_pattern = self.pattern_of(key);
         let tables = &self.stranger.acls.definitions.tables;
-        text.all_pieces().into_iter().all(|piece| {
-            let alone = Template::of_piece(piece.clone());
-            if alone.facts().chosen_in(self.stage).is_empty() {
-                return self.stranger.fill(self.stage, &alone).is_some();
+        if let Some(name) = table.literal() {
+            return may_have_key(tables, name, key_pattern.as_ref());
+        }
+        for name in tables.names() {
+            if name_pattern.matches(name) && may_have_key(tables, name, key_pattern.as_ref()) {
+                return true;
             }
-            let Piece::Table { table, key } = piece else { return true };
-            let Some(name_pattern) = self.pattern_of(table) else { return false };
-            let key_pattern = self.pattern_of(key);
-            let has_key = |table: &str| match &key_pattern {
-                _ if tables.is_patterns(table) => true,
-                // The table may compare such a key in another form.
-                Some(pattern) if pattern.stars() == 0 => true,
-                Some(pattern) => {
-                    tables.entries(table).any(|(key, ..)| pattern.matches(&key.to_lowercase()))
-                }
-                None => false,
-            };
-            match table.literal() {
-                Some(name) => has_key(name),
-                None => tables.names().filter(|name| name_pattern.matches(name)).any(has_key),
-            }
-        })
+        }
+        false
     }
 
     /// Returns a template as a pattern, with a star for each choice of the stranger. `None`: it
@@ -315,9 +328,13 @@ impl<'a> RelaySearch<'_, 'a> {
     }
 
     fn split_by_tls(&mut self, sessions: SessionSet) -> Split {
-        let number =
-            self.tls_questions.get(&self.said.helo).copied().or_else(|| self.sets.new_question());
-        self.tls_questions.extend(number.map(|number| (self.said.helo, number)));
+        if let Some(&number) = self.tls_questions.get(&self.said.helo) {
+            return self.split_by_question(Some(number), sessions);
+        }
+        let number = self.sets.new_question();
+        if let Some(number) = number {
+            self.tls_questions.insert(self.said.helo, number);
+        }
         self.split_by_question(number, sessions)
     }
 
@@ -351,4 +368,17 @@ impl<'a> RelaySearch<'_, 'a> {
         let yes = self.sets.and(sessions, if_true);
         Split { yes, no: self.sets.and(sessions, if_false), deferred: SessionSet::NONE }
     }
+}
+
+/// Whether a table may have an entry for a key of this form.
+fn may_have_key(tables: &Tables, table: &str, key_pattern: Option<&Glob>) -> bool {
+    if tables.is_patterns(table) {
+        return true;
+    }
+    let Some(pattern) = key_pattern else { return false };
+    // The table may compare such a key in another form.
+    if pattern.stars() == 0 {
+        return true;
+    }
+    tables.entries(table).any(|(key, ..)| pattern.matches(&key.to_lowercase()))
 }

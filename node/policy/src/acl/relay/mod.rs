@@ -95,39 +95,44 @@ fn relevant_repetitions(acls: Acls<'_>) -> usize {
     names.len().min(REPETITIONS_MAX)
 }
 
+/// Returns the number for a new text of the client.
+fn next_number(last_number: &mut u32) -> u32 {
+    *last_number += 1;
+    *last_number
+}
+
 impl<'a> RelaySearch<'_, 'a> {
     /// Returns the sessions in which a foreign recipient is accepted.
     fn relaying_sessions(&mut self, repetitions: usize) -> SessionSet {
-        let mut numbers = 1..;
-        let mut next = || numbers.next().unwrap_or_default();
+        let mut last_number = 0;
         let mut sessions = self.stage_without_deferral(Stage::Connect, SessionSet::ALL);
         for _ in 0..repetitions {
-            self.said.helo = next();
+            self.said.helo = next_number(&mut last_number);
             let greeting = self.split_by_free_choice(sessions).yes;
             let greeted = self.run_stage(Stage::Helo, greeting);
-            self.earlier_commands(greeted, next());
+            self.earlier_commands(greeted, next_number(&mut last_number));
         }
-        let helo = next();
+        let helo = next_number(&mut last_number);
         self.said.helo = helo;
         sessions = self.stage_without_deferral(Stage::Helo, sessions);
         for _ in 0..repetitions {
             // A refused greeting leaves the former name in force, but its rules have run.
-            self.said.helo = next();
+            self.said.helo = next_number(&mut last_number);
             let greeting = self.split_by_free_choice(sessions).yes;
             let greeted = self.run_stage(Stage::Helo, greeting);
             sessions = self.sets.minus(sessions, greeted);
             self.said.helo = helo;
-            self.earlier_commands(sessions, next());
+            self.earlier_commands(sessions, next_number(&mut last_number));
         }
         self.variables.forget_message();
-        self.said.sender = next();
+        self.said.sender = next_number(&mut last_number);
         sessions = self.stage_without_deferral(Stage::Mail, sessions);
         for _ in 0..repetitions {
-            self.said.recipient = next();
+            self.said.recipient = next_number(&mut last_number);
             let with_more = self.split_by_free_choice(sessions).yes;
             self.run_stage(Stage::Rcpt, with_more);
         }
-        self.said.recipient = next();
+        self.said.recipient = next_number(&mut last_number);
         self.said.is_relaying = true;
         self.stage_without_deferral(Stage::Rcpt, sessions)
     }
@@ -184,13 +189,13 @@ impl<'a> RelaySearch<'_, 'a> {
         let mut problems: Vec<Problem<'_, 'a>> = Vec::new();
         for answer in answers {
             let Some((slot, question)) = self.questions.get(&answer.0) else { continue };
-            let demand = Constraint { question, answer: *answer };
+            let constraint = Constraint { question, answer: *answer };
             match problems.iter_mut().find(|problem| problem.slot == *slot) {
-                Some(problem) => problem.constraints.push(demand),
+                Some(problem) => problem.constraints.push(constraint),
                 None => problems.push(Problem {
                     stranger: self.stranger,
                     slot: *slot,
-                    constraints: vec![demand],
+                    constraints: vec![constraint],
                     budget,
                 }),
             }
@@ -209,12 +214,6 @@ impl<'a> RelaySearch<'_, 'a> {
     }
 
     fn describe(&self, answers: &[Answer], texts: &HashMap<TextSlot, String>) -> Path<'a> {
-        let text = |fact| {
-            let found = self.said.slot(fact).and_then(|slot| texts.get(&slot)).cloned();
-            found.unwrap_or_else(|| {
-                candidates::default_texts(fact, self.stranger)[0].text().to_owned()
-            })
-        };
         let contains = self.sets.membership_test(answers);
         let mut rules: Vec<(&Rule, Stage, bool)> = Vec::new();
         for event in &self.events {
@@ -229,11 +228,21 @@ impl<'a> RelaySearch<'_, 'a> {
         let tls = self.tls_questions.get(&self.said.helo);
         Path {
             rules,
-            client_name: text(Fact::ClientName),
-            helo: text(Fact::Helo),
-            sender: text(Fact::Sender),
-            recipient: text(Fact::Recipient),
+            client_name: self.text_of(Fact::ClientName, texts),
+            helo: self.text_of(Fact::Helo, texts),
+            sender: self.text_of(Fact::Sender, texts),
+            recipient: self.text_of(Fact::Recipient, texts),
             is_encrypted: tls.is_some_and(|question| answers.contains(&(*question, true))),
         }
+    }
+
+    /// Returns the text that was found for a fact, or else its first default.
+    fn text_of(&self, fact: Fact, texts: &HashMap<TextSlot, String>) -> String {
+        if let Some(slot) = self.said.slot(fact)
+            && let Some(text) = texts.get(&slot)
+        {
+            return text.clone();
+        }
+        candidates::default_texts(fact, self.stranger)[0].text().to_owned()
     }
 }

@@ -126,7 +126,8 @@ impl Stranger<'_> {
                 Fact::Helo => connection.helo = Some(text),
                 Fact::Sender => transaction.sender = text,
                 Fact::Recipient => transaction.recipient = Some(text),
-                _ => connection.client_name = Some(text).filter(|name| !name.is_empty()),
+                _ if text.is_empty() => connection.client_name = None,
+                _ => connection.client_name = Some(text),
             }
         }
         for (name, template) in &question.variables {
@@ -141,16 +142,17 @@ impl Stranger<'_> {
             Topic::Entry(key, search, ruling) => {
                 let tables = &self.acls.definitions.tables;
                 let keys = evaluation.given_keys(key);
-                let hit = keys.iter().find_map(|key| tables.search(search, key));
-                hit.is_some_and(|hit| {
-                    ruling.is_none_or(|it| it == AccessRuling::of(&hit.found.value))
-                })
+                let Some(hit) = keys.iter().find_map(|key| tables.search(search, key)) else {
+                    return false;
+                };
+                ruling.is_none_or(|it| it == AccessRuling::of(&hit.found.value))
             }
             Topic::OtherHostsName => {
-                said.is_some_and(|(_, name)| match domain_literal(name.text()) {
+                let Some((_, name)) = said else { return false };
+                match domain_literal(name.text()) {
                     Some(address) => address != self.connection.client.ip(),
                     None => !name.is_foreign(),
-                })
+                }
             }
         }
     }

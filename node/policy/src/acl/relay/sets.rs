@@ -98,7 +98,7 @@ impl SessionSets {
             answers.push((node.question, truth));
             set = if truth { node.if_true } else { node.if_false };
         }
-        (set == SessionSet::ALL).then_some(answers)
+        if set == SessionSet::ALL { Some(answers) } else { None }
     }
 
     /// Returns a test for whether a set contains the session with these answers. Missing answers

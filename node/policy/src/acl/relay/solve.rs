@@ -24,14 +24,14 @@ pub(super) struct Constraint<'q, 'a> {
 }
 
 pub(super) enum Outcome {
-    /// This text meets all demands.
+    /// This text meets all constraints.
     Text(Example),
     /// No text gives all these answers.
     Conflict(Vec<Answer>),
     Undecided,
 }
 
-/// The demands on one text.
+/// The constraints on one text.
 pub(super) struct Problem<'q, 'a> {
     pub(super) stranger: &'q Stranger<'a>,
     pub(super) slot: TextSlot,
@@ -45,8 +45,8 @@ impl<'q, 'a> Problem<'q, 'a> {
         if let Some(text) = self.find_text() {
             return Outcome::Text(text);
         }
-        let mut positive = self.constraints.iter().filter(|demand| demand.answer.1);
-        let conflict = positive.find_map(|demand| self.contradicting_constraints(demand));
+        let mut positive = self.constraints.iter().filter(|constraint| constraint.answer.1);
+        let conflict = positive.find_map(|constraint| self.contradicting_constraints(constraint));
         match conflict.or_else(|| self.refute_defaults()) {
             Some(answers) if self.budget.get() > 0 => Outcome::Conflict(answers),
             _ => Outcome::Undecided,
@@ -54,21 +54,22 @@ impl<'q, 'a> Problem<'q, 'a> {
     }
 
     fn find_text(&self) -> Option<Example> {
-        let meets_all =
-            |text: &Example| self.constraints.iter().all(|demand| self.satisfies(demand, text));
-        let mut found =
-            candidates::default_texts(self.slot.fact, self.stranger).into_iter().find(meets_all);
-        let needs_yes = self.constraints.iter().any(|demand| demand.answer.1);
-        for demand in &self.constraints {
+        let defaults = candidates::default_texts(self.slot.fact, self.stranger);
+        let mut found = defaults.into_iter().find(|text| self.satisfies_all(text));
+        let needs_yes = self.constraints.iter().any(|constraint| constraint.answer.1);
+        for constraint in &self.constraints {
             if found.is_some() {
                 break;
             }
-            if needs_yes && !demand.answer.1 && matches!(demand.question.topic, Topic::Item(..)) {
+            if needs_yes
+                && !constraint.answer.1
+                && matches!(constraint.question.topic, Topic::Item(..))
+            {
                 continue;
             }
-            let mut left = if demand.answer.1 { usize::MAX } else { EXCEPTIONS_MAX };
-            candidates::visit(demand.question, self.slot, self.stranger, &mut |text| {
-                if self.satisfies(demand, text) && meets_all(text) {
+            let mut left = if constraint.answer.1 { usize::MAX } else { EXCEPTIONS_MAX };
+            candidates::visit(constraint.question, self.slot, self.stranger, &mut |text| {
+                if self.satisfies(constraint, text) && self.satisfies_all(text) {
                     found = Some(text.clone());
                 }
                 left -= 1;
@@ -78,7 +79,7 @@ impl<'q, 'a> Problem<'q, 'a> {
         found
     }
 
-    /// Returns demands that exclude every text which meets this one, together with this one.
+    /// Returns constraints that exclude every text which meets this one, together with this one.
     fn contradicting_constraints(&self, wanted: &Constraint<'q, 'a>) -> Option<Vec<Answer>> {
         let mut conflict = vec![wanted.answer];
         let coverage = candidates::visit(wanted.question, self.slot, self.stranger, &mut |text| {
@@ -94,43 +95,51 @@ impl<'q, 'a> Problem<'q, 'a> {
             }
             true
         });
-        (coverage == Coverage::Complete).then_some(conflict)
+        if coverage == Coverage::Complete { Some(conflict) } else { None }
     }
 
-    /// Returns demands that exclude every text, as `deny senders="*"` does.
+    /// Returns constraints that exclude every text, as `deny senders="*"` does.
     fn refute_defaults(&self) -> Option<Vec<Answer>> {
         let mut conflict = Vec::new();
         for text in candidates::default_texts(self.slot.fact, self.stranger) {
-            let mut negative = self.constraints.iter().filter(|demand| !demand.answer.1);
-            conflict.push(negative.find(|demand| self.excludes(demand, &text))?.answer);
+            let mut negative = self.constraints.iter().filter(|constraint| !constraint.answer.1);
+            let excluding = negative.find(|constraint| self.excludes(constraint, &text))?;
+            conflict.push(excluding.answer);
         }
         Some(conflict)
     }
 
-    /// Whether a demand excludes all texts for which an example stands.
-    fn excludes(&self, demand: &Constraint<'q, 'a>, text: &Example) -> bool {
-        if self.satisfies(demand, text) {
+    /// Whether a constraint excludes all texts for which an example stands.
+    fn excludes(&self, constraint: &Constraint<'q, 'a>, text: &Example) -> bool {
+        if self.satisfies(constraint, text) {
             return false;
         }
-        if !demand.answer.1 {
+        if !constraint.answer.1 {
             // A more specific entry may give another ruling to some of these texts.
-            let has_exceptions = matches!(demand.question.topic, Topic::Entry(_, _, Some(_)));
+            let has_exceptions = matches!(constraint.question.topic, Topic::Entry(_, _, Some(_)));
             return text.is_exact() || !has_exceptions;
         }
-        // Another choice for a wildcard might meet the demand, unless the texts end differently.
+        // Another value of a wildcard might meet the constraint, unless the texts end differently.
         let end = text.fixed_end().to_ascii_lowercase();
-        let coverage = candidates::visit(demand.question, self.slot, self.stranger, &mut |other| {
-            let other_end = other.fixed_end().to_ascii_lowercase();
-            let may_overlap = end.ends_with(&other_end) && !other.is_exact()
-                || other_end.ends_with(&end) && !text.is_exact();
-            self.spend(1) && (text.is_exact() || !may_overlap || !self.satisfies(demand, other))
-        });
+        let coverage =
+            candidates::visit(constraint.question, self.slot, self.stranger, &mut |other| {
+                let other_end = other.fixed_end().to_ascii_lowercase();
+                let may_overlap = end.ends_with(&other_end) && !other.is_exact()
+                    || other_end.ends_with(&end) && !text.is_exact();
+                self.spend(1)
+                    && (text.is_exact() || !may_overlap || !self.satisfies(constraint, other))
+            });
         coverage == Coverage::Complete
     }
 
-    fn satisfies(&self, demand: &Constraint<'q, 'a>, text: &Example) -> bool {
-        self.spend(demand.question.cost);
-        self.stranger.answer(demand.question, Some((self.slot.fact, text))) == demand.answer.1
+    fn satisfies_all(&self, text: &Example) -> bool {
+        self.constraints.iter().all(|constraint| self.satisfies(constraint, text))
+    }
+
+    fn satisfies(&self, constraint: &Constraint<'q, 'a>, text: &Example) -> bool {
+        self.spend(constraint.question.cost);
+        self.stranger.answer(constraint.question, Some((self.slot.fact, text)))
+            == constraint.answer.1
     }
 
     /// Counts some steps, and returns whether the budget allows more.

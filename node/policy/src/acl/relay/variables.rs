@@ -52,11 +52,13 @@ impl<'a> Variables<'a> {
     }
 
     pub(super) fn templates(&self, values: &[(&'a str, usize)]) -> Vec<(&'a str, Template)> {
-        let template = |(name, number): &(&'a str, usize)| match &self.values[*number] {
-            Value::Text(template, _) => Some((*name, template.clone())),
-            Value::Any => None,
-        };
-        values.iter().filter_map(template).collect()
+        let mut templates = Vec::new();
+        for (name, number) in values {
+            if let Value::Text(template, _) = &self.values[*number] {
+                templates.push((*name, template.clone()));
+            }
+        }
+        templates
     }
 
     /// Removes the variables that last only for one message.
@@ -69,10 +71,11 @@ impl<'a> Variables<'a> {
     }
 
     fn intern_value(&mut self, value: Value) -> usize {
-        self.values.iter().position(|known| *known == value).unwrap_or_else(|| {
-            self.values.push(value);
-            self.values.len() - 1
-        })
+        if let Some(number) = self.values.iter().position(|known| *known == value) {
+            return number;
+        }
+        self.values.push(value);
+        self.values.len() - 1
     }
 }
 
@@ -86,10 +89,13 @@ impl<'a> RelaySearch<'_, 'a> {
             let mut divided = Vec::new();
             for case in &cases {
                 for (number, having) in self.variables.values_of(name) {
-                    let mut values = case.values.clone().filter(|_| self.is_current(number));
-                    if let Some(values) = &mut values {
-                        values.push((name, number));
-                    }
+                    let values = match case.values.clone() {
+                        Some(mut values) if self.is_current(number) => {
+                            values.push((name, number));
+                            Some(values)
+                        }
+                        _ => None,
+                    };
                     divided.push(Case { sessions: self.sets.and(case.sessions, having), values });
                 }
             }
@@ -106,8 +112,9 @@ impl<'a> RelaySearch<'_, 'a> {
     /// Whether the placeholders in a value still mean what they did when it was set.
     fn is_current(&self, number: usize) -> bool {
         let Value::Text(_, slots) = &self.variables.values[number] else { return false };
-        let is_same = |slot: &TextSlot| self.said.slot(slot.fact) == Some(*slot);
-        slots.iter().all(|slot| is_same(slot) && slot.fact.is_known_in(self.stage))
+        slots.iter().all(|slot| {
+            self.said.slot(slot.fact) == Some(*slot) && slot.fact.is_known_in(self.stage)
+        })
     }
 
     /// Sets a variable in some sessions.
@@ -145,7 +152,9 @@ impl<'a> RelaySearch<'_, 'a> {
             let alone = Template::of_piece(piece.clone());
             if alone.facts().chosen_in(self.stage).is_empty() {
                 let known = self.stranger.fill(self.stage, &alone).unwrap_or_default();
-                pieces.extend((!known.is_empty()).then(|| Piece::Text(known.into())));
+                if !known.is_empty() {
+                    pieces.push(Piece::Text(known.into()));
+                }
             } else if self.may_be_filled(&alone) {
                 pieces.push(piece.clone());
             }
@@ -153,9 +162,9 @@ impl<'a> RelaySearch<'_, 'a> {
         let template = Template::of_pieces(pieces);
         let mut slots = Vec::new();
         for fact in template.facts().iter().filter(|fact| fact.is_chosen()) {
-            match self.said.slot(fact).filter(|_| fact.is_known_in(self.stage)) {
-                Some(slot) => slots.push(slot),
-                None => return Value::Any,
+            match self.said.slot(fact) {
+                Some(slot) if fact.is_known_in(self.stage) => slots.push(slot),
+                _ => return Value::Any,
             }
         }
         if template.all_pieces().len() > PIECES_MAX {

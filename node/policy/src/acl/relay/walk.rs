@@ -285,10 +285,11 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         sessions: SessionSet,
         verdicts: &mut Verdicts,
     ) -> SessionSet {
-        let Some(check) = rule.check.as_deref().filter(|_| sessions != SessionSet::NONE) else {
+        let Some(check) = rule.check.as_deref() else { return sessions };
+        if sessions == SessionSet::NONE {
             return sessions;
-        };
-        let warned = self.warns_only;
+        }
+        let outer_warns_only = self.warns_only;
         self.warns_only |= check.warns_only;
         let mut own = Verdicts::default();
         let mut undecided = self.run_check(check, sessions, &mut own);
@@ -301,7 +302,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             self.sets.add(&mut verdicts.refused, own.refused);
             self.sets.add(&mut verdicts.deferred, own.deferred);
         }
-        self.warns_only = warned;
+        self.warns_only = outer_warns_only;
         undecided
     }
 
@@ -375,12 +376,17 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
     fn rulings(&mut self, search: &'a Search) -> Rc<[AccessRuling<'a>]> {
         let tables = &self.stranger.acls.definitions.tables;
         let known = self.memory.rulings.entry(search).or_insert_with(|| {
-            let entries = search.tables.iter().flat_map(|table| tables.values(table));
             let mut seen = std::collections::HashSet::new();
-            entries
-                .map(|(_, action, _)| AccessRuling::of(action))
-                .filter(|it| seen.insert(*it))
-                .collect()
+            let mut rulings = Vec::new();
+            for table in &search.tables {
+                for (_, action, _) in tables.values(table) {
+                    let ruling = AccessRuling::of(action);
+                    if seen.insert(ruling) {
+                        rulings.push(ruling);
+                    }
+                }
+            }
+            rulings.into()
         });
         Rc::clone(known)
     }
