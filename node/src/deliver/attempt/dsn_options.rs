@@ -41,9 +41,10 @@ pub(crate) fn reported_name(message: &QueuedMessage, mut number: u32) -> Reporte
         number = from.recipient;
     }
     // The envelope still has the address after an operator has redirected it.
-    let accepted = message.envelope.recipients.get(number as usize);
-    let queued = || message.recipients.get(number as usize).map(|attempt| &attempt.recipient);
-    let recipient = accepted.or_else(queued);
+    let mut recipient = message.envelope.recipients.get(number as usize);
+    if recipient.is_none() {
+        recipient = message.recipients.get(number as usize).map(|attempt| &attempt.recipient);
+    }
     ReportedName {
         address: recipient.map_or("", Recipient::as_given),
         original: recipient.map_or("", |recipient| &recipient.original),
@@ -75,9 +76,12 @@ pub(crate) fn notify_of(message: &QueuedMessage, number: u32) -> &str {
 
 /// Whether the sender has asked for anything that a forger must not get.
 pub(crate) fn has_requests(message: &QueuedMessage) -> bool {
-    let asks_for_more = |to: &Recipient| !to.notify.is_empty() && to.notify != "NEVER";
     message.envelope.ret == Some(ppsw_base::Ret::Full)
-        || message.envelope.recipients.iter().any(asks_for_more)
+        || message
+            .envelope
+            .recipients
+            .iter()
+            .any(|to| !to.notify.is_empty() && to.notify != "NEVER")
 }
 
 /// Whether routers have left the recipient as it is.
@@ -115,9 +119,10 @@ pub(crate) fn target_for_success_report(
     if !asks(notify_of(message, number), Event::Success) {
         return None;
     }
-    let visible = || targets.iter().enumerate().filter(|(_, target)| !target.is_blind);
-    let (index, chosen) = visible().min_by_key(|(_, it)| (!is_unchanged(it), it.copy.is_some()))?;
-    let has_others = !is_unchanged(chosen) && visible().any(|(_, it)| it.address != chosen.address);
+    let visible = targets.iter().enumerate().filter(|(_, target)| !target.is_blind);
+    let (index, chosen) = visible.min_by_key(|(_, it)| (!is_unchanged(it), it.copy.is_some()))?;
+    let has_others = !is_unchanged(chosen)
+        && targets.iter().any(|it| !it.is_blind && it.address != chosen.address);
     let is_expanded = has_others || message.expansion_of(number).is_some();
     Some((index, SuccessRecipient { recipient: number, is_expanded }))
 }

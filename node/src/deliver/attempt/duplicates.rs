@@ -15,16 +15,21 @@ pub(crate) fn unify_spellings(routed: &mut [Vec<Target>], done: &HashSet<String>
     if !addresses.chain(done).any(|address| address.starts_with('"')) {
         return;
     }
-    let meaning = |address: &str| AddrSpec::new(address).meaning().into_owned();
     let mut first: HashMap<String, String> =
         done.iter().map(|key| (meaning(key), key.clone())).collect();
-    let is_delivery = |target: &Target| matches!(target.result, RouteResult::Deliver(_));
     for targets in routed {
-        for target in targets.iter_mut().filter(|it| is_delivery(it) && it.copy.is_none()) {
+        for target in targets.iter_mut() {
+            if !matches!(target.result, RouteResult::Deliver(_)) || target.copy.is_some() {
+                continue;
+            }
             let known = first.entry(meaning(&target.address));
             target.address = known.or_insert_with(|| target.address.clone()).clone();
         }
         let mut keys = HashSet::new();
         targets.retain(|target| keys.insert(target.key()));
     }
+}
+
+fn meaning(address: &str) -> String {
+    AddrSpec::new(address).meaning().into_owned()
 }

@@ -33,7 +33,12 @@ pub struct ProtectedAddresses {
 
 impl ProtectedAddresses {
     pub(crate) fn grace_of(&self, key: &str) -> Option<&Grace> {
-        self.keys.as_ref().is_none_or(|keys| keys.contains(key)).then_some(&self.grace)
+        if let Some(keys) = &self.keys
+            && !keys.contains(key)
+        {
+            return None;
+        }
+        Some(&self.grace)
     }
 }
 
@@ -71,7 +76,10 @@ pub(crate) fn expiry_extension(expires_after: Duration) -> Duration {
 /// Returns the wait for the next attempt of overdue mail, whose rule begins again when an outage ends.
 pub(crate) fn extra_wait(rule: &RetryRule, since_outage: Duration) -> Option<Duration> {
     let extension = expiry_extension(rule.expires_after());
-    let left = extension.checked_sub(since_outage).filter(|left| !left.is_zero())?;
+    let left = extension.saturating_sub(since_outage);
+    if left.is_zero() {
+        return None;
+    }
     Some(rule.next(since_outage)?.min(extension / EXTRA_ATTEMPTS).min(left))
 }
 

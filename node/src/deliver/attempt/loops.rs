@@ -79,9 +79,12 @@ impl LoopGuard {
         let is_shared = originals.any(|other| Some(other) != first);
         let seed = if is_shared { &of_shared_copy(&salt) } else { &salt };
         // One step of each recipient is enough to recognise it.
-        let steps = steps.filter(|(recipient, _)| seen.insert(*recipient));
-        let mut marks: BTreeSet<String> =
-            steps.map(|(recipient, to)| self.loop_mark([seed, recipient, to])).collect();
+        let mut marks: BTreeSet<String> = BTreeSet::new();
+        for (recipient, to) in steps {
+            if seen.insert(recipient) {
+                marks.insert(self.loop_mark([seed, recipient, to]));
+            }
+        }
         while message.envelope.recipients.len() > 1 && !marks.len().is_multiple_of(MARKS_STEP) {
             marks.insert(URL_SAFE_NO_PAD.encode(rand::random::<[u8; MARK_BYTES]>()));
         }
@@ -100,9 +103,8 @@ impl LoopGuard {
         message: &QueuedMessage,
         plan: &mut Plan,
     ) {
-        let addresses = || plan.deliveries.iter().flat_map(|delivery| &delivery.addresses);
-        let steps = || addresses().flat_map(|address| redirections(message, address));
-        if message.envelope.received_count == 0 || steps().next().is_none() {
+        if message.envelope.received_count == 0 || all_redirections(message, plan).next().is_none()
+        {
             return;
         }
         // If the message cannot be read, its delivery is deferred for that reason.
@@ -120,26 +122,31 @@ impl LoopGuard {
             let marks: BTreeSet<&str> = marks.split_whitespace().collect();
             let own_weight = if is_resent { 1 } else { PROOF };
             for (seed, weight) in [(salt, own_weight), (&of_shared_copy(salt), 1)] {
-                let repeated = steps().filter(|(recipient, to)| {
-                    marks.contains(&*self.loop_mark([seed, recipient, to]))
-                });
-                let repeated: BTreeSet<&str> = repeated.map(|(recipient, _)| recipient).collect();
-                repeated.into_iter().for_each(|it| *evidence.entry(it).or_default() += weight);
+                let mut repeated: BTreeSet<&str> = BTreeSet::new();
+                for (recipient, to) in all_redirections(message, plan) {
+                    if marks.contains(&*self.loop_mark([seed, recipient, to])) {
+                        repeated.insert(recipient);
+                    }
+                }
+                for recipient in repeated {
+                    *evidence.entry(recipient).or_default() += weight;
+                }
             }
         }
         evidence.retain(|_, weight| *weight >= PROOF);
         let looping: BTreeSet<&str> = evidence.into_keys().collect();
         // A recipient who keeps a copy gets this one too, so there is no failure to report.
-        let kept = addresses().map(|address| address.rcpt.address.to_ascii_lowercase());
-        let mut reported: BTreeSet<String> = kept.take_while(|_| !looping.is_empty()).collect();
+        let mut reported = BTreeSet::new();
+        if !looping.is_empty() {
+            for address in addresses_of(plan) {
+                reported.insert(address.rcpt.address.to_ascii_lowercase());
+            }
+        }
         let Plan { deliveries, unsent, .. } = plan;
         deliveries.retain_mut(|delivery| {
-            let is_looping = |address: &mut Address| {
-                let steps = redirections(message, address)
-                    .filter(|(recipient, _)| looping.contains(recipient));
-                steps.count() == address.recipients.len()
-            };
-            for mut address in delivery.addresses.extract_if(.., is_looping) {
+            let failed =
+                delivery.addresses.extract_if(.., |address| is_looping(message, address, &looping));
+            for mut address in failed {
                 let recipient = address
                     .recipients
                     .first()
@@ -158,9 +165,28 @@ impl LoopGuard {
     }
 }
 
+/// Whether all recipients that lead to an address are among those that are in a loop.
+fn is_looping(message: &QueuedMessage, address: &Address, looping: &BTreeSet<&str>) -> bool {
+    let steps =
+        redirections(message, address).filter(|(recipient, _)| looping.contains(*recipient));
+    steps.count() == address.recipients.len()
+}
+
 /// The difference is inside the hash, so that it does not disclose other recipients.
 fn of_shared_copy(salt: &str) -> String {
     format!("{salt} shared")
+}
+
+fn addresses_of(plan: &Plan) -> impl Iterator<Item = &Address> {
+    plan.deliveries.iter().flat_map(|delivery| &delivery.addresses)
+}
+
+/// Returns the [`redirections`] to all addresses that a plan delivers.
+fn all_redirections<'m, 'a>(
+    message: &'m QueuedMessage,
+    plan: &'a Plan,
+) -> impl Iterator<Item = (&'m str, &'a str)> {
+    addresses_of(plan).flat_map(move |address| redirections(message, address))
 }
 
 /// Returns the recipients that were redirected to an address, each with that address. Lists have their own guard.
@@ -169,15 +195,14 @@ fn redirections<'m, 'a>(
     address: &'a Address,
 ) -> impl Iterator<Item = (&'m str, &'a str)> {
     let counts = !address.is_blind && kind_of(&message.envelope) != SenderKind::ListPost;
-    let is_redirected = move |number: &&u32| {
-        counts && (!address.parents.is_empty() || message.expansion_of(**number).is_some())
-    };
-    let steps = address
-        .recipients
-        .iter()
-        .filter(is_redirected)
-        .map(|number| (original_address(message, *number), &*address.rcpt.address));
-    steps.filter(|(recipient, to)| !recipient.eq_ignore_ascii_case(to))
+    let to = address.rcpt.address.as_str();
+    address.recipients.iter().filter_map(move |number| {
+        if !counts || (address.parents.is_empty() && message.expansion_of(*number).is_none()) {
+            return None;
+        }
+        let recipient = original_address(message, *number);
+        if recipient.eq_ignore_ascii_case(to) { None } else { Some((recipient, to)) }
+    })
 }
 
 /// Returns the address with which the message arrived for a recipient.

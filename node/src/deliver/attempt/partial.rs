@@ -59,14 +59,18 @@ impl PartialOutcomes<'_> {
                 None,
             );
             let Some(judged) = judged else { continue };
+            let success_report = if sent.sends_dsn {
+                None
+            } else {
+                Some(success_report_kind(self.delivery.destination.protocol))
+            };
             let result = AddressResult {
                 router: self.delivery.destination.router.clone(),
                 transport: self.delivery.destination.transport.clone(),
                 host: sent.host.clone(),
                 duration: sent.duration,
                 shares_transaction: !found.is_empty(),
-                success_report: (!sent.sends_dsn)
-                    .then(|| success_report_kind(self.delivery.destination.protocol)),
+                success_report,
                 encryption: sent.encryption.clone(),
                 other_host_replies: sent.other_host_replies.clone(),
                 ..AddressResult::from_decision(address.clone(), judged)

@@ -21,7 +21,7 @@ use ppsw_policy::{
 };
 use ppsw_spool::{
     limits::{EXPANDED_BYTES_MAX, RECIPIENT_OVERHEAD},
-    queue::{Attempt, Expand, QueuedMessage},
+    queue::{Expand, QueuedMessage},
 };
 use tokio::task::coop::consume_budget;
 
@@ -137,24 +137,30 @@ impl Plan {
         let delivered = other.deliveries.iter().flat_map(|delivery| &delivery.addresses);
         let decided = other.unsent.iter().map(|decided| &decided.address);
         // The plans may have chosen different spellings of an address.
-        let meaning = |address: &Address| {
-            let (spec, rest) = address.key.split_at(AddrSpec::leading(&address.key).len());
-            [&*AddrSpec::new(spec).meaning(), rest].concat()
-        };
-        let taken: HashSet<String> = delivered.chain(decided).map(meaning).collect();
+        let taken: HashSet<String> = delivered.chain(decided).map(key_meaning).collect();
         for delivery in &mut self.deliveries {
-            delivery.addresses.retain(|address| !taken.contains(&meaning(address)));
+            delivery.addresses.retain(|address| !taken.contains(&key_meaning(address)));
         }
         self.deliveries.retain(|delivery| !delivery.addresses.is_empty());
-        self.unsent.retain(|decided| !taken.contains(&meaning(&decided.address)));
+        self.unsent.retain(|decided| !taken.contains(&key_meaning(&decided.address)));
     }
+}
+
+/// Returns the key of an address in a form that is the same for all its spellings.
+fn key_meaning(address: &Address) -> String {
+    let (spec, rest) = address.key.split_at(AddrSpec::leading(&address.key).len());
+    [&*AddrSpec::new(spec).meaning(), rest].concat()
 }
 
 /// Returns the numbers of the recipients that are due.
 pub(crate) fn due_recipients(message: &QueuedMessage, now: UnixMs) -> Vec<u32> {
-    let open = |attempt: &Attempt| attempt.is_open() && attempt.next_due <= now;
-    let numbered = (0_u32..).zip(&message.recipients);
-    numbered.filter(|(_, attempt)| open(attempt)).map(|(number, _)| number).collect()
+    let mut due = Vec::new();
+    for (number, attempt) in (0_u32..).zip(&message.recipients) {
+        if attempt.is_open() && attempt.next_due <= now {
+            due.push(number);
+        }
+    }
+    due
 }
 
 /// Routes the recipients that are due at `now`.
@@ -205,7 +211,10 @@ async fn assemble(
         let onward = NextHopDsn { message, routing, path, recipient_index, has_several };
         let confirming = target_for_success_report(message, recipient_index, &targets);
         for (index, target) in targets.into_iter().enumerate() {
-            let confirmed = confirming.filter(|(chosen, _)| *chosen == index).map(|(_, it)| it);
+            let confirmed = match confirming {
+                Some((chosen, recipient)) if chosen == index => Some(recipient),
+                _ => None,
+            };
             let key = target.key();
             if plan.finished_keys.contains(&key) {
                 continue;
@@ -236,10 +245,10 @@ async fn assemble(
                 target => target,
             };
             let (address, result) = address(onward, target, key, return_path, confirmed);
-            let (text, decision): (_, fn(_) -> _) = match result {
+            let (text, is_permanent) = match result {
                 _ if !is_sendable(&address.rcpt.address) || !is_sendable(&address.return_path) => {
                     let why = "the address cannot be written in SMTP";
-                    (format!("{} {why}", Status::BAD_SYNTAX), UnsentReason::Failed)
+                    (format!("{} {why}", Status::BAD_SYNTAX), true)
                 }
                 // The sender is tagged when the message has come back.
                 RouteResult::Deliver(filter) if filter.client.is_content_filter => {
@@ -251,16 +260,17 @@ async fn assemble(
                     deliveries.add(destination, Address { tagged_sender, ..address });
                     continue;
                 }
-                RouteResult::Fail(text) => (text, UnsentReason::Failed),
-                RouteResult::Defer(text) => (text, UnsentReason::Deferred),
+                RouteResult::Fail(text) => (text, true),
+                RouteResult::Defer(text) => (text, false),
                 RouteResult::Expand(_) => continue,
             };
             let (status, text) = Status::split(&text);
-            plan.unsent.push(UnsentAddress {
-                address,
-                text: text.to_owned(),
-                decision: decision(status),
-            });
+            let decision = if is_permanent {
+                UnsentReason::Failed(status)
+            } else {
+                UnsentReason::Deferred(status)
+            };
+            plan.unsent.push(UnsentAddress { address, text: text.to_owned(), decision });
         }
     }
     plan.deliveries = deliveries.into_deliveries(passed_ret(&message.envelope, path));
@@ -276,11 +286,16 @@ async fn assemble(
 fn sort_position(order: &[String], delivery: &Delivery) -> usize {
     let address = delivery.addresses.first().map_or("", |address| address.rcpt.address.as_str());
     let domain = AddrSpec::new(address).domain().to_ascii_lowercase();
-    let fits = |pattern: &String| match pattern.strip_prefix('*') {
-        Some(end) => domain.ends_with(end),
-        None => domain == *pattern,
-    };
-    order.iter().position(fits).unwrap_or(order.len())
+    for (position, pattern) in order.iter().enumerate() {
+        let matches = match pattern.strip_prefix('*') {
+            Some(end) => domain.ends_with(end),
+            None => domain == *pattern,
+        };
+        if matches {
+            return position;
+        }
+    }
+    order.len()
 }
 
 /// Keys that are finished for any recipient, so that nobody gets a message twice when a second
@@ -406,21 +421,18 @@ impl<'a> Expansions<'a> {
         // An expansion may contain the address that it came from, or an ancestor. Keep these
         // although they are known: they still need a route.
         let number = from.recipient;
-        let mut own: HashSet<String> = self
-            .message
-            .ancestors(number)
-            .into_iter()
-            .chain(from.parents.iter().map(String::as_str))
-            .map(canonical_key)
-            .collect();
-        own.insert(canonical_key(&from.address));
-        own.extend(
-            self.message
-                .recipients
-                .get(number as usize)
-                .map(|a| canonical_key(&a.recipient.address)),
-        );
         let parent = self.message.recipients.get(number as usize).map(|a| &a.recipient);
+        let mut own = HashSet::new();
+        for ancestor in self.message.ancestors(number) {
+            own.insert(canonical_key(ancestor));
+        }
+        for address in &from.parents {
+            own.insert(canonical_key(address));
+        }
+        own.insert(canonical_key(&from.address));
+        if let Some(parent) = parent {
+            own.insert(canonical_key(&parent.address));
+        }
         let mut seen = HashSet::new();
         let mut new = Vec::new();
         for address in into {
@@ -429,22 +441,22 @@ impl<'a> Expansions<'a> {
                 && (own.contains(&key) || self.existing_addresses.insert(key))
             {
                 // A mailing list sends its own notifications (RFC 3461 §5.2.7.3).
-                let keeps = parent.filter(|_| from.errors_to.is_none());
-                let notify = keeps.map_or("", |parent| &parent.notify);
+                let inherited = if from.errors_to.is_none() { parent } else { None };
+                let notify = inherited.map_or("", |parent| &parent.notify);
                 let success = confirms && new.is_empty();
                 let envelope = &self.message.envelope;
                 new.push(Recipient {
                     address,
                     notify: passed_notify(notify, success, envelope, ReturnPath::Plausible),
-                    original: keeps.map(|parent| parent.original.clone()).unwrap_or_default(),
+                    original: inherited.map(|parent| parent.original.clone()).unwrap_or_default(),
                     ..Recipient::default()
                 });
             }
         }
-        let bytes = new
-            .iter()
-            .map(|to| to.address.len() + to.notify.len() + to.original.len() + RECIPIENT_OVERHEAD);
-        let bytes = self.bytes + bytes.sum::<usize>();
+        let mut bytes = self.bytes;
+        for to in &new {
+            bytes += to.address.len() + to.notify.len() + to.original.len() + RECIPIENT_OVERHEAD;
+        }
         let count = self.recipient_count + new.len();
         if count > ROUTE_CHILDREN_MAX + self.message.envelope.recipients.len() + 1
             || bytes > EXPANDED_BYTES_MAX
@@ -457,7 +469,8 @@ impl<'a> Expansions<'a> {
             return Err((from, why));
         }
         let first = u32::try_from(self.recipient_count).unwrap_or(u32::MAX);
-        (self.bytes, self.recipient_count) = (bytes, count);
+        self.bytes = bytes;
+        self.recipient_count = count;
         self.now.insert(from.address.clone());
         Ok(Some(Expand {
             message: self.message.id,
@@ -499,9 +512,9 @@ fn tagged_sender(
     address: &Address,
 ) -> Option<String> {
     let sender = &message.envelope.sender;
-    let member = message.recipients.get(number as usize).map(|member| &member.recipient.address);
     if message.size <= PERSONAL_BYTES_MAX
-        && let Some(path) = member.and_then(|to| routing.member_path(&address.return_path, to))
+        && let Some(member) = message.recipients.get(number as usize)
+        && let Some(path) = routing.member_path(&address.return_path, &member.recipient.address)
     {
         return Some(path);
     }

@@ -176,7 +176,36 @@ impl AttemptContext<'_> {
         // This comes first, because every member of a long list is judged.
         let Cause::Throttled { .. } = cause else { return None };
         let attempts = self.message.recipients.iter().map(|it| it.attempts).max().unwrap_or(0);
-        (attempts < THROTTLED_ATTEMPTS_MAX).then(|| Duration::from_secs(1 << attempts))
+        if attempts >= THROTTLED_ATTEMPTS_MAX {
+            return None;
+        }
+        Some(Duration::from_secs(1 << attempts))
+    }
+
+    /// Returns the wait before the next attempt for an address, or `None` if its retries have ended.
+    fn retry_wait(&self, address: &str, error: &DeliveryError) -> Option<Duration> {
+        let rule = self.routing.retry(address, error);
+        let mut by_rule = rule.next(self.known_age());
+        if by_rule.is_none() {
+            by_rule = extra_wait(&rule, self.now.since(self.outage_end));
+        }
+        match (by_rule, self.throttled_wait(error.cause)) {
+            (Some(by_rule), Some(throttled)) => Some(by_rule.min(throttled)),
+            (by_rule, throttled) => by_rule.or(throttled),
+        }
+    }
+
+    fn retry_after(&self, wait: Duration) -> Verdict {
+        Verdict::Deferred { next_due: self.now.plus(wait) }
+    }
+
+    /// Turns a failure into a deferral with a temporary status code.
+    fn soften(&self, failure: RetryDecision, wait: Duration) -> RetryDecision {
+        RetryDecision {
+            verdict: self.retry_after(wait),
+            status: failure.status.in_class(4),
+            ..failure
+        }
     }
 
     /// Judges an answer by the retry rules. Returns `None` if the result is unknown and nothing may
@@ -192,14 +221,8 @@ impl AttemptContext<'_> {
             RecipientResult::Deferred { cause, .. } => *cause,
             _ => Cause::Other,
         };
-        let next = || {
-            let rule = self.routing.retry(address, &DeliveryError { cause, mx });
-            let after_outage = || extra_wait(&rule, self.now.since(self.outage_end));
-            let by_rule = rule.next(self.known_age()).or_else(after_outage);
-            by_rule.into_iter().chain(self.throttled_wait(cause)).min()
-        };
-        let later = |wait| Verdict::Deferred { next_due: self.now.plus(wait) };
-        let said = answer.diagnostic().and_then(|why| why.status);
+        let error = DeliveryError { cause, mx };
+        let remote_status = answer.diagnostic().and_then(|why| why.status);
         let reply = answer.diagnostic().and_then(|why| why.reply.clone());
         let reason = match (&answer, status) {
             (RecipientResult::Suspended { rule: Some(rule), .. }, _) => {
@@ -211,30 +234,31 @@ impl AttemptContext<'_> {
         let (verdict, text, status) = match answer {
             RecipientResult::Fenced => return None,
             RecipientResult::Delivered(what) => {
-                (Verdict::Delivered, what.text, said.unwrap_or(Status::SUCCESS))
+                (Verdict::Delivered, what.text, remote_status.unwrap_or(Status::SUCCESS))
             }
             RecipientResult::Failed(why) => {
-                (Verdict::Failed, why.text, status.or(said).unwrap_or(Status::UNDEFINED))
+                (Verdict::Failed, why.text, status.or(remote_status).unwrap_or(Status::UNDEFINED))
             }
             RecipientResult::Unread(text) => {
-                (later(next().unwrap_or(UNREAD_RETRY)), text, Status::SYSTEM.in_class(4))
+                let wait = self.retry_wait(address, &error).unwrap_or(UNREAD_RETRY);
+                (self.retry_after(wait), text, Status::SYSTEM.in_class(4))
             }
             RecipientResult::Suspended { text, until, .. } => {
                 let next_due = until.min(self.now.plus(SUSPENDED_RETRY));
                 (Verdict::Deferred { next_due }, text, Status::NOT_ACCEPTING)
             }
             RecipientResult::Deferred { why: Diagnostic { text, .. }, .. } => {
-                let status = status.or(said).unwrap_or_else(|| default_status(cause));
-                match next() {
-                    Some(wait) => (later(wait), text, status),
+                let status = status.or(remote_status).unwrap_or_else(|| default_status(cause));
+                match self.retry_wait(address, &error) {
+                    Some(wait) => (self.retry_after(wait), text, status),
                     None if self.soft_bounce_until().is_some() => {
-                        (later(SOFTENED_RETRY), text, status.in_class(4))
+                        (self.retry_after(SOFTENED_RETRY), text, status.in_class(4))
                     }
                     None => {
                         // The host's own status code, or a permanent reason, says more than that
                         // the time is over.
-                        let tells = said.is_some() || status.is_permanent();
-                        let status = if tells { status } else { Status::EXPIRED };
+                        let is_specific = remote_status.is_some() || status.is_permanent();
+                        let status = if is_specific { status } else { Status::EXPIRED };
                         let text = format!("retry timeout exceeded; last: {text}");
                         (Verdict::Failed, text, status)
                     }
@@ -245,16 +269,14 @@ impl AttemptContext<'_> {
         if judged.verdict != Verdict::Failed {
             return Some(judged);
         }
-        let softened = |wait| RetryDecision {
-            verdict: later(wait),
-            status: status.in_class(4),
-            ..judged.clone()
-        };
         if self.soft_bounce_until().is_some() {
-            return Some(softened(next().unwrap_or_default().max(SOFTENED_RETRY)));
+            let wait = self.retry_wait(address, &error).unwrap_or_default();
+            return Some(self.soften(judged, wait.max(SOFTENED_RETRY)));
         }
-        if let Some(wait) = next().filter(|_| self.is_borrowed()) {
-            return Some(softened(wait));
+        if let Some(wait) = self.retry_wait(address, &error)
+            && self.is_borrowed()
+        {
+            return Some(self.soften(judged, wait));
         }
         let ignored_until = self.routing.options().ignore_bounce_errors_after;
         if self.is_bounce() && self.known_age() < ignored_until {
@@ -262,7 +284,7 @@ impl AttemptContext<'_> {
             // such a bounce until `auto_thaw`, and drops it when it is too old.
             let left = ignored_until.saturating_sub(self.known_age());
             let wait = self.routing.options().auto_thaw.min(left).max(Duration::from_secs(1));
-            return Some(RetryDecision { verdict: later(wait), ..judged });
+            return Some(RetryDecision { verdict: self.retry_after(wait), ..judged });
         }
         Some(judged)
     }
@@ -275,10 +297,11 @@ impl AttemptContext<'_> {
         judged: RetryDecision,
         found_by: AnswerSource,
     ) -> RetryDecision {
-        let grace = plan.protected.as_ref().and_then(|spared| spared.grace_of(&address.key));
-        let Some(grace) = grace.filter(|_| judged.verdict == Verdict::Failed) else {
+        let Some(protected) = &plan.protected else { return judged };
+        let Some(grace) = protected.grace_of(&address.key) else { return judged };
+        if judged.verdict != Verdict::Failed {
             return judged;
-        };
+        }
         match found_by {
             AnswerSource::Routing => grace.note_refusal(&address.rcpt.address),
             AnswerSource::Delivery => grace.note_bad_route(),
@@ -318,23 +341,24 @@ impl AttemptContext<'_> {
                 });
             }
         }
-        let finished = plan
-            .keys_by_recipient
-            .iter()
-            .filter(|(number, _)| !early.finished_recipients.contains(number))
-            .filter(|(number, targets)| {
-                let before = self.message.recipients.get(**number as usize).map(|r| &r.done);
-                let now = done.get(number);
-                let early = early.finished_keys.get(number);
-                targets.iter().all(|target| {
-                    plan.finished_keys.contains(target)
-                        || before.is_some_and(|done| done.contains(target))
-                        || now.is_some_and(|done| done.contains(target.as_str()))
-                        || early.is_some_and(|done| done.contains(target))
-                })
-            })
-            .map(|(number, _)| *number)
-            .collect();
+        let mut finished = Vec::new();
+        for (number, targets) in &plan.keys_by_recipient {
+            if early.finished_recipients.contains(number) {
+                continue;
+            }
+            let before = self.message.recipients.get(*number as usize).map(|r| &r.done);
+            let now = done.get(number);
+            let early = early.finished_keys.get(number);
+            let is_finished = targets.iter().all(|target| {
+                plan.finished_keys.contains(target)
+                    || before.is_some_and(|done| done.contains(target))
+                    || now.is_some_and(|done| done.contains(target.as_str()))
+                    || early.is_some_and(|done| done.contains(target))
+            });
+            if is_finished {
+                finished.push(*number);
+            }
+        }
         Outcome {
             message: self.message.id,
             results: out,
@@ -358,16 +382,20 @@ impl AttemptContext<'_> {
     /// Returns when the message will be given up. `None` for a bounce whose last error has no
     /// status code: permanent and temporary errors end it at different times.
     pub(crate) fn expiry(&self) -> Option<UnixMs> {
-        let open = self.message.recipients.iter().filter(|attempt| attempt.is_open());
-        let ages = open.map(|attempt| {
-            let rule = self.routing.retry(&attempt.recipient.address, &DeliveryError::default());
-            if self.is_bounce() && attempt.reason.status()?.is_permanent() {
-                return Some(self.routing.options().ignore_bounce_errors_after);
+        let mut longest: Option<Duration> = None;
+        for attempt in &self.message.recipients {
+            if !attempt.is_open() {
+                continue;
             }
-            Some(rule.expires_after())
-        });
-        let ages: Option<Vec<Duration>> = ages.collect();
-        let age = ages?.into_iter().max()?;
+            let rule = self.routing.retry(&attempt.recipient.address, &DeliveryError::default());
+            let age = if self.is_bounce() && attempt.reason.status()?.is_permanent() {
+                self.routing.options().ignore_bounce_errors_after
+            } else {
+                rule.expires_after()
+            };
+            longest = longest.max(Some(age));
+        }
+        let age = longest?;
         let extended = self.outage_end.plus(expiry_extension(age));
         let expiry = self.message.envelope.received.plus(age).max(extended);
         Some(self.soft_bounce_until().map_or(expiry, |until| until.max(expiry)))

@@ -35,20 +35,22 @@ struct DestinationGroup {
 impl TransactionOrder {
     pub(crate) fn new(deliveries: &[Delivery]) -> Self {
         let mut known = HashMap::new();
-        let mut turns =
+        let mut order =
             Self { groups: Vec::new(), group_of: Vec::new(), ready: VecDeque::new(), running: 0 };
         for (number, delivery) in deliveries.iter().enumerate() {
             let to = &delivery.destination;
             let hosts: Vec<_> = to.hosts.iter().map(|host| (&host.name, host.port)).collect();
-            let group = *known.entry((&to.transport, hosts)).or_insert(turns.groups.len());
-            if group == turns.groups.len() {
-                turns.groups.push(DestinationGroup::default());
+            let group = *known.entry((&to.transport, hosts)).or_insert(order.groups.len());
+            if group == order.groups.len() {
+                order.groups.push(DestinationGroup::default());
             }
-            turns.groups[group].waiting.push_back(number);
-            turns.group_of.push(group);
+            order.groups[group].waiting.push_back(number);
+            order.group_of.push(group);
         }
-        (0..turns.groups.len()).for_each(|group| turns.enqueue_if_ready(group));
-        turns
+        for group in 0..order.groups.len() {
+            order.enqueue_if_ready(group);
+        }
+        order
     }
 
     /// Puts a group in the queue if it may begin another transaction.

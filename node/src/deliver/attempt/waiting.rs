@@ -28,7 +28,7 @@ const SHORT_WAIT: Duration = Duration::from_secs(10);
 const BETWEEN_TRANSACTIONS: Duration = Duration::from_secs(5);
 
 /// A waiting message is routed again after this time, because the DNS may have changed. An old message has also waited for
-/// so long before its sender is warned or it expires, so that a short line does not cost it its last attempt.
+/// so long before its sender is warned or it expires, so that a short queue does not cost it its last attempt.
 const REVIEW: Duration = Duration::from_secs(10 * 60);
 
 /// Decides how long the transactions of an attempt wait for their turns before the attempt ends without them.
@@ -82,29 +82,29 @@ pub(crate) fn add_warnings_and_expiries<'a>(
     wait: &WaitReason,
     results: &mut Vec<AddressResult>,
 ) -> Duration {
-    let left = |limit: Duration| match attempted.knows_age {
-        true => limit
-            .saturating_sub(attempted.age())
-            .max(limit.min(REVIEW).saturating_sub(wait.duration)),
-        false => REVIEW,
-    };
-    let deferred = results.iter().filter(|it| matches!(it.verdict, Verdict::Deferred { .. }));
-    let put_off: HashSet<u32> =
-        deferred.flat_map(|it| it.address.recipients.iter().copied()).collect();
+    let mut deferred_recipients: HashSet<u32> = HashSet::new();
+    for result in results.iter() {
+        if matches!(result.verdict, Verdict::Deferred { .. }) {
+            deferred_recipients.extend(&result.address.recipients);
+        }
+    }
     let warning = if attempted.message.warned {
         REVIEW
     } else {
-        left(attempted.routing.options().delay_warning)
+        time_left(attempted, wait, attempted.routing.options().delay_warning)
     };
     let mut review = if warning.is_zero() { REVIEW } else { warning.min(REVIEW) };
     for delivery in waiting {
         for address in &delivery.addresses {
             let to = &address.rcpt.address;
-            let expiry =
-                left(attempted.routing.retry(to, &DeliveryError::default()).expires_after());
-            review = if expiry.is_zero() { review } else { review.min(expiry) };
-            let is_put_off = address.recipients.iter().any(|number| put_off.contains(number));
-            if !expiry.is_zero() && !warning.is_zero() && !is_put_off {
+            let lifetime = attempted.routing.retry(to, &DeliveryError::default()).expires_after();
+            let expiry = time_left(attempted, wait, lifetime);
+            if !expiry.is_zero() {
+                review = review.min(expiry);
+            }
+            let is_deferred =
+                address.recipients.iter().any(|number| deferred_recipients.contains(number));
+            if !expiry.is_zero() && !warning.is_zero() && !is_deferred {
                 continue;
             }
             let still_due = Verdict::Deferred { next_due: attempted.now };
@@ -115,22 +115,27 @@ pub(crate) fn add_warnings_and_expiries<'a>(
                 ..AddressResult::without_host(address.clone(), still_due, wait.reason.clone())
             };
             let answer = RecipientResult::deferred(wait.reason.clone());
-            match expiry
-                .is_zero()
-                .then(|| attempted.apply_retry_rules(to, answer, None, None))
-                .flatten()
+            if expiry.is_zero()
+                && let Some(decision) = attempted.apply_retry_rules(to, answer, None, None)
+                && decision.verdict == Verdict::Failed
             {
-                Some(RetryDecision {
-                    verdict: verdict @ Verdict::Failed, text, status, ..
-                }) => {
-                    result = AddressResult { verdict, text, status, ..result };
-                }
-                _ if is_put_off || !attempted.reports(std::slice::from_ref(&result)).is_empty() => {
-                }
-                _ => continue,
+                let RetryDecision { verdict, text, status, .. } = decision;
+                result = AddressResult { verdict, text, status, ..result };
+            } else if !is_deferred && attempted.reports(std::slice::from_ref(&result)).is_empty() {
+                continue;
             }
             results.push(result);
         }
     }
     review
+}
+
+/// Returns the time until a waiting message counts as older than `limit`. See [`REVIEW`].
+fn time_left(attempted: &AttemptContext<'_>, wait: &WaitReason, limit: Duration) -> Duration {
+    if !attempted.knows_age {
+        return REVIEW;
+    }
+    let by_age = limit.saturating_sub(attempted.age());
+    let by_wait = limit.min(REVIEW).saturating_sub(wait.duration);
+    by_age.max(by_wait)
 }

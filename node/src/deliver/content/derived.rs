@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ppsw_base::{Envelope, MessageId};
-use ppsw_spool::queue::{Created, Replica};
+use ppsw_spool::queue::{AcceptError, Created, Replica};
 
 use crate::{client::traits::BodySource, sys::limits::COMMIT_DEADLINE};
 
@@ -14,10 +14,13 @@ pub(crate) async fn derive(
     envelope: Envelope,
     content: &mut dyn BodySource,
 ) -> Result<Created, String> {
-    let unstored = |error| format!("cannot store a new message: {error}");
     let mut draft = replica.derive(id);
     while let Some(chunk) = content.next().await.map_err(|error| error.to_string())? {
-        draft.write(&chunk).await.map_err(unstored)?;
+        draft.write(&chunk).await.map_err(cannot_store)?;
     }
-    draft.finish(envelope, COMMIT_DEADLINE).await.map_err(unstored)
+    draft.finish(envelope, COMMIT_DEADLINE).await.map_err(cannot_store)
+}
+
+fn cannot_store(error: AcceptError) -> String {
+    format!("cannot store a new message: {error}")
 }

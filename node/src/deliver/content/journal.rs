@@ -5,16 +5,23 @@ use ppsw_base::Envelope;
 use ppsw_mail::{escaped_address, message::HeaderBuilder};
 
 pub(crate) fn envelope_fields(envelope: &Envelope) -> Bytes {
-    let path = |address: &str| format!("<{}>", escaped_address(address));
-    let mut recipients: Vec<String> =
-        envelope.recipients.iter().map(|recipient| path(&recipient.address)).collect();
-    recipients.iter_mut().rev().skip(1).for_each(|recipient| recipient.push(','));
+    let mut recipients: Vec<String> = Vec::with_capacity(envelope.recipients.len());
+    for recipient in &envelope.recipients {
+        if let Some(previous) = recipients.last_mut() {
+            previous.push(',');
+        }
+        recipients.push(path(&recipient.address));
+    }
     let recipients: Vec<&str> = recipients.iter().map(String::as_str).collect();
     HeaderBuilder::default()
         .field("X-Envelope-From", &path(&envelope.sender))
         .items("X-Envelope-To", &recipients)
         .finish()
         .into()
+}
+
+fn path(address: &str) -> String {
+    format!("<{}>", escaped_address(address))
 }
 
 #[cfg(test)]

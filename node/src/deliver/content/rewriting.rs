@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use ppsw_base::MessageId;
 use ppsw_mail::message::{Authors, HeaderScan};
 use ppsw_policy::{AddressPlace, Configuration, route::Changes};
 use ppsw_spool::{
@@ -79,14 +80,16 @@ impl Editor {
     }
 
     pub(crate) fn rewrite_envelope(&self, mail: &mut Mail, recipients: &mut [Rcpt]) {
-        let rewrite = |address: &mut String, place| {
-            let new = self.configuration.outgoing_address(&self.changes, address, place)?;
-            Some(std::mem::replace(address, new))
-        };
-        mail.original_sender = rewrite(&mut mail.sender, AddressPlace::EnvelopeSender);
+        mail.original_sender = self.rewrite_address(&mut mail.sender, AddressPlace::EnvelopeSender);
         for recipient in recipients {
-            rewrite(&mut recipient.address, AddressPlace::EnvelopeRecipient);
+            self.rewrite_address(&mut recipient.address, AddressPlace::EnvelopeRecipient);
         }
+    }
+
+    /// Rewrites an address in place. Returns the old one if a rule has applied.
+    fn rewrite_address(&self, address: &mut String, place: AddressPlace) -> Option<String> {
+        let new = self.configuration.outgoing_address(&self.changes, address, place)?;
+        Some(std::mem::replace(address, new))
     }
 
     pub(crate) async fn rewrite_header(
@@ -97,23 +100,25 @@ impl Editor {
         let old = stored_header(BodyReader::new(Arc::clone(replica), message)).await?;
         let is_long = old.len() > LONG_HEADER_BYTES;
         let id = message.id;
-        let work = move || {
-            let wide = self.short_domains.apply(&old);
-            let new =
-                self.configuration.outgoing_header(&self.changes, wide.as_ref().unwrap_or(&old));
-            for line in &new.log {
-                tracing::info!(%id, "{line}");
-            }
-            if new.fields == old {
-                return NewHeader::default();
-            }
-            let authors = Some(Authors::of(&new.fields)).filter(|new| *new != Authors::of(&old));
-            NewHeader {
-                head: OutgoingHeader { fields: new.fields.into(), replaced_bytes: old.len() },
-                authors,
-            }
-        };
-        Ok(blocking::run_if(is_long, work).await)
+        Ok(blocking::run_if(is_long, move || self.edit_header(id, &old)).await)
+    }
+
+    fn edit_header(&self, id: MessageId, old: &[u8]) -> NewHeader {
+        let widened = self.short_domains.apply(old);
+        let new =
+            self.configuration.outgoing_header(&self.changes, widened.as_deref().unwrap_or(old));
+        for line in &new.log {
+            tracing::info!(%id, "{line}");
+        }
+        if new.fields == old {
+            return NewHeader::default();
+        }
+        let authors = Authors::of(&new.fields);
+        let authors = if authors == Authors::of(old) { None } else { Some(authors) };
+        NewHeader {
+            head: OutgoingHeader { fields: new.fields.into(), replaced_bytes: old.len() },
+            authors,
+        }
     }
 }
 

@@ -47,9 +47,11 @@ impl ShortDomains {
         }
         replace_addresses(header, |field, address| {
             let address = AddrSpec::new(address);
+            let full = self.0.get(&*address.canonical_domain())?;
             // The author was checked as it was given, and must not gain another domain's signature.
-            let full =
-                self.0.get(&*address.canonical_domain()).filter(|_| field != AddressField::From)?;
+            if field == AddressField::From {
+                return None;
+            }
             Some(Replacement { address: format!("{}@{full}", address.local()), whole: false })
         })
     }

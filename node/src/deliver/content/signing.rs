@@ -109,31 +109,29 @@ impl Signatures {
             provenance.signs &= authors.form() == FromForm::Valid;
         }
         // A signature of a changed header is valid only for this delivery.
-        let own = (header.head.replaced_bytes > 0).then(OnceCell::new);
+        let is_changed = header.head.replaced_bytes > 0;
+        let unshared = OnceCell::new();
         let make = async |signer: Signer<'_>| {
             let mut body = SignedMessage::new(&header.head, replica, message);
             sign(&ring, signer, &mut body, form, &self.hash, context.deps.clock.now()).await
         };
         let slot = form.index();
-        let is_ours = |domain: &&str| routing.signs_for(domain) && !ring.of(domain).is_empty();
-        if let Some(domain) = signing_domain(&provenance).map(canonical).as_deref().filter(is_ours)
+        let author_domain = signing_domain(&provenance).map(canonical);
+        if let Some(domain) = author_domain.as_deref()
+            && routing.signs_for(domain)
+            && !ring.of(domain).is_empty()
         {
-            let signature = own
-                .as_ref()
-                .unwrap_or(&self.by_author[slot])
-                .get_or_try_init(|| make(Signer::Dkim(domain, more)));
+            let cell = if is_changed { &unshared } else { &self.by_author[slot] };
+            let signature = cell.get_or_try_init(|| make(Signer::Dkim(domain, more)));
             return signature.await.cloned();
         }
         let found = provenance.authentication.as_ref().filter(|found| !found.results.is_empty());
         match (found, &to.client.arc_seal, &routing.options().srs_domain) {
             (Some(found), Some(domain), _) => make(Signer::Arc(domain, found)).await,
             (Some(found), None, Some(domain)) if is_forwarded(message, delivery) => {
-                let seal = || make(Signer::Arc(domain, found));
-                own.as_ref()
-                    .unwrap_or(&self.by_forwarder[slot])
-                    .get_or_try_init(seal)
-                    .await
-                    .cloned()
+                let cell = if is_changed { &unshared } else { &self.by_forwarder[slot] };
+                let seal = cell.get_or_try_init(|| make(Signer::Arc(domain, found)));
+                seal.await.cloned()
             }
             _ => Ok(Bytes::new()),
         }
@@ -155,11 +153,13 @@ async fn provenance<'a>(
 
 /// Whether a redirection has led to another mail server.
 fn is_forwarded(message: &QueuedMessage, delivery: &Delivery) -> bool {
-    let is_redirected = |address: &Address| {
-        let expanded = |number: &u32| message.expansion_of(*number).is_some();
-        !address.parents.is_empty() || address.recipients.iter().any(expanded)
-    };
-    delivery.destination.protocol == Protocol::Smtp && delivery.addresses.iter().any(is_redirected)
+    delivery.destination.protocol == Protocol::Smtp
+        && delivery.addresses.iter().any(|address| is_redirected(message, address))
+}
+
+fn is_redirected(message: &QueuedMessage, address: &Address) -> bool {
+    !address.parents.is_empty()
+        || address.recipients.iter().any(|number| message.expansion_of(*number).is_some())
 }
 
 /// Returns the fields before a post: how this member leaves, and the signature of the list's domain.
@@ -172,10 +172,13 @@ async fn for_member(
     (head, form, hash): (&OutgoingHeader, Form, &SharedHash),
 ) -> Result<Bytes, LogError> {
     let Some(first) = delivery.addresses.first() else { return Ok(Bytes::new()) };
-    let number = first.recipients.first().and_then(|number| usize::try_from(*number).ok());
-    let member = number.and_then(|number| message.recipients.get(number));
-    let member = member.filter(|_| first.tagged_sender.is_some());
-    let member = member.map(|member| member.recipient.address.as_str());
+    let mut member = None;
+    if first.tagged_sender.is_some()
+        && let Some(number) = first.recipients.first()
+        && let Some(attempt) = message.recipients.get(*number as usize)
+    {
+        member = Some(attempt.recipient.address.as_str());
+    }
     let fields = Bytes::from(context.deps.lists.member_fields(&first.return_path, member));
     // The list has addressed the post to itself. The return path may still be the poster's.
     let list = message.envelope.recipients.first().map_or("", |list| list.address.as_str());

@@ -15,7 +15,7 @@ use crate::{
         attempt::{
             dsn_options::{is_one_of_several, sender_for},
             plan::Address,
-            result::{AddressResult as Judged, RecordedEarly},
+            result::{AddressResult, RecordedEarly},
         },
         context::DeliveryContext,
     },
@@ -73,7 +73,7 @@ pub(crate) async fn give_up(
     recipients: &[u32],
     wanted: &Wanted,
 ) -> Result<(), String> {
-    let (tells, text) = match wanted.verb {
+    let (notifies_sender, text) = match wanted.verb {
         Verb::Bounce if message.envelope.sender.is_empty() => {
             return Err("it has no sender to notify; use `drop`".to_owned());
         }
@@ -83,30 +83,33 @@ pub(crate) async fn give_up(
         Verb::ExpireSilently => (false, "expired in the quarantine"),
         _ => (false, "dropped by an administrator"),
     };
-    let results: Vec<Judged> = open_recipients(message, recipients)
-        .map(|(number, _)| operator_result(message, number, text))
-        .collect();
-    let of_result = |result: &Judged| Delivered {
-        recipient: result.address.recipients.first().copied().unwrap_or_default(),
-        address: result.address.key.clone(),
-        verdict: Verdict::Failed,
-        text: result.text.clone(),
-        reason: result.reason,
-        host: String::new(),
-    };
+    let mut results = Vec::new();
     let mut outcome = Outcome {
         message: message.id,
-        results: results.iter().map(of_result).collect(),
-        finished: open_recipients(message, recipients).map(|(number, _)| number).collect(),
+        results: Vec::new(),
+        finished: Vec::new(),
         creates: Vec::new(),
         warned: false,
         partial: false,
     };
+    for (number, _) in open_recipients(message, recipients) {
+        let result = operator_result(message, number, text);
+        outcome.results.push(Delivered {
+            recipient: number,
+            address: result.address.key.clone(),
+            verdict: Verdict::Failed,
+            text: result.text.clone(),
+            reason: result.reason,
+            host: String::new(),
+        });
+        outcome.finished.push(number);
+        results.push(result);
+    }
     let routing = context.deps.router.current();
     let attempted = context.attempt_context(message, &*routing);
     match context.deps.lists.notice(replica, message, &wanted.verb).await? {
         Some(notices) => outcome.creates.extend(notices),
-        None if tells => {
+        None if notifies_sender => {
             let added = context.add_reports(replica, &attempted, &results, &mut outcome).await;
             added.map_err(|error| error.to_string())?;
         }
@@ -117,7 +120,7 @@ pub(crate) async fn give_up(
     record(replica, outcome).await?;
     // Before `Completed`, because readers of the log expect nothing after it.
     log_operator(context, message, recipients, wanted);
-    if tells {
+    if notifies_sender {
         context.log(&attempted, &results);
     }
     context.log_created(message.id, &created);
@@ -130,10 +133,11 @@ pub(crate) async fn give_up(
 
 /// Records the outcome of an operator's verb.
 pub(crate) async fn record(replica: &Arc<Replica>, outcome: Outcome) -> Result<(), String> {
-    replica.record(outcome, OPERATE_TIMEOUT).await.map(drop).map_err(|error| match error {
-        RecordError::Propose(error) => describe_unknown_result(&error),
-        RecordError::Refused(_) => error.to_string(),
-    })
+    match replica.record(outcome, OPERATE_TIMEOUT).await {
+        Ok(_) => Ok(()),
+        Err(RecordError::Propose(error)) => Err(describe_unknown_result(&error)),
+        Err(error @ RecordError::Refused(_)) => Err(error.to_string()),
+    }
 }
 
 pub(crate) fn log_operator(
@@ -142,11 +146,12 @@ pub(crate) fn log_operator(
     recipients: &[u32],
     wanted: &Wanted,
 ) {
-    let about = wanted.verb.is_about_recipients();
-    let addresses: Vec<&str> = open_recipients(message, recipients)
-        .filter(|_| about)
-        .map(|(_, attempt)| attempt.recipient.address.as_str())
-        .collect();
+    let mut addresses = Vec::new();
+    if wanted.verb.is_about_recipients() {
+        for (_, attempt) in open_recipients(message, recipients) {
+            addresses.push(attempt.recipient.address.as_str());
+        }
+    }
     let to = match &wanted.verb {
         Verb::Redirect { to } => Some(to.as_str()),
         _ => None,
@@ -169,12 +174,12 @@ pub(crate) fn open_recipients<'a>(
 ) -> impl Iterator<Item = (u32, &'a ppsw_spool::queue::Attempt)> {
     recipients.iter().filter_map(|number| {
         let attempt = message.recipients.get(*number as usize)?;
-        attempt.is_open().then_some((*number, attempt))
+        if attempt.is_open() { Some((*number, attempt)) } else { None }
     })
 }
 
 /// Creates the result of a recipient that an operator gave up, as if it had been tried.
-fn operator_result(message: &QueuedMessage, number: u32, text: &str) -> Judged {
+fn operator_result(message: &QueuedMessage, number: u32, text: &str) -> AddressResult {
     let recipient = message.recipients.get(number as usize).map(|attempt| &attempt.recipient);
     let address = recipient.map(|to| to.address.clone()).unwrap_or_default();
     let rcpt = Rcpt { address: address.clone(), ..Rcpt::default() };
@@ -189,7 +194,7 @@ fn operator_result(message: &QueuedMessage, number: u32, text: &str) -> Judged {
         success_recipients: Vec::new(),
         is_one_of_several: is_one_of_several(message, number, &[]),
     };
-    Judged::without_host(address, Verdict::Failed, text.to_owned())
+    AddressResult::without_host(address, Verdict::Failed, text.to_owned())
 }
 
 /// Turns the queue's answer to a change into a result. A refusal is an error.

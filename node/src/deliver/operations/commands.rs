@@ -54,8 +54,8 @@ impl Deliverer {
         let context = &self.dispatcher.context;
         let now = context.deps.clock.now();
         let held = message.state == MessageState::Held;
-        let lock = context.user_lock(&message.envelope.origin.authenticated).filter(|_| !held);
-        if let Some((why, _)) = lock
+        if let Some((why, _)) = context.user_lock(&message.envelope.origin.authenticated)
+            && !held
             && matches!(wanted.verb, Verb::Release | Verb::ReleaseQuarantined | Verb::Retry)
         {
             return Err(format!("{why}; unlock the user first (`ppswctl user unlock`)"));

@@ -1,7 +1,12 @@
 //! Checks held messages that a filter could not check when they arrived. The node that leads a
 //! message does it, and the log keeps the result, so that no other node has to repeat it.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::{StreamExt as _, stream};
 use ppsw_base::{Origin, Quarantine};
@@ -25,6 +30,9 @@ const CHECKED_AT_ONCE: usize = 4;
 
 /// The name under which the mail log shows releases and verdicts.
 const BY: &str = "ppswd";
+
+/// Filters get this address if the envelope has none.
+const UNKNOWN_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 pub(crate) struct Rechecker {
     pub(crate) host_name: String,
@@ -82,7 +90,8 @@ impl Rechecker {
             RecheckResult::Suspicious(quarantine) => {
                 let reason = quarantine.reason.clone();
                 let judged = partition.judge(message.id, &quarantine, OPERATE_TIMEOUT).await;
-                deliver::into_result(judged).map(|()| {
+                let result = deliver::into_result(judged);
+                if result.is_ok() {
                     self.log.operated(&OperatorEvent {
                         id: message.id,
                         verb: Verb::Hold.past(),
@@ -91,7 +100,8 @@ impl Rechecker {
                         addresses: &[],
                         to: None,
                     });
-                })
+                }
+                result
             }
             RecheckResult::Later => return false,
         };
@@ -117,9 +127,8 @@ impl Rechecker {
             else {
                 return RecheckResult::Later;
             };
-            let waits = |edit: &Edit| matches!(edit, Edit::Hold { recheck: Some(_), .. });
             if matches!(filter_result.verdict, Verdict::Defer(_))
-                || filter_result.edits.iter().any(waits)
+                || filter_result.edits.iter().any(is_hold_for_recheck)
             {
                 return RecheckResult::Later;
             }
@@ -165,18 +174,16 @@ impl Rechecker {
     fn facts(&self, message: &QueuedMessage) -> Facts {
         let envelope = &message.envelope;
         let Origin { client, client_name, helo, server, authenticated, tls, .. } = &envelope.origin;
-        let nobody = || std::net::SocketAddr::from(([0, 0, 0, 0], 0));
-        let known = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
         Facts {
             host_name: self.host_name.clone(),
             service_name: self.host_name.clone(),
             id: message.id.to_string(),
-            client: client.parse().unwrap_or_else(|_| nobody()),
-            client_name: known(client_name),
+            client: client.parse().unwrap_or(UNKNOWN_ADDRESS),
+            client_name: non_empty(client_name),
             helo: helo.clone(),
-            server: server.parse().unwrap_or_else(|_| nobody()),
-            user: known(authenticated).map(|user| (user, "PLAIN")),
-            tls: known(tls),
+            server: server.parse().unwrap_or(UNKNOWN_ADDRESS),
+            user: non_empty(authenticated).map(|user| (user, "PLAIN")),
+            tls: non_empty(tls),
             certificate: None,
             sender: EnvelopeAddress::new(&envelope.sender),
             recipients: envelope
@@ -194,4 +201,12 @@ fn pending_filters(message: &QueuedMessage) -> &[String] {
         Some(quarantine) if message.state == MessageState::Held => &quarantine.unchecked,
         _ => &[],
     }
+}
+
+fn is_hold_for_recheck(edit: &Edit) -> bool {
+    matches!(edit, Edit::Hold { recheck: Some(_), .. })
+}
+
+fn non_empty(text: &str) -> Option<String> {
+    if text.is_empty() { None } else { Some(text.to_owned()) }
 }

@@ -28,11 +28,15 @@ impl BodySource for WithoutSpamMark {
         let bytes = self.reader.next().await?;
         let is_first = !std::mem::replace(&mut self.has_begun, true);
         // The fields that we have added come first, and by themselves.
-        let is_header = |bytes: &&Bytes| is_first && !bytes.windows(3).any(|it| it == b"\n\r\n");
-        let Some(added) = bytes.as_ref().filter(is_header) else { return Ok(bytes) };
-        let mut header = Header::new(added.to_vec());
-        header.remove("X-Spam", |_| true);
-        Ok(Some(header.into_bytes().into()))
+        if is_first
+            && let Some(added) = &bytes
+            && !added.windows(3).any(|it| it == b"\n\r\n")
+        {
+            let mut header = Header::new(added.to_vec());
+            header.remove("X-Spam", |_| true);
+            return Ok(Some(header.into_bytes().into()));
+        }
+        Ok(bytes)
     }
 }
 
@@ -71,7 +75,9 @@ pub(crate) async fn release_copy(
         }
     }
     // Its recipient wants it, so it follows their forwarding like other mail.
-    envelope.provenance.iter_mut().for_each(|provenance| provenance.filters = FilterVerdict::Clean);
+    if let Some(provenance) = &mut envelope.provenance {
+        provenance.filters = FilterVerdict::Clean;
+    }
     let mut content =
         WithoutSpamMark { reader: BodyReader::new(Arc::clone(replica), message), has_begun: false };
     let copy = derive(replica, id, envelope, &mut content).await?;

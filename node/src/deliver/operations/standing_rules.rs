@@ -96,30 +96,33 @@ pub(crate) async fn wait_for_unlock(
     context.locked_users().insert(canonical_user(user));
     let latest = context.deps.clock.now().plus(SUSPENDED_RETRY);
     let next_due = until.map_or(latest, |until| until.min(latest));
-    let open = (0_u32..).zip(&message.recipients).filter(|(_, attempt)| attempt.is_open());
-    let results = open.map(|(recipient, attempt)| Delivered {
-        recipient,
-        address: attempt.recipient.address.clone(),
-        verdict: Verdict::Deferred { next_due },
-        text: text.clone(),
-        reason: Reason::Locked,
-        host: String::new(),
-    });
+    let mut results = Vec::new();
+    for (recipient, attempt) in (0_u32..).zip(&message.recipients) {
+        if !attempt.is_open() {
+            continue;
+        }
+        results.push(Delivered {
+            recipient,
+            address: attempt.recipient.address.clone(),
+            verdict: Verdict::Deferred { next_due },
+            text: text.clone(),
+            reason: Reason::Locked,
+            host: String::new(),
+        });
+    }
     let outcome = Outcome {
         message: message.id,
-        results: results.collect(),
+        results,
         finished: Vec::new(),
         creates: Vec::new(),
         warned: false,
         partial: false,
     };
-    Some(match record(replica, &*context.deps.forward, outcome).await {
-        Ok(()) => AttemptEnd::Done,
-        Err(why) => {
-            warn!(id = %message.id, "cannot defer a message of a locked user: {why}");
-            AttemptEnd::Postponed
-        }
-    })
+    if let Err(why) = record(replica, &*context.deps.forward, outcome).await {
+        warn!(id = %message.id, "cannot defer a message of a locked user: {why}");
+        return Some(AttemptEnd::Postponed);
+    }
+    Some(AttemptEnd::Done)
 }
 
 /// Takes addresses with a suspended destination out of the transactions of a plan, and defers them.
@@ -169,13 +172,17 @@ pub(crate) async fn follow_suspensions(context: &DeliveryContext) {
             .collect();
         // Another node may have deferred the mail, and this one may lead it by the end.
         context.locked_users().extend(locked);
-        pending.extend(ended.into_iter().map(|user| Resumption::new(DelayCause::Lock(user))));
+        for user in ended {
+            pending.push(Resumption::new(DelayCause::Lock(user)));
+        }
         let mut suspending = active_rules.suspending(now);
         suspending.extend(context.deps.router.current().grace_rule());
         let ended: Vec<u64> =
             context.suspending_rules().extract_if(.., |rule| !suspending.contains(rule)).collect();
         context.suspending_rules().extend(suspending);
-        pending.extend(ended.into_iter().map(|rule| Resumption::new(DelayCause::Suspension(rule))));
+        for rule in ended {
+            pending.push(Resumption::new(DelayCause::Suspension(rule)));
+        }
         let may_deliver = context.deps.queues.partitions().iter().any(|it| it.may_deliver());
         context.outages.poll(may_deliver, now);
         if may_deliver && !has_started {
@@ -232,7 +239,10 @@ impl DelayCause {
 /// Whether the next attempt for a recipient is further away than a right clock would have planned it.
 fn is_too_late(attempt: &Attempt, routing: &dyn Routing, age: Duration, now: UnixMs) -> bool {
     let wait = attempt.next_due.since(now).saturating_sub(CLOCK_TOLERANCE);
-    let longest = || match attempt.reason {
+    if wait.is_zero() {
+        return false;
+    }
+    let longest = match attempt.reason {
         Reason::Suspended { .. } | Reason::Locked => SUSPENDED_RETRY,
         _ => {
             let rule = routing.retry(&attempt.recipient.address, &DeliveryError::default());
@@ -240,7 +250,7 @@ fn is_too_late(attempt: &Attempt, routing: &dyn Routing, age: Duration, now: Uni
             rule.next(age).max(rule.next(Duration::ZERO)).unwrap_or_default()
         }
     };
-    !wait.is_zero() && wait > longest()
+    wait > longest
 }
 
 /// A cause of delay that has ended. It is remembered for a while, because a partition may be
@@ -278,27 +288,33 @@ impl Resumption {
 
 /// Makes the queued messages of a partition due that `cause` has delayed, and returns their number.
 async fn resume(replica: &Arc<Replica>, now: UnixMs, cause: DelayCause) -> usize {
-    let looked = Arc::clone(replica);
+    let searched = Arc::clone(replica);
     // A search through a long queue takes a while.
-    let kept = tokio::task::spawn_blocking(move || {
-        let queued = looked.messages().filter(|message| message.state == MessageState::Queued);
-        queued.filter(|message| cause.has_delayed(message, now)).map(|message| message.id).collect()
+    let search = tokio::task::spawn_blocking(move || {
+        let mut delayed = Vec::new();
+        for message in searched.messages() {
+            if message.state == MessageState::Queued && cause.has_delayed(&message, now) {
+                delayed.push(message.id);
+            }
+        }
+        delayed
     });
-    let kept: Vec<MessageId> = kept.await.unwrap_or_default();
-    let count = kept.len();
+    let delayed: Vec<MessageId> = search.await.unwrap_or_default();
+    let count = delayed.len();
     // Each message needs its own log entry. In parallel, the entries share syncs.
-    let release = async |id| make_due(replica, id, now).await;
-    stream::iter(kept).for_each_concurrent(RESUMED_AT_ONCE, release).await;
+    stream::iter(delayed)
+        .for_each_concurrent(RESUMED_AT_ONCE, |id| make_due(replica, id, now))
+        .await;
     count
 }
 
 /// Makes all recipients of a queued message due.
 pub(crate) async fn make_due(replica: &Replica, id: MessageId, now: UnixMs) {
+    let Some(message) = replica.get(id) else { return };
     // A release would also end a hold.
-    let Some(message) = replica.get(id).filter(|message| message.state == MessageState::Queued)
-    else {
+    if message.state != MessageState::Queued {
         return;
-    };
+    }
     if !message.recipients.iter().any(|attempt| attempt.is_open() && attempt.next_due > now) {
         return;
     }

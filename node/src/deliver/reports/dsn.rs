@@ -1,7 +1,10 @@
 //! Writes the bounces, delay warnings and reports of success that the results of an attempt require.
 //! Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use ppsw_base::{MessageId, UnixMs};
 use ppsw_mail::{
@@ -131,7 +134,8 @@ impl AttemptContext<'_> {
         let message = self.message;
         let sender = &message.envelope.sender;
         let warns = !message.warned && self.known_age() >= self.routing.options().delay_warning;
-        let delayed = warns.then(|| Kind::Delayed { until: self.give_up_time(results) });
+        let delayed =
+            if warns { Some(Kind::Delayed { until: self.give_up_time(results) }) } else { None };
         let mut collected = ReportCollector::default();
         for result in results {
             let address = &result.address;
@@ -175,12 +179,15 @@ impl AttemptContext<'_> {
 
     /// Returns when the last of the deferred addresses will be given up.
     fn give_up_time(&self, results: &[AddressResult]) -> UnixMs {
-        let late = results.iter().filter(|it| matches!(it.verdict, Verdict::Deferred { .. }));
-        let expiry = |result: &AddressResult| {
-            let to = &result.address.rcpt.address;
-            self.routing.retry(to, &DeliveryError::default()).expires_after()
-        };
-        self.message.envelope.received.plus(late.map(expiry).max().unwrap_or_default())
+        let mut longest = Duration::ZERO;
+        for result in results {
+            if matches!(result.verdict, Verdict::Deferred { .. }) {
+                let rule =
+                    self.routing.retry(&result.address.rcpt.address, &DeliveryError::default());
+                longest = longest.max(rule.expires_after());
+            }
+        }
+        self.message.envelope.received.plus(longest)
     }
 
     /// Adds those reports to an outcome to which their addressees are entitled.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ppsw_base::{AuthResult, SenderKind};
+use ppsw_base::{AuthResult, Envelope, SenderKind};
 use ppsw_import::feedback;
 use ppsw_mail::{
     AddrSpec, canonical,
@@ -40,18 +40,23 @@ const TEXT_CHARS_MAX: usize = 100;
 /// Whether this is the first attempt of a message that may contain a report.
 pub(crate) fn is_expected(message: &QueuedMessage, routing: &dyn Routing) -> bool {
     let names = &routing.options().report_recipients;
-    let is_named = |local: &str| {
-        names.iter().any(|name| match name.strip_suffix('*') {
-            Some(start) => {
-                local.get(..start.len()).is_some_and(|it| it.eq_ignore_ascii_case(start))
-            }
-            None => local.eq_ignore_ascii_case(name),
-        })
-    };
-    let mut new = message.recipients.iter().filter(|attempt| attempt.attempts == 0);
-    new.any(|attempt| {
-        AddrSpec::new(&attempt.recipient.address).parts().is_some_and(|(local, _)| is_named(local))
-    })
+    for attempt in &message.recipients {
+        if attempt.attempts == 0
+            && let Some((local, _)) = AddrSpec::new(&attempt.recipient.address).parts()
+            && names.iter().any(|name| matches_name(local, name))
+        {
+            return true;
+        }
+    }
+    false
+}
+
+/// Whether a local part matches one of the `report_recipients`, which may end with `*`.
+fn matches_name(local: &str, name: &str) -> bool {
+    match name.strip_suffix('*') {
+        Some(start) => local.get(..start.len()).is_some_and(|it| it.eq_ignore_ascii_case(start)),
+        None => local.eq_ignore_ascii_case(name),
+    }
 }
 
 /// Shows the reports in a message to the managers of their domains.
@@ -63,7 +68,12 @@ pub(crate) async fn read(
 ) {
     let id = message.id;
     let envelope = &message.envelope;
-    let dmarc = envelope.provenance.as_ref().and_then(|it| Some(it.authentication.as_ref()?.dmarc));
+    let mut dmarc = None;
+    if let Some(provenance) = &envelope.provenance
+        && let Some(authentication) = &provenance.authentication
+    {
+        dmarc = Some(authentication.dmarc);
+    }
     let kind = provenance::kind_of(envelope);
     if dmarc == Some(AuthResult::Fail) || kind == SenderKind::Notice {
         return;
@@ -84,14 +94,11 @@ pub(crate) async fn read(
         tracing::info!(%id, "found no readable DMARC or TLS report in a message for one of the report_recipients");
     }
     for report in reports {
-        // Untrusted clients reach only our own domains.
-        let is_addressed = |to: &str| {
-            kind == SenderKind::Stranger && AddrSpec::new(to).canonical_domain() == report.domain
-        };
         let parent = report.domain.split_once('.').map_or("", |(_, parent)| parent);
+        // Untrusted clients reach only our own domains.
         if routing.is_own_domain(&report.domain)
             || routing.is_own_domain(parent)
-            || envelope.recipients.iter().any(|to| is_addressed(&to.address))
+            || (kind == SenderKind::Stranger && has_recipient_in(envelope, &report.domain))
         {
             let sender = sender.clone();
             let is_verified = dmarc == Some(AuthResult::Pass);
@@ -106,6 +113,10 @@ pub(crate) async fn read(
             tracing::info!(%id, domain = report.domain, "ignoring a report about a domain that is not ours");
         }
     }
+}
+
+fn has_recipient_in(envelope: &Envelope, domain: &str) -> bool {
+    envelope.recipients.iter().any(|to| AddrSpec::new(&to.address).canonical_domain() == domain)
 }
 
 fn in_message(message: &[u8]) -> Vec<pb::ReceivedReport> {
@@ -150,73 +161,87 @@ fn unreadable_report_note(header: &[u8]) -> Option<pb::ReceivedReport> {
 
 fn of_dmarc(xml: &str) -> Option<pb::ReceivedReport> {
     let report = feedback::aggregate(xml)?;
-    let sources = report.records.iter().map(|record| {
-        let (failed, problem) = match (record.passes_dkim, record.passes_spf) {
-            (true, true) => (0, String::new()),
-            (true, false) => (0, "SPF fails".to_owned()),
-            (false, true) => (0, "DKIM fails".to_owned()),
-            (false, false) if record.spf_domain.is_empty() => {
-                (record.count, "SPF and DKIM fail".to_owned())
-            }
-            (false, false) => (
-                record.count,
-                sanitise(&format!("SPF and DKIM fail; sent as {}", record.spf_domain)),
-            ),
-        };
-        let source = record.source.map_or_else(|| OTHERS.to_owned(), |it| it.to_string());
-        pb::ReportedSource {
-            source,
-            passed: record.count - failed,
-            failed,
-            problems: vec![problem],
-            ..<_>::default()
+    let id = format!("{} {}", report.id, report.organization);
+    Some(received_report("dmarc", &report.domain, &id, report.records.iter().map(dmarc_source)))
+}
+
+fn dmarc_source(record: &feedback::Record) -> pb::ReportedSource {
+    let (failed, problem) = match (record.passes_dkim, record.passes_spf) {
+        (true, true) => (0, String::new()),
+        (true, false) => (0, "SPF fails".to_owned()),
+        (false, true) => (0, "DKIM fails".to_owned()),
+        (false, false) if record.spf_domain.is_empty() => {
+            (record.count, "SPF and DKIM fail".to_owned())
         }
-    });
-    Some(received_report(
-        "dmarc",
-        &report.domain,
-        &format!("{} {}", report.id, report.organization),
-        sources,
-    ))
+        (false, false) => {
+            (record.count, sanitise(&format!("SPF and DKIM fail; sent as {}", record.spf_domain)))
+        }
+    };
+    let source = match record.source {
+        Some(address) => address.to_string(),
+        None => OTHERS.to_owned(),
+    };
+    pb::ReportedSource {
+        source,
+        passed: record.count - failed,
+        failed,
+        problems: vec![problem],
+        ..<_>::default()
+    }
 }
 
 /// Reads a TLS report (RFC 8460 §4), which may be about several domains.
 fn of_tls(json: &str) -> Vec<pb::ReceivedReport> {
     /// JSON takes many times its size in memory.
     const JSON_BYTES_MAX: usize = 1 << 20;
-    let Some(Ok(report)) =
-        (json.len() <= JSON_BYTES_MAX).then(|| serde_json::from_str::<Value>(json))
-    else {
+    if json.len() > JSON_BYTES_MAX {
         return Vec::new();
-    };
-    let string = |value: &Value| sanitise(value.as_str().unwrap_or_default());
+    }
+    let Ok(report) = serde_json::from_str::<Value>(json) else { return Vec::new() };
     // The number of each domain's first policy, and the results of all its policies.
     let mut by_domain: BTreeMap<&str, (usize, Vec<pb::ReportedSource>)> = BTreeMap::new();
-    let organization = string(&report["organization-name"]);
-    for (number, policy) in report["policies"].as_array().into_iter().flatten().enumerate() {
+    let organization = text_of(&report["organization-name"]);
+    for (number, policy) in elements_of(&report["policies"]).iter().enumerate() {
         let Some(domain) = policy["policy"]["policy-domain"].as_str() else { continue };
-        let details = policy["failure-details"].as_array().into_iter().flatten();
-        let problems = details.map(|it| {
-            sanitise(&format!(
-                "{} {}",
-                string(&it["result-type"]),
-                string(&it["receiving-mx-hostname"])
-            ))
-        });
+        let mut problems = Vec::new();
+        for detail in elements_of(&policy["failure-details"]) {
+            let result = text_of(&detail["result-type"]);
+            let host = text_of(&detail["receiving-mx-hostname"]);
+            problems.push(sanitise(&format!("{result} {host}")));
+        }
         let source = pb::ReportedSource {
             source: organization.clone(),
             passed: policy["summary"]["total-successful-session-count"].as_u64().unwrap_or(0),
             failed: policy["summary"]["total-failure-session-count"].as_u64().unwrap_or(0),
-            problems: problems.collect(),
+            problems,
             ..<_>::default()
         };
         by_domain.entry(domain).or_insert_with(|| (number, Vec::new())).1.push(source);
     }
-    let id = string(&report["report-id"]);
-    let reports = by_domain.into_iter().map(|(domain, (number, sources))| {
-        received_report("tls", domain, &format!("{number} {id}"), sources.into_iter())
-    });
-    reports.collect()
+    let id = text_of(&report["report-id"]);
+    let mut reports = Vec::with_capacity(by_domain.len());
+    for (domain, (number, sources)) in by_domain {
+        reports.push(received_report(
+            "tls",
+            domain,
+            &format!("{number} {id}"),
+            sources.into_iter(),
+        ));
+    }
+    reports
+}
+
+/// Returns a JSON string in a safe form. Any other value counts as empty.
+fn text_of(value: &Value) -> String {
+    sanitise(value.as_str().unwrap_or_default())
+}
+
+/// Returns the elements of a JSON array. Any other value has none.
+fn elements_of(value: &Value) -> &[Value] {
+    match value {
+        Value::Array(elements) => elements,
+        _ => &[],
+    }
 }
 
 fn received_report(

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ppsw_base::{Clock, Envelope, MessageId, UnixMs};
-use ppsw_spool::queue::{AcceptError, Spool};
+use ppsw_spool::queue::Spool;
 
 use crate::{
     observe::maillog::{ArrivalEvent, MailLog},
@@ -30,12 +30,12 @@ impl OwnMail {
         write: impl FnOnce(MessageId, UnixMs) -> (Envelope, Bytes) + Send,
     ) -> Result<MessageId, String> {
         let begun = self.clock.instant();
-        let failed = |error: AcceptError| error.to_string();
-        let mut incoming = self.spool.begin(limits::BEGIN_TIMEOUT).await.map_err(failed)?;
+        let mut incoming =
+            self.spool.begin(limits::BEGIN_TIMEOUT).await.map_err(|error| error.to_string())?;
         let (envelope, bytes) = write(incoming.id(), self.clock.now());
-        incoming.write(&bytes).await.map_err(failed)?;
+        incoming.write(&bytes).await.map_err(|error| error.to_string())?;
         let accepted = incoming.accept(envelope.clone(), limits::COMMIT_DEADLINE).await;
-        let id = accepted.map_err(failed)?;
+        let id = accepted.map_err(|error| error.to_string())?;
         self.log.arrival(&ArrivalEvent {
             id,
             envelope: &envelope,

@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use ppsw_base::MessageId;
 use ppsw_mail::message::Status;
 use ppsw_spool::queue::{Created, Outcome, QueuedMessage, RecordError, Replica, Verdict};
 use tracing::error;
@@ -87,23 +88,25 @@ async fn queue_list_messages(
     let results = [result];
     let outcome = attempted.outcome(&Plan::default(), &results, &RecordedEarly::default());
     let mut outcome = Outcome { creates: made, partial: true, ..outcome };
-    let refused = |why: String| {
-        error!(%id, "cannot queue the messages that a list generated: {why}");
-        RecipientResult::Unread(why)
-    };
     if let Err(why) = context.add_reports(replica, attempted, &results, &mut outcome).await {
-        return refused(why.to_string());
+        return cannot_queue(id, why.to_string());
     }
     match record_here(replica, &outcome).await {
         Ok(()) => {}
         Err(RecordError::Propose(_)) => return RecipientResult::Fenced,
-        Err(why @ RecordError::Refused(_)) => return refused(why.to_string()),
+        Err(why @ RecordError::Refused(_)) => return cannot_queue(id, why.to_string()),
     }
     context.log(attempted, &results);
     context.log_created(id, &outcome.creates);
     let [AddressResult { address, text, .. }] = results;
     context.logged_deliveries.lock().insert((id, address.key));
     RecipientResult::Delivered(text.into())
+}
+
+/// Logs a local failure, and returns the answer that defers the address of the list.
+fn cannot_queue(id: MessageId, why: String) -> RecipientResult {
+    error!(%id, "cannot queue the messages that a list generated: {why}");
+    RecipientResult::Unread(why)
 }
 
 impl DeliveryAnswer {

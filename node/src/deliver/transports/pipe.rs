@@ -6,6 +6,7 @@
 //! done, so we wait for its end.
 
 use std::{
+    collections::HashMap,
     io::{Seek, SeekFrom},
     path::Path,
     time::Duration,
@@ -100,10 +101,11 @@ async fn run(
         () = fence.broken() => Err(PipeError::Fenced),
     };
     let input = match input {
+        Ok(input) => input,
         // If the lease has ended too, the log was closed: the message itself is not damaged.
-        Err(PipeError::Unread(_)) if !fence.holds() => Err(PipeError::Fenced),
-        input => input,
-    }?;
+        Err(PipeError::Unread(_)) if !fence.holds() => return Err(PipeError::Fenced),
+        Err(error) => return Err(error),
+    };
     debug!(id = %message.id, transport = delivery.destination.transport, "starting a program");
     match (prepared, elsewhere) {
         (Some(prepared), _) => {
@@ -122,25 +124,23 @@ async fn wait_for_attempt_mark(fence: &Lease<'_>) -> Result<(), PipeError> {
         begun = fence.begun() => begun,
         () = fence.broken() => false,
     };
-    match begun && fence.is_open() && fence.holds() {
-        true => Ok(()),
-        false => Err(PipeError::Fenced),
-    }
+    if begun && fence.is_open() && fence.holds() { Ok(()) } else { Err(PipeError::Fenced) }
 }
 
 /// Describes the program with what is known about the message.
 fn program_request(message: &QueuedMessage, program: &Program) -> ProgramRequest {
-    let known = program.environment.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
-    let of_message = [
-        ("SENDER".to_owned(), message.envelope.sender.clone()),
-        ("MESSAGE_ID".to_owned(), message.id.to_string()),
-    ];
+    let mut environment = HashMap::new();
+    for (name, value) in &program.environment {
+        environment.insert((*name).to_owned(), value.clone());
+    }
+    environment.insert("SENDER".to_owned(), message.envelope.sender.clone());
+    environment.insert("MESSAGE_ID".to_owned(), message.id.to_string());
     ProgramRequest {
         words: program.words.clone(),
         user: program.user.clone(),
         timeout: program.timeout,
         max_output: program.max_output,
-        environment: known.chain(of_message).collect(),
+        environment,
     }
 }
 
@@ -187,28 +187,29 @@ async fn write_input_file(
     body: &mut dyn BodySource,
     strips_nul: bool,
 ) -> Result<std::fs::File, PipeError> {
-    let cannot = |error: std::io::Error| {
-        PipeError::Later(format!("cannot write the message to a file: {error}"))
-    };
-    let mut file = tokio::fs::File::from_std(files::anonymous(dir).map_err(cannot)?);
+    let mut file = tokio::fs::File::from_std(files::anonymous(dir).map_err(cannot_write)?);
     let mut lines = LineEndConverter { strips_nul, has_pending_cr: false };
-    file.write_all(program.prefix.as_bytes()).await.map_err(cannot)?;
+    file.write_all(program.prefix.as_bytes()).await.map_err(cannot_write)?;
     loop {
         let chunk = body.next().await.map_err(|error| PipeError::Unread(error.to_string()))?;
         let bytes = match &chunk {
             Some(chunk) => lines.convert(chunk),
             None => lines.finish(),
         };
-        file.write_all(&bytes).await.map_err(cannot)?;
+        file.write_all(&bytes).await.map_err(cannot_write)?;
         if chunk.is_none() {
             break;
         }
     }
-    file.write_all(program.suffix.as_bytes()).await.map_err(cannot)?;
-    file.flush().await.map_err(cannot)?;
+    file.write_all(program.suffix.as_bytes()).await.map_err(cannot_write)?;
+    file.flush().await.map_err(cannot_write)?;
     let mut file = file.into_std().await;
-    file.seek(SeekFrom::Start(0)).map_err(cannot)?;
+    file.seek(SeekFrom::Start(0)).map_err(cannot_write)?;
     Ok(file)
+}
+
+fn cannot_write(error: std::io::Error) -> PipeError {
+    PipeError::Later(format!("cannot write the message to a file: {error}"))
 }
 
 /// Converts CRLF to LF, and removes NUL bytes if `strips` is set.
@@ -247,40 +248,40 @@ impl ProgramResult {
         let first = output.lines().map(str::trim).find(|line| !line.is_empty());
         let said = first.map_or_else(String::new, |line| format!(": {line}"));
         let status = first.and_then(Status::find);
-        let why = |text: String| Diagnostic { text: printable(&text), status, reply: None };
-        let later = |text: String| (RecipientResult::deferred(why(text)), String::new());
-        let code = match self.end {
-            ProgramExit::Exited(code) => code,
+        let text = match self.end {
+            ProgramExit::Exited(0) => {
+                return (RecipientResult::Delivered(Diagnostic::default()), String::new());
+            }
+            ProgramExit::Exited(code) => format!(
+                "child process of {transport} transport returned {code}{} (command: {name}){said}",
+                exit_code_meaning(code)
+            ),
             ProgramExit::TimedOut => {
                 let time = Duration::from_secs(program.timeout.as_secs());
                 let time = format_duration(time);
-                return later(format!(
+                format!(
                     "child process of {transport} transport timed out after {time} (command: {name}){said}"
-                ));
+                )
             }
-            // Somebody killed it, perhaps during a shutdown: it has not decided about the message.
-            ProgramExit::Killed(signal) => {
-                return later(format!(
-                    "child process of {transport} transport was ended by signal {signal} (command: {name}){said}"
-                ));
-            }
+            ProgramExit::Killed(signal) => format!(
+                "child process of {transport} transport was ended by signal {signal} (command: {name}){said}"
+            ),
         };
-        if code == 0 {
-            return (RecipientResult::Delivered(Diagnostic::default()), String::new());
-        }
-        let text = format!(
-            "child process of {transport} transport returned {code}{} (command: {name}){said}",
-            exit_code_meaning(code)
-        );
-        if program.temp_errors.contains(&code) {
-            return later(text);
+        let why = Diagnostic { text: printable(&text), status, reply: None };
+        let is_temporary = match self.end {
+            ProgramExit::Exited(code) => program.temp_errors.contains(&code),
+            // A program that was killed, perhaps during a shutdown, has not decided about the message.
+            ProgramExit::TimedOut | ProgramExit::Killed(_) => true,
+        };
+        if is_temporary {
+            return (RecipientResult::deferred(why), String::new());
         }
         let returned = if program.return_fail_output {
             truncate_output(&output).to_owned()
         } else {
             String::new()
         };
-        (RecipientResult::Failed(why(text)), returned)
+        (RecipientResult::Failed(why), returned)
     }
 }
 

@@ -78,7 +78,7 @@ impl ProgramRequest {
     fn from_proto(order: pb::ProgramOrder) -> Self {
         Self {
             words: order.words,
-            user: Some(order.user).filter(|user| !user.is_empty()),
+            user: if order.user.is_empty() { None } else { Some(order.user) },
             timeout: Duration::from_millis(order.timeout_ms),
             max_output: order.max_output,
             environment: order.environment,
@@ -117,9 +117,12 @@ impl Programs {
             return Err("a node of `ppswd dev --policy` runs no programs".to_owned());
         }
         let mut environment = BTreeMap::from_iter(order.environment.clone());
-        let of_node = [("HOST", self.host.as_str()), ("PATH", PATH), ("SHELL", "/bin/sh")];
-        environment.extend(of_node.map(|(name, value)| (name.to_owned(), value.to_owned())));
-        environment.extend(self.local_smtp.map(|smtp| ("PPSW_SMTP".to_owned(), smtp.to_string())));
+        environment.insert("HOST".to_owned(), self.host.clone());
+        environment.insert("PATH".to_owned(), PATH.to_owned());
+        environment.insert("SHELL".to_owned(), "/bin/sh".to_owned());
+        if let Some(smtp) = self.local_smtp {
+            environment.insert("PPSW_SMTP".to_owned(), smtp.to_string());
+        }
         let purpose = Purpose::Pipe { user: order.user.clone() };
         Launch { words: order.words.clone(), environment, purpose }.prepare().await
     }
@@ -133,16 +136,13 @@ impl Programs {
         input: File,
         order: &ProgramRequest,
     ) -> Result<ProgramResult, String> {
-        let cannot = |error: io::Error| {
-            let name = order.words.first().map_or("", String::as_str);
-            format!("cannot run {name}: {error}")
-        };
-        let (output, writer) = output_pipe().map_err(cannot)?;
-        let errors = writer.try_clone().map_err(cannot)?;
-        // The program can end this process too, for example by using up the memory.
-        let _executing = Scope::delegate();
-        let process = program.start([input.into(), writer, errors]).await.map_err(cannot)?;
-        wait(process, output, order).await.map_err(cannot)
+        match start_and_wait(program, input, order).await {
+            Ok(result) => Ok(result),
+            Err(error) => {
+                let name = order.words.first().map_or("", String::as_str);
+                Err(format!("cannot run {name}: {error}"))
+            }
+        }
     }
 
     /// Runs a program for another node, after its whole input has arrived.
@@ -153,8 +153,7 @@ impl Programs {
         &self,
         mut chunks: BoxStream<'static, pb::ProgramPiece>,
     ) -> Result<pb::ProgramEnd, String> {
-        let cannot = |error: io::Error| format!("cannot write the message to a file: {error}");
-        let file = files::anonymous(&self.input_dir).map_err(cannot)?;
+        let file = files::anonymous(&self.input_dir).map_err(cannot_write)?;
         let mut file = tokio::fs::File::from_std(file);
         let mut order = None;
         loop {
@@ -163,18 +162,35 @@ impl Programs {
                 return Err("the message has not arrived".to_owned());
             };
             order = chunk.order.or(order);
-            file.write_all(&chunk.content).await.map_err(cannot)?;
+            file.write_all(&chunk.content).await.map_err(cannot_write)?;
             if chunk.start {
                 break;
             }
         }
-        file.flush().await.map_err(cannot)?;
-        file.rewind().await.map_err(cannot)?;
+        file.flush().await.map_err(cannot_write)?;
+        file.rewind().await.map_err(cannot_write)?;
         let order = ProgramRequest::from_proto(order.ok_or("no program was named")?);
         let input = file.into_std().await;
         let run = Self::run(self.prepare(&order).await?, input, &order).await?;
         Ok(run.to_proto())
     }
+}
+
+fn cannot_write(error: io::Error) -> String {
+    format!("cannot write the message to a file: {error}")
+}
+
+async fn start_and_wait(
+    program: Prepared,
+    input: File,
+    order: &ProgramRequest,
+) -> io::Result<ProgramResult> {
+    let (output, writer) = output_pipe()?;
+    let errors = writer.try_clone()?;
+    // The program can end this process too, for example by using up the memory.
+    let _executing = Scope::delegate();
+    let process = program.start([input.into(), writer, errors]).await?;
+    wait(process, output, order).await
 }
 
 /// Waits for the end of a program. When its time is over, kills it with all processes that it has
@@ -190,10 +206,10 @@ async fn wait(
     let end = match timeout(order.timeout, process.wait()).await {
         Ok(status) => {
             let status = status?;
-            status.code().map_or_else(
-                || ProgramExit::Killed(status.signal().unwrap_or_default()),
-                ProgramExit::Exited,
-            )
+            match status.code() {
+                Some(code) => ProgramExit::Exited(code),
+                None => ProgramExit::Killed(status.signal().unwrap_or_default()),
+            }
         }
         Err(_) => {
             process.kill().await?;

@@ -58,15 +58,21 @@ impl DmarcReporter {
 
     /// Sends one report for each DMARC record, which covers the subdomains that inherit it.
     async fn report_day(&self, from: &str, counts: &[(Subject, u32)]) {
-        let authors = Vec::from_iter(
-            counts.chunk_by(|a, b| a.0.domain == b.0.domain).map(|it| self.records(it)),
-        );
-        let found: Vec<_> = stream::iter(authors).buffer_unordered(LOOKUPS_AT_ONCE).collect().await;
+        let mut lookups = Vec::new();
+        for of_author in counts.chunk_by(|a, b| a.0.domain == b.0.domain) {
+            lookups.push(self.records(of_author));
+        }
+        let found: Vec<_> = stream::iter(lookups).buffer_unordered(LOOKUPS_AT_ONCE).collect().await;
         let mut reports: BTreeMap<String, Report<'_>> = BTreeMap::new();
         for (published, records) in found.into_iter().flatten() {
             let domain = published.domain.clone();
-            let empty = || Report { from, day: counts[0].0.day, published, records: Vec::new() };
-            reports.entry(domain).or_insert_with(empty).records.extend(records);
+            let report = reports.entry(domain).or_insert_with(|| Report {
+                from,
+                day: counts[0].0.day,
+                published,
+                records: Vec::new(),
+            });
+            report.records.extend(records);
         }
         for (domain, report) in reports {
             for uri in report.published.report_to.iter().take(DESTINATIONS_MAX) {
@@ -86,10 +92,16 @@ impl DmarcReporter {
         if !author.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
             return None;
         }
-        let found = dmarc::published(&dns, author).await.inspect_err(|error| {
-            tracing::info!(author, %error, "cannot look up where to send a DMARC report");
-        });
-        let published = found.ok()?.filter(|it| !it.report_to.is_empty())?;
+        let published = match dmarc::published(&dns, author).await {
+            Ok(published) => published?,
+            Err(error) => {
+                tracing::info!(author, %error, "cannot look up where to send a DMARC report");
+                return None;
+            }
+        };
+        if published.report_to.is_empty() {
+            return None;
+        }
         let mut records = Vec::new();
         for (subject, count) in counts {
             let Ok(row) = serde_json::from_str::<Row>(&subject.result) else { continue };
@@ -114,15 +126,15 @@ impl DmarcReporter {
     /// domain (RFC 9990 §4), or anybody could have them sent to a victim.
     async fn address<'a>(&self, domain: &str, uri: &'a str) -> Option<&'a str> {
         let (scheme, rest) = uri.split_once(':')?;
-        let address = rest
-            .split(['!', '?'])
-            .next()
-            .filter(|it| scheme.eq_ignore_ascii_case("mailto") && is_plain(it))?;
+        let address = rest.split(['!', '?']).next()?;
+        if !scheme.eq_ignore_ascii_case("mailto") || !is_plain(address) {
+            return None;
+        }
         let receiver = AddrSpec::new(address).domain().to_ascii_lowercase();
         if dmarc::is_aligned(&Records(&*self.dns), domain, &receiver, false).await == Ok(true) {
             return Some(address);
         }
         let agreed = self.dns.texts(&format!("{domain}._report._dmarc.{receiver}")).await.ok()?;
-        agreed.iter().any(|text| text.starts_with("v=DMARC1")).then_some(address)
+        if agreed.iter().any(|text| text.starts_with("v=DMARC1")) { Some(address) } else { None }
     }
 }

@@ -47,8 +47,6 @@ impl Report<'_> {
     fn xml(&self) -> String {
         let published = &self.published;
         let (begin, end) = self.period();
-        let mode = |is_strict| if is_strict { "s" } else { "r" };
-        let word = |passes| if passes { "pass" } else { "fail" };
         let feedback = html! {
             feedback {
                 version { "1.0" }
@@ -60,8 +58,8 @@ impl Report<'_> {
                 }
                 policy_published {
                     domain { (published.domain) }
-                    adkim { (mode(published.is_dkim_strict)) }
-                    aspf { (mode(published.is_spf_strict)) }
+                    adkim { (alignment_mode(published.is_dkim_strict)) }
+                    aspf { (alignment_mode(published.is_spf_strict)) }
                     p { (published.policy.word()) }
                     sp { (published.for_subdomains.word()) }
                     pct { (published.percent) }
@@ -76,8 +74,8 @@ impl Report<'_> {
                             count { (one.count) }
                             policy_evaluated {
                                 disposition { (one.row.disposition) }
-                                dkim { (word(one.passes_dkim)) }
-                                spf { (word(one.passes_spf)) }
+                                dkim { (result_word(one.passes_dkim)) }
+                                spf { (result_word(one.passes_spf)) }
                                 @if one.row.is_overridden { reason { (maud::PreEscaped("<type>local_policy</type>")) } }
                             }
                         }
@@ -124,6 +122,14 @@ impl Report<'_> {
         );
         (message.envelope(text.as_bytes()), Bytes::from(text))
     }
+}
+
+const fn alignment_mode(is_strict: bool) -> &'static str {
+    if is_strict { "s" } else { "r" }
+}
+
+const fn result_word(passes: bool) -> &'static str {
+    if passes { "pass" } else { "fail" }
 }
 
 #[cfg(test)]

@@ -26,10 +26,7 @@ impl TlsSessions {
         now: UnixMs,
     ) {
         // Names appear in the header of a report.
-        let is_plain = |name: &str| {
-            name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
-        };
-        if !is_plain(domain) || !is_plain(host) {
+        if !is_plain_name(domain) || !is_plain_name(host) {
             return;
         }
         let subject = Subject {
@@ -47,6 +44,10 @@ impl TlsSessions {
         let PolicyFailure { domain, host, failure } = failure;
         self.count(domain, host, *failure == TlsResultType::Dnssec, Some(*failure), now);
     }
+}
+
+fn is_plain_name(name: &str) -> bool {
+    name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
 }
 
 #[cfg(test)]

@@ -64,48 +64,17 @@ impl Report<'_> {
 
     fn json(&self) -> Value {
         let empty = Policy::default();
-        let policies = [
+        let types = [
             (PolicyType::Tlsa, "tlsa", &self.dane),
             (PolicyType::Sts, "sts", self.sts.as_ref().unwrap_or(&empty)),
             (PolicyType::None, "no-policy-found", &empty),
         ];
-        let policies = policies.into_iter().filter_map(|(kind, name, policy)| {
-            let sessions =
-                self.sessions.iter().filter(|(subject, _)| self.policy_type(subject) == kind);
-            let mut successes = 0_u32;
-            let mut failures = BTreeMap::new();
-            for (subject, count) in sessions {
-                if subject.result.is_empty() {
-                    successes = successes.saturating_add(*count);
-                } else {
-                    let sum = failures.entry((&subject.result, &subject.host)).or_insert(0_u32);
-                    *sum = sum.saturating_add(*count);
-                }
+        let mut policies = Vec::new();
+        for (kind, name, policy) in types {
+            if let Some(summary) = self.policy_json(kind, name, policy) {
+                policies.push(summary);
             }
-            let failed: u64 = failures.values().copied().map(u64::from).sum();
-            let details = failures.iter().map(|((result, host), count)| {
-                let mut detail = json!({ "result-type": result, "failed-session-count": count });
-                if !host.is_empty() {
-                    detail["receiving-mx-hostname"] = json!(host);
-                }
-                detail
-            });
-            (successes > 0 || failed > 0).then(|| {
-                json!({
-                    "policy": {
-                        "policy-type": name,
-                        "policy-string": policy.text,
-                        "policy-domain": self.domain,
-                        "mx-host": policy.hosts,
-                    },
-                    "summary": {
-                        "total-successful-session-count": successes,
-                        "total-failure-session-count": failed,
-                    },
-                    "failure-details": Value::from_iter(details),
-                })
-            })
-        });
+        }
         let begin = self.day * DAY_MS;
         json!({
             "organization-name": self.submitter(),
@@ -115,8 +84,50 @@ impl Report<'_> {
             },
             "contact-info": self.from,
             "report-id": self.id(),
-            "policies": Value::from_iter(policies),
+            "policies": policies,
         })
+    }
+
+    /// Sums up the sessions under one type of policy. Returns `None` if there were none.
+    fn policy_json(&self, kind: PolicyType, name: &str, policy: &Policy) -> Option<Value> {
+        let mut successes = 0_u32;
+        let mut failures = BTreeMap::new();
+        for (subject, count) in self.sessions {
+            if self.policy_type(subject) != kind {
+                continue;
+            }
+            if subject.result.is_empty() {
+                successes = successes.saturating_add(*count);
+            } else {
+                let sum = failures.entry((&subject.result, &subject.host)).or_insert(0_u32);
+                *sum = sum.saturating_add(*count);
+            }
+        }
+        let failed: u64 = failures.values().copied().map(u64::from).sum();
+        if successes == 0 && failed == 0 {
+            return None;
+        }
+        let mut details = Vec::with_capacity(failures.len());
+        for ((result, host), count) in failures {
+            let mut detail = json!({ "result-type": result, "failed-session-count": count });
+            if !host.is_empty() {
+                detail["receiving-mx-hostname"] = json!(host);
+            }
+            details.push(detail);
+        }
+        Some(json!({
+            "policy": {
+                "policy-type": name,
+                "policy-string": policy.text,
+                "policy-domain": self.domain,
+                "mx-host": policy.hosts,
+            },
+            "summary": {
+                "total-successful-session-count": successes,
+                "total-failure-session-count": failed,
+            },
+            "failure-details": details,
+        }))
     }
 
     /// Returns the report in the form in which it is sent.
@@ -162,13 +173,17 @@ impl Report<'_> {
 
 /// Returns where a domain wants its reports, from the TXT records of `_smtp._tls.DOMAIN` (RFC 8460 §3).
 pub(super) fn report_addresses(records: &[String]) -> Vec<String> {
-    let is_ours = |record: &&String| {
-        record.split(';').next().is_some_and(|version| version.trim() == "v=TLSRPTv1")
-    };
-    let mut ours = records.iter().filter(is_ours);
-    let (Some(record), None) = (ours.next(), ours.next()) else { return Vec::new() };
-    let places = record.split(';').find_map(|field| field.trim().strip_prefix("rua="));
-    places.unwrap_or_default().split(',').map(|place| place.trim().to_owned()).collect()
+    let mut policies = records.iter().filter(|record| is_tlsrpt_record(record));
+    let Some(record) = policies.next() else { return Vec::new() };
+    if policies.next().is_some() {
+        return Vec::new();
+    }
+    let uris = record.split(';').find_map(|field| field.trim().strip_prefix("rua="));
+    uris.unwrap_or_default().split(',').map(|uri| uri.trim().to_owned()).collect()
+}
+
+fn is_tlsrpt_record(record: &str) -> bool {
+    record.split(';').next().is_some_and(|version| version.trim() == "v=TLSRPTv1")
 }
 
 #[cfg(test)]

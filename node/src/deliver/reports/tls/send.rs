@@ -54,10 +54,7 @@ impl Reporter {
             let Some(last) = finished.last().map(|(subject, _)| subject.day) else { continue };
             let from = self.configuration.borrow().options().tls_report_sender.clone();
             if let Some(from) = from {
-                let same = |a: &(Subject, u32), b: &(Subject, u32)| {
-                    (a.0.day, &a.0.domain) == (b.0.day, &b.0.domain)
-                };
-                for sessions in finished.chunk_by(same) {
+                for sessions in finished.chunk_by(is_same_report) {
                     self.report(&from, sessions).await;
                 }
             }
@@ -95,8 +92,7 @@ impl Reporter {
                     if !is_plain(address) {
                         continue;
                     }
-                    let message = |id, now| report.to_message(address, id, now);
-                    self.mail.send(message).await.map(|_| ())
+                    self.mail.send(|id, now| report.to_message(address, id, now)).await.map(|_| ())
                 }
                 None => {
                     let content = report.compressed().into();
@@ -121,6 +117,11 @@ impl Reporter {
         }
         policy
     }
+}
+
+/// Whether two counts are about the same day and domain.
+fn is_same_report((a, _): &(Subject, u32), (b, _): &(Subject, u32)) -> bool {
+    a.day == b.day && a.domain == b.domain
 }
 
 #[cfg(test)]

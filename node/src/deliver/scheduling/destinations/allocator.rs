@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::{
     fair_queue::{FairQueues, TransactionKey, fair_queue_index},
-    limiter::Limits,
+    limiter::{Limits, QueueLoad},
     pattern::MailPattern,
     pools::{Pools, Slot, SlotClass},
     queue::DestinationQueue,
@@ -158,7 +158,10 @@ impl SlotAllocator {
     pub(super) fn request_slot(&mut self, request: &SlotRequest<'_>, now: Instant) -> SlotAnswer {
         let name = self.get_or_create_queue(request.queue, request.is_program, now);
         let entry = self.entries.get(&request.key);
-        let state = entry.filter(|it| it.queue == name).map(|it| it.state);
+        let state = match entry {
+            Some(entry) if entry.queue == name => Some(entry.state),
+            _ => None,
+        };
         let since = entry.map_or(now, |entry| entry.enqueued_at);
         if !matches!(state, Some(State::Waiting | State::Reserved(_))) {
             self.remove(request.key, now);
@@ -171,11 +174,8 @@ impl SlotAllocator {
             self.enqueue(&name, request, since);
             self.serve_queue(&name, now);
         }
-        let (Some(entry), Some(queue)) =
-            (self.entries.get_mut(&request.key), self.queues.get_mut(&name))
-        else {
-            return SlotAnswer::NotQueued;
-        };
+        let Some(entry) = self.entries.get_mut(&request.key) else { return SlotAnswer::NotQueued };
+        let Some(queue) = self.queues.get_mut(&name) else { return SlotAnswer::NotQueued };
         queue.limiter.configured = request.limits;
         if request.following_transactions > 0 {
             queue.following_transactions.insert(request.key.0, request.following_transactions);
@@ -183,12 +183,16 @@ impl SlotAllocator {
             queue.following_transactions.remove(&request.key.0);
         }
         if let State::Reserved(slot) = entry.state {
-            self.waiting_attempts -= usize::from(entry.notify.is_some());
+            if entry.notify.is_some() {
+                self.waiting_attempts -= 1;
+            }
             self.entries.remove(&request.key);
             return SlotAnswer::Start(name, slot);
         }
         entry.is_requested = true;
-        self.waiting_attempts += usize::from(entry.notify.is_none());
+        if entry.notify.is_none() {
+            self.waiting_attempts += 1;
+        }
         let is_short = queue.waiting <= SHORT_QUEUE
             && self.waiting_attempts <= SHORT_WAITS_MAX
             && !self.pools.is_exhausted
@@ -232,7 +236,8 @@ impl SlotAllocator {
         queue.fair_queues(throttle)[fair_queue_index(request.is_retry, request.is_large)]
             .push(request.sender, (request.key, self.last_entry_number));
         queue.waiting += 1;
-        if !std::mem::replace(&mut queue.is_backlogged, true) {
+        if !queue.is_backlogged {
+            queue.is_backlogged = true;
             self.backlogged_queues.push(Arc::clone(name));
         }
         let entry = QueueEntry {
@@ -251,8 +256,11 @@ impl SlotAllocator {
 
     /// Notes that no attempt waits for an entry any more.
     pub(super) fn stop_waiting(&mut self, key: TransactionKey) {
-        let notify = self.entries.get_mut(&key).and_then(|entry| entry.notify.take());
-        self.waiting_attempts -= usize::from(notify.is_some());
+        if let Some(entry) = self.entries.get_mut(&key)
+            && entry.notify.take().is_some()
+        {
+            self.waiting_attempts -= 1;
+        }
     }
 
     /// Frees the slot of a transaction that has ended.
@@ -273,8 +281,11 @@ impl SlotAllocator {
         let mut void = Vec::new();
         let mut waits = false;
         for (key, entry) in self.entries.range_mut(keys_of(message)) {
-            self.waiting_attempts -= usize::from(entry.notify.take().is_some());
-            if !(std::mem::take(&mut entry.is_requested) && keeps) {
+            if entry.notify.take().is_some() {
+                self.waiting_attempts -= 1;
+            }
+            let was_requested = std::mem::take(&mut entry.is_requested);
+            if !was_requested || !keeps {
                 void.push(*key);
                 continue;
             }
@@ -283,15 +294,23 @@ impl SlotAllocator {
                 self.granted_messages.push((entry.partition, message));
             }
         }
-        void.into_iter().for_each(|key| self.remove(key, now));
+        for key in void {
+            self.remove(key, now);
+        }
         waits
     }
 
     /// Removes the entries of all partitions but these.
     pub(super) fn keep_partitions(&mut self, kept: &[PartitionId], now: Instant) {
-        let void = self.entries.iter().filter(|(_, entry)| !kept.contains(&entry.partition));
-        let void: Vec<TransactionKey> = void.map(|(key, _)| *key).collect();
-        void.into_iter().for_each(|key| self.remove(key, now));
+        let mut void = Vec::new();
+        for (key, entry) in &self.entries {
+            if !kept.contains(&entry.partition) {
+                void.push(*key);
+            }
+        }
+        for key in void {
+            self.remove(key, now);
+        }
     }
 
     pub(super) fn entries_of(&self, message: MessageId) -> impl Iterator<Item = &QueueEntry> {
@@ -305,8 +324,10 @@ impl SlotAllocator {
     fn remove(&mut self, key: TransactionKey, now: Instant) {
         let Some(entry) = self.entries.remove(&key) else { return };
         // Whoever waits for it must ask again.
-        entry.notify.iter().for_each(|notify| notify.notify_one());
-        self.waiting_attempts -= usize::from(entry.notify.is_some());
+        if let Some(notify) = &entry.notify {
+            notify.notify_one();
+            self.waiting_attempts -= 1;
+        }
         let Some(queue) = self.queues.get_mut(&entry.queue) else { return };
         queue.following_transactions.remove(&key.0);
         match entry.state {
@@ -337,7 +358,8 @@ impl SlotAllocator {
         while let Some((_, key, number)) =
             self.reservations.pop_front_if(|(lapses, ..)| now >= *lapses)
         {
-            if let Some(entry) = self.entries.get_mut(&key).filter(|it| it.number == number)
+            if let Some(entry) = self.entries.get_mut(&key)
+                && entry.number == number
                 && let State::Reserved(slot) = std::mem::replace(&mut entry.state, State::Missed)
                 && let Some(queue) = self.queues.get_mut(&entry.queue)
             {
@@ -353,12 +375,11 @@ impl SlotAllocator {
             queue.is_backlogged = queue.waiting > 0;
             if !queue.is_backlogged {
                 // Only void entries are left.
-                (queue.unthrottled, queue.following_transactions) = Default::default();
-                queue
-                    .throttles
-                    .throttles
-                    .iter_mut()
-                    .for_each(|it| it.waiting = FairQueues::default());
+                queue.unthrottled = FairQueues::default();
+                queue.following_transactions = HashMap::new();
+                for throttle in &mut queue.throttles.throttles {
+                    throttle.waiting = FairQueues::default();
+                }
             } else if has_moved {
                 served.push(name);
             } else {
@@ -378,15 +399,15 @@ impl SlotAllocator {
     }
 
     fn grant_next_slot(&mut self, name: &str, now: Instant) -> bool {
-        let Some(queue) = self.queues.get_mut(name).filter(|queue| queue.waiting > 0) else {
+        let Some(queue) = self.queues.get_mut(name) else { return false };
+        if queue.waiting == 0 {
             return false;
-        };
+        }
         queue.throttles.remove_ended(now);
         let load = queue.load(self.is_only_node, now);
         // Large messages get one turn in three, which is independent of the turns of retries.
         let sizes = if queue.slots_granted % 3 == 0 { [true, false] } else { [false, true] };
-        let sizes = sizes.map(|is_large| queue.has_room(is_large).then_some(is_large));
-        if sizes == [None, None] {
+        if !queue.has_room(false) && !queue.has_room(true) {
             return false;
         }
         let mut delay = queue.limiter.time_until_allowed(load);
@@ -399,52 +420,72 @@ impl SlotAllocator {
             || queue.throttles.is_on_trial() && queue.slots_granted % 2 == 1;
         let count = queue.throttles.throttles.len() + 1;
         let turns = queue.slots_granted;
-        let throttles = (0..count).map(|number| ((turns + number) % count).checked_sub(1));
-        let order = [retries_first, !retries_first].into_iter();
-        let order = order.flat_map(|is_retry| {
-            sizes.into_iter().flatten().map(move |is_large| (is_retry, is_large))
-        });
-        for ((is_retry, is_large), throttle) in
-            order.flat_map(|line| throttles.clone().map(move |it| (line, it)))
-        {
-            let line = fair_queue_index(is_retry, is_large);
-            if let Some(throttle) = throttle.map(|number| &queue.throttles.throttles[number])
-                && !throttle.waiting[line].is_empty()
-                && let wait = throttle.delay(is_retry, load)
-                && !wait.is_zero()
-            {
-                delay = delay.min(wait);
-                continue;
-            }
-            while let Some((key, number)) = queue.fair_queues(throttle)[line].first().copied() {
-                let Some(entry) = self.entries.get_mut(&key).filter(|it| it.number == number)
-                else {
-                    queue.fair_queues(throttle)[line].pop();
+        for is_retry in [retries_first, !retries_first] {
+            for is_large in sizes {
+                if !queue.has_room(is_large) {
                     continue;
-                };
-                if let Some(obstacle) = queue.blocking_throttle(&entry.mail, is_retry, load) {
-                    if Some(obstacle) == throttle {
-                        break;
+                }
+                let index = fair_queue_index(is_retry, is_large);
+                for step in 0..count {
+                    // The mail without a throttle takes turns with that of each throttle.
+                    let throttle = ((turns + step) % count).checked_sub(1);
+                    if let Some(throttle) =
+                        throttle.map(|number| &queue.throttles.throttles[number])
+                        && !throttle.waiting[index].is_empty()
+                        && let wait = throttle.delay(is_retry, load)
+                        && !wait.is_zero()
+                    {
+                        delay = delay.min(wait);
+                        continue;
                     }
-                    let sender = queue.fair_queues(throttle)[line].pop().unwrap_or_default();
-                    queue.fair_queues(Some(obstacle))[line].push(&sender, (key, number));
-                    continue;
+                    let first =
+                        first_unblocked(queue, &self.entries, throttle, index, is_retry, load);
+                    let Some(key) = first else { continue };
+                    let Some(entry) = self.entries.get_mut(&key) else { continue };
+                    let class = SlotClass { is_own: entry.mail.is_own, is_retry, is_large };
+                    let Some(slot) = self.pools.take(class, queue.is_answering) else { continue };
+                    queue.fair_queues(throttle)[index].pop();
+                    queue.waiting -= 1;
+                    queue.slots_granted = turns.wrapping_add(1);
+                    queue.start(&entry.mail, slot, load);
+                    entry.state = State::Reserved(slot);
+                    self.reservations.push_back((now + RESERVATION_TIME, key, entry.number));
+                    match &entry.notify {
+                        Some(notify) => notify.notify_one(),
+                        None => self.granted_messages.push((entry.partition, key.0)),
+                    }
+                    return true;
                 }
-                let class = SlotClass { is_own: entry.mail.is_own, is_retry, is_large };
-                let Some(slot) = self.pools.take(class, queue.is_answering) else { break };
-                queue.fair_queues(throttle)[line].pop();
-                (queue.waiting, queue.slots_granted) = (queue.waiting - 1, turns.wrapping_add(1));
-                queue.start(&entry.mail, slot, load);
-                entry.state = State::Reserved(slot);
-                self.reservations.push_back((now + RESERVATION_TIME, key, number));
-                match &entry.notify {
-                    Some(notify) => notify.notify_one(),
-                    None => self.granted_messages.push((entry.partition, key.0)),
-                }
-                return true;
             }
         }
         self.schedule_round(delay, now);
         false
+    }
+}
+
+/// Returns the first transaction in a fair queue that no throttle holds back, and leaves it there. The items before it are
+/// dropped if they are void, or moved to the throttle that holds them back.
+fn first_unblocked(
+    queue: &mut DestinationQueue,
+    entries: &BTreeMap<TransactionKey, QueueEntry>,
+    throttle: Option<usize>,
+    index: usize,
+    is_retry: bool,
+    load: QueueLoad,
+) -> Option<TransactionKey> {
+    loop {
+        let (key, number) = *queue.fair_queues(throttle)[index].first()?;
+        let Some(entry) = entries.get(&key).filter(|it| it.number == number) else {
+            queue.fair_queues(throttle)[index].pop();
+            continue;
+        };
+        let Some(obstacle) = queue.blocking_throttle(&entry.mail, is_retry, load) else {
+            return Some(key);
+        };
+        if Some(obstacle) == throttle {
+            return None;
+        }
+        let sender = queue.fair_queues(throttle)[index].pop().unwrap_or_default();
+        queue.fair_queues(Some(obstacle))[index].push(&sender, (key, number));
     }
 }

@@ -133,7 +133,9 @@ impl RecentDeferrals {
         for deferral in self.deferrals.iter_mut().filter(|deferral| !deferral.is_limit) {
             let Some(shared) = deferral.mail.shared_parts(mail) else { continue };
             for (number, extent) in EXTENTS.iter().enumerate() {
-                deferral.refuted_extents |= u8::from(extent & shared == *extent) << number;
+                if extent & shared == *extent {
+                    deferral.refuted_extents |= 1 << number;
+                }
             }
         }
     }
@@ -151,14 +153,14 @@ impl RecentDeferrals {
         }
         self.deferrals.push_back(new.clone());
         let seen = new.mail.mask();
-        let is_possible = |extent: PartMask| {
-            extent & seen == extent && extent & new.fixed_parts == new.fixed_parts
-        };
-        let mut extents = EXTENTS.into_iter().enumerate();
-        let shown = extents.find(|(number, extent)| {
-            is_possible(*extent) && is_wanted(*extent) && self.supports_extent(new, *number)
-        });
-        shown.map(|(_, extent)| new.mail.with_only(extent))
+        for (number, extent) in EXTENTS.into_iter().enumerate() {
+            let is_possible =
+                extent & seen == extent && extent & new.fixed_parts == new.fixed_parts;
+            if is_possible && is_wanted(extent) && self.supports_extent(new, number) {
+                return Some(new.mail.with_only(extent));
+            }
+        }
+        None
     }
 
     /// Returns the refusals of one kind within a set of mail.
@@ -174,24 +176,43 @@ impl RecentDeferrals {
     fn supports_extent(&self, new: &Deferral, number: usize) -> bool {
         let extent = EXTENTS[number];
         let pattern = new.mail.with_only(extent);
-        let alike = self
-            .deferrals_within(&pattern, new.codes)
-            .filter(|it| it.fixed_parts & extent == it.fixed_parts);
-        let (standing, refuted): (Vec<_>, Vec<_>) =
-            alike.partition(|it| it.refuted_extents & 1 << number == 0);
+        let mut standing: Vec<&Deferral> = Vec::new();
+        let mut refuted: Vec<&Deferral> = Vec::new();
+        for deferral in self.deferrals_within(&pattern, new.codes) {
+            if deferral.fixed_parts & extent != deferral.fixed_parts {
+                continue;
+            }
+            if deferral.refuted_extents & (1 << number) == 0 {
+                standing.push(deferral);
+            } else {
+                refuted.push(deferral);
+            }
+        }
         let open = new.mail.mask() & !extent;
         if open == 0 {
             // A single message may be refused for what it is.
-            let is_another = |it: &&Deferral| it.message != new.message;
-            return new.is_limit || new.is_of_connection || standing.iter().any(is_another);
+            return new.is_limit
+                || new.is_of_connection
+                || standing.iter().any(|it| it.message != new.message);
         }
-        (0..PARTS).filter(|part| open & bit(*part) != 0).all(|part| {
-            let values = standing.iter().filter_map(|it| it.mail.part(part));
-            // What was refused while other mail passed has a throttle of its own.
-            let unrelated =
-                values.filter(|value| refuted.iter().all(|it| it.mail.part(part) != Some(value)));
-            unrelated.collect::<BTreeSet<_>>().len() >= UNRELATED_MIN
-        })
+        for part in 0..PARTS {
+            if open & bit(part) == 0 {
+                continue;
+            }
+            let mut unrelated = BTreeSet::new();
+            for deferral in &standing {
+                // What was deferred while other mail passed has a throttle of its own.
+                if let Some(value) = deferral.mail.part(part)
+                    && refuted.iter().all(|it| it.mail.part(part) != Some(value))
+                {
+                    unrelated.insert(value);
+                }
+            }
+            if unrelated.len() < UNRELATED_MIN {
+                return false;
+            }
+        }
+        true
     }
 
     fn forget_old(&mut self, now: Instant) {

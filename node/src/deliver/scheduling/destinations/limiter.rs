@@ -151,7 +151,8 @@ impl RateLimiter {
 
     pub(super) fn set_tentative(&mut self, is_tentative: bool) {
         if let Some(slowdown) = &mut self.slowdown {
-            (slowdown.is_tentative, self.needs_announcement) = (is_tentative, true);
+            slowdown.is_tentative = is_tentative;
+            self.needs_announcement = true;
         }
     }
 
@@ -167,12 +168,16 @@ impl RateLimiter {
     pub(super) fn limits(&self, now: Instant) -> Option<Limits> {
         let Limits { connections, rate } = self.configured;
         let Some(slowdown) = self.slowdown(now) else {
-            return Some(self.configured).filter(|limits| *limits != Limits::default());
+            if self.configured == Limits::default() {
+                return None;
+            }
+            return Some(self.configured);
         };
-        Some(Limits {
-            connections: connections.into_iter().chain(slowdown.connections()).min(),
-            rate: Some(rate.unwrap_or(f64::MAX).min(slowdown.rate())),
-        })
+        let connections = match (connections, slowdown.connections()) {
+            (Some(configured), Some(learned)) => Some(configured.min(learned)),
+            (configured, learned) => configured.or(learned),
+        };
+        Some(Limits { connections, rate: Some(rate.unwrap_or(f64::MAX).min(slowdown.rate())) })
     }
 
     /// Returns the connections that this node may have now.
@@ -185,15 +190,17 @@ impl RateLimiter {
     pub(super) fn rate_delay(&self, limits: Limits, demand: Demand, now: Instant) -> Duration {
         let Some(rate) = limits.rate else { return Duration::ZERO };
         let of_cluster = self.rate_used_until.saturating_duration_since(now + LEAD_MAX);
-        let next = self.next_start(rate, demand, now);
-        of_cluster.max(next.map_or(Duration::ZERO, |next| next.saturating_duration_since(now)))
+        let Some(next) = self.next_start(rate, demand, now) else { return of_cluster };
+        of_cluster.max(next.saturating_duration_since(now))
     }
 
     pub(super) fn start(&mut self, limits: Limits, demand: Demand, now: Instant) {
         let Some(rate) = limits.rate else { return };
         let late = now.checked_sub(SLACK).unwrap_or(now);
-        self.last_start =
-            Some(self.next_start(rate, demand, now).map_or(now, |next| next.max(late)));
+        self.last_start = match self.next_start(rate, demand, now) {
+            Some(next) => Some(next.max(late)),
+            None => Some(now),
+        };
         let cost = seconds(1.0 / rate);
         self.rate_used_until = self.rate_used_until.max(now) + cost;
         self.rate_time_used += cost;
@@ -218,7 +225,7 @@ impl RateLimiter {
     ) -> bool {
         let connections =
             open + self.peers(now).map(|(_, peer)| peer.open_connections).sum::<u32>();
-        let refusal = ThrottlingReply {
+        let reply = ThrottlingReply {
             text,
             cause,
             is_of_connection,
@@ -226,16 +233,21 @@ impl RateLimiter {
             rate: self.measured_rate(now),
         };
         let is_first = self.slowdown(now).is_none();
-        if let Some(slowdown) = Slowdown::after(self.slowdown.as_ref(), &refusal, now) {
-            (self.slowdown, self.delivered, self.needs_announcement) = (Some(slowdown), 0, true);
+        if let Some(slowdown) = Slowdown::after(self.slowdown.as_ref(), &reply, now) {
+            self.slowdown = Some(slowdown);
+            self.delivered = 0;
+            self.needs_announcement = true;
         }
         is_first
     }
 
     pub(super) fn lift_slowdown(&mut self, now: Instant) {
-        if let Some(slowdown) = self.slowdown.as_mut().filter(|it| it.is_active(now)) {
+        if let Some(slowdown) = &mut self.slowdown
+            && slowdown.is_active(now)
+        {
             slowdown.lift(now);
-            (self.rate_used_until, self.needs_announcement) = (now, true);
+            self.rate_used_until = now;
+            self.needs_announcement = true;
         }
     }
 
@@ -255,21 +267,13 @@ impl RateLimiter {
         unix_seconds: u64,
     ) -> Option<Announcement> {
         self.peers.retain(|_, peer| now < peer.last_announcement + SILENCE_MAX);
-        let limits = self
-            .limits(now)
-            .filter(|_| demand.wanted_connections > 0 || demand.open_connections > 0);
-        let claim = limits.map_or(0, |limits| {
-            let share = limits.connections.map_or(CONNECTIONS_MAX, |limit| {
-                let mut wanted: BTreeMap<u64, u32> = self
-                    .peers
-                    .iter()
-                    .map(|(node, peer)| (*node, peer.wanted_connections))
-                    .collect();
-                wanted.insert(node, demand.wanted_connections);
-                share_connections(limit, &wanted, node, unix_seconds / TURN_SECONDS)
-            });
-            share.min(self.unclaimed_connections(limits, now))
-        });
+        let has_demand = demand.wanted_connections > 0 || demand.open_connections > 0;
+        let limits = if has_demand { self.limits(now) } else { None };
+        let mut claim = 0;
+        if let Some(limits) = limits {
+            let share = self.own_share(limits, node, demand, unix_seconds / TURN_SECONDS);
+            claim = share.min(self.unclaimed_connections(limits, now));
+        }
         self.claims = [self.claims[1], claim];
         // One more announcement follows the last demand, and gives the share back.
         let had_news = std::mem::replace(&mut self.needs_announcement, limits.is_some());
@@ -277,18 +281,28 @@ impl RateLimiter {
         let delivered = std::mem::take(&mut self.delivered);
         let Demand { wanted_connections, open_connections } =
             if limits.is_some() { demand } else { Demand::default() };
-        (had_news || self.needs_announcement || !rate_time_used.is_zero()).then(|| {
-            let claimed_connections = claim.max(open_connections);
-            let slowdown = self.slowdown.clone();
-            Announcement {
-                wanted_connections,
-                claimed_connections,
-                open_connections,
-                rate_time_used,
-                delivered,
-                slowdown,
-            }
+        if !had_news && !self.needs_announcement && rate_time_used.is_zero() {
+            return None;
+        }
+        Some(Announcement {
+            wanted_connections,
+            claimed_connections: claim.max(open_connections),
+            open_connections,
+            rate_time_used,
+            delivered,
+            slowdown: self.slowdown.clone(),
         })
+    }
+
+    /// Returns the connections that are due to `node`, which is this one.
+    fn own_share(&self, limits: Limits, node: u64, demand: Demand, turn: u64) -> u32 {
+        let Some(limit) = limits.connections else { return CONNECTIONS_MAX };
+        let mut wanted = BTreeMap::new();
+        for (id, peer) in &self.peers {
+            wanted.insert(*id, peer.wanted_connections);
+        }
+        wanted.insert(node, demand.wanted_connections);
+        share_connections(limit, &wanted, node, turn)
     }
 
     pub(super) fn apply_announcement(&mut self, node: u64, news: Announcement, now: Instant) {
@@ -351,8 +365,12 @@ impl RateLimiter {
     }
 
     fn next_start(&self, rate: f64, demand: Demand, now: Instant) -> Option<Instant> {
-        let sending = self.peers(now).filter(|(_, peer)| peer.claimed_connections > 0);
-        let others: u32 = sending.map(|(_, peer)| peer.wanted_connections.min(WEIGHT_MAX)).sum();
+        let mut others = 0_u32;
+        for (_, peer) in self.peers(now) {
+            if peer.claimed_connections > 0 {
+                others += peer.wanted_connections.min(WEIGHT_MAX);
+            }
+        }
         let own = demand.wanted_connections.clamp(1, WEIGHT_MAX);
         Some(self.last_start? + seconds(f64::from(own + others) / f64::from(own) / rate))
     }
@@ -366,11 +384,26 @@ fn share_connections(limit: u32, wanted: &BTreeMap<u64, u32>, node: u64, turn: u
     if order.iter().filter(|(_, wants)| *wants > 0).count() > limit as usize {
         order.rotate_left((turn % nodes) as usize);
     }
-    let rounds = (0..CONNECTIONS_MAX).flat_map(|round| order.iter().map(move |seat| (round, seat)));
-    let wanted = rounds.clone().filter(|(round, (_, wants))| round < wants);
-    let spare = rounds.filter(|(round, (_, wants))| round >= wants);
-    let dealt = wanted.chain(spare).take(limit as usize);
-    dealt.filter(|(_, (to, _))| *to == node).count() as u32
+    let mut left = limit;
+    let mut share = 0;
+    for deals_spare in [false, true] {
+        for round in 0..CONNECTIONS_MAX {
+            for (to, wants) in &order {
+                if left == 0 {
+                    return share;
+                }
+                let is_spare = round >= *wants;
+                if is_spare != deals_spare {
+                    continue;
+                }
+                left -= 1;
+                if *to == node {
+                    share += 1;
+                }
+            }
+        }
+    }
+    share
 }
 
 /// The lowest rates that a policy can set are far above one message a year.

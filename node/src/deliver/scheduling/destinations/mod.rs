@@ -90,15 +90,19 @@ pub(crate) struct Wakeups {
 impl<'a> PermitRequest<'a> {
     /// Returns what these addresses of the transaction have in common.
     fn pattern(&self, addresses: &'a [Address]) -> MailPattern<&'a str> {
-        let mut recipients = addresses.iter().map(|address| address.rcpt.address.as_str());
-        let first = recipients.next();
-        let domain_of = |address| AddrSpec::new(address).domain();
-        let is_shared =
-            |domain: &&str| recipients.all(|to| domain_of(to).eq_ignore_ascii_case(domain));
+        let mut domain = None;
+        let mut recipient = None;
+        if let [first, others @ ..] = addresses {
+            let first_domain = domain_of(first);
+            if others.iter().all(|other| domain_of(other).eq_ignore_ascii_case(first_domain)) {
+                domain = Some(first_domain);
+            }
+            if others.is_empty() {
+                recipient = Some(first.rcpt.address.as_str());
+            }
+        }
         let destination = &self.delivery.destination;
         let host = destination.best_host().map_or(&destination.transport, |host| &host.name);
-        let domain = first.map(domain_of).filter(is_shared);
-        let recipient = first.filter(|_| addresses.len() == 1);
         let parts = [Some(host.as_str()), domain, recipient, Some(self.sender)];
         MailPattern { is_own: self.is_own, parts }
     }
@@ -106,11 +110,15 @@ impl<'a> PermitRequest<'a> {
     /// Returns how often an address was tried, and why it waits.
     fn attempts_and_reason(&self, address: &Address) -> (u32, Reason) {
         let number = address.recipients.first().map_or(0, |number| *number as usize);
-        self.message
-            .recipients
-            .get(number)
-            .map_or((0, Reason::Other), |it| (it.attempts, it.reason))
+        match self.message.recipients.get(number) {
+            Some(attempt) => (attempt.attempts, attempt.reason),
+            None => (0, Reason::Other),
+        }
     }
+}
+
+fn domain_of(address: &Address) -> &str {
+    AddrSpec::new(&address.rcpt.address).domain()
 }
 
 impl DestinationQueues {
@@ -137,7 +145,7 @@ impl DestinationQueues {
         let mut hasher = DefaultHasher::new();
         let envelope = &message.envelope;
         first.key.hash(&mut hasher);
-        let user = Some(&envelope.origin.authenticated).filter(|user| !user.is_empty());
+        let user = envelope.origin.authenticated.as_str();
         let slot_request = SlotRequest {
             key: (message.id, hasher.finish()),
             partition,
@@ -148,7 +156,7 @@ impl DestinationQueues {
                 rate: rate.map(|rate| f64::from(rate.times.get()) / rate.time.as_secs_f64()),
             },
             mail: request.pattern(&delivery.addresses),
-            sender: user.map_or(sender, String::as_str),
+            sender: if user.is_empty() { sender } else { user },
             is_retry: request.attempts_and_reason(first).0 > 0,
             is_large: message.size > LARGE_BYTES,
             following_transactions: position.following,

@@ -27,20 +27,31 @@ impl<S: AsRef<str>> MailPattern<S> {
         self.parts[part].as_ref().map(AsRef::as_ref)
     }
 
-    fn mask_of(is_in: impl Fn(usize) -> bool) -> PartMask {
-        (0..PARTS).filter(|part| is_in(*part)).map(bit).sum()
-    }
-
     pub(super) fn mask(&self) -> PartMask {
-        Self::mask_of(|part| self.parts[part].is_some())
+        let mut mask = 0;
+        for (part, value) in self.parts.iter().enumerate() {
+            if value.is_some() {
+                mask |= bit(part);
+            }
+        }
+        mask
     }
 
     /// Returns the parts that both have, and that are equal. `None` if they are different kinds of mail.
     pub(super) fn shared_parts(&self, other: &MailPattern<impl AsRef<str>>) -> Option<PartMask> {
-        let is_same = |part| {
-            self.part(part).zip(other.part(part)).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b))
-        };
-        (self.is_own == other.is_own).then(|| Self::mask_of(is_same))
+        if self.is_own != other.is_own {
+            return None;
+        }
+        let mut shared = 0;
+        for part in 0..PARTS {
+            if let Some(ours) = self.part(part)
+                && let Some(theirs) = other.part(part)
+                && ours.eq_ignore_ascii_case(theirs)
+            {
+                shared |= bit(part);
+            }
+        }
+        Some(shared)
     }
 
     pub(super) fn matches(&self, mail: &MailPattern<impl AsRef<str>>) -> bool {
@@ -49,8 +60,14 @@ impl<S: AsRef<str>> MailPattern<S> {
 
     /// Returns a pattern with only these parts.
     pub(super) fn with_only(&self, mask: PartMask) -> MailPattern {
-        let kept = |part| self.part(part).filter(|_| mask & bit(part) != 0);
-        let parts = std::array::from_fn(|part| kept(part).map(|it| it.to_ascii_lowercase().into()));
+        let mut parts: [Option<Box<str>>; PARTS] = Default::default();
+        for (part, kept) in parts.iter_mut().enumerate() {
+            if mask & bit(part) != 0
+                && let Some(value) = self.part(part)
+            {
+                *kept = Some(value.to_ascii_lowercase().into());
+            }
+        }
         MailPattern { is_own: self.is_own, parts }
     }
 
@@ -62,9 +79,15 @@ impl<S: AsRef<str>> MailPattern<S> {
 impl MailPattern {
     /// Names this mail of a queue for other nodes. Nodes of release 0.3.0 have no such queue, and ignore it.
     pub(super) fn encode(&self, queue: &str) -> String {
-        let part =
-            |part: &Option<Box<str>>| part.as_ref().map_or(String::new(), |it| format!("={it}"));
-        format!("{queue}\t{}\t{}", self.is_own, self.parts.each_ref().map(part).join("\t"))
+        let mut name = format!("{queue}\t{}", self.is_own);
+        for part in &self.parts {
+            name.push('\t');
+            if let Some(value) = part {
+                name.push('=');
+                name.push_str(value);
+            }
+        }
+        name
     }
 
     /// Returns the queue and the pattern in a name from [`Self::encode`].
@@ -72,24 +95,26 @@ impl MailPattern {
         let mut words = name.splitn(2 + PARTS, '\t');
         let queue = words.next()?;
         let is_own = words.next()?.parse().ok()?;
-        let parts = std::array::from_fn(|_| Some(words.next()?.strip_prefix('=')?.into()));
+        let mut parts: [Option<Box<str>>; PARTS] = Default::default();
+        for (part, word) in parts.iter_mut().zip(words) {
+            *part = word.strip_prefix('=').map(Box::from);
+        }
         Some((queue, Self { is_own, parts }))
     }
 
     /// Names this mail of a queue for operators, such as "google (mail to ben@gmail.com)".
     pub(super) fn describe(&self, queue: &str) -> String {
-        let from = self.part(SENDER).map(|sender| format!(" from <{sender}>"));
-        let host = self.part(HOST).filter(|host| !queue.starts_with(host));
-        let to = self
-            .part(RECIPIENT)
-            .or_else(|| self.part(DOMAIN))
-            .or(host)
-            .map(|to| format!(" to {to}"));
-        match (from, to) {
-            (None, None) => queue.to_owned(),
-            (from, to) => {
-                format!("{queue} (mail{}{})", from.unwrap_or_default(), to.unwrap_or_default())
-            }
+        let mut details = String::new();
+        if let Some(sender) = self.part(SENDER) {
+            details += &format!(" from <{sender}>");
         }
+        if let Some(to) = self.part(RECIPIENT).or_else(|| self.part(DOMAIN)) {
+            details += &format!(" to {to}");
+        } else if let Some(host) = self.part(HOST)
+            && !queue.starts_with(host)
+        {
+            details += &format!(" to {host}");
+        }
+        if details.is_empty() { queue.to_owned() } else { format!("{queue} (mail{details})") }
     }
 }

@@ -54,14 +54,12 @@ impl<'a> Permit<'a> {
             let Cause::Reply { to, code, full: false } = *cause else { continue };
             let Some(codes) = ReplyCodes::of(why.reason()) else { continue };
             // Greylisting may have the same codes.
-            let is_open = why.reply.as_ref().is_some_and(|reply| !reply.meaning().is_known);
+            let is_unknown = why.reply.as_ref().is_some_and(|reply| !reply.meaning().is_known);
             let allocator = self.queues.allocator.locked();
             let now = self.queues.clock.instant();
-            if is_open
-                && allocator
-                    .queues
-                    .get(&self.queue)
-                    .is_some_and(|it| it.throttles.is_rate_limit(codes, now))
+            if is_unknown
+                && let Some(queue) = allocator.queues.get(&self.queue)
+                && queue.throttles.is_rate_limit(codes, now)
             {
                 *cause = Cause::Throttled { to: Some(to), code, is_of_rate: true };
             }
@@ -73,11 +71,19 @@ impl<'a> Permit<'a> {
         self.mark_known_rate_limits(sent);
         let request = &self.request;
         let sent = &*sent;
-        let answers = || request.delivery.addresses.iter().zip(sent);
-        let judged = answers().find(|(_, sent)| {
-            matches!(sent.answer, RecipientResult::Delivered(_) | RecipientResult::Failed(_))
-        });
-        let refused = answers().find_map(|(address, sent)| self.deferral_of(address, sent));
+        // The first address with a final answer, and the first deferral, speak for the transaction.
+        let mut finished: Option<&Address> = None;
+        let mut deferred: Option<(Deferral, bool, &str)> = None;
+        for (address, sent) in request.delivery.addresses.iter().zip(sent) {
+            let is_final =
+                matches!(sent.answer, RecipientResult::Delivered(_) | RecipientResult::Failed(_));
+            if is_final && finished.is_none() {
+                finished = Some(address);
+            }
+            if deferred.is_none() {
+                deferred = self.deferral_of(address, sent);
+            }
+        }
         let is_silent = sent.iter().all(DeliveryAnswer::is_unanswered);
         let is_throttled = sent.iter().any(DeliveryAnswer::is_throttled);
         if is_throttled {
@@ -88,12 +94,15 @@ impl<'a> Permit<'a> {
             if is_silent {
                 queue.is_answering = false;
                 queue.halve_window();
-            } else if refused.as_ref().is_some_and(|(it, ..)| it.is_of_connection && it.is_limit) {
+            } else if let Some((deferral, ..)) = &deferred
+                && deferral.is_of_connection
+                && deferral.is_limit
+            {
                 queue.halve_window();
-            } else if refused.is_none() || judged.is_some() {
+            } else if deferred.is_none() || finished.is_some() {
                 queue.widen_window();
             }
-            if let Some((address, _)) = judged {
+            if let Some(address) = finished {
                 let mail = request.pattern(std::slice::from_ref(address));
                 let message = (request.partition, request.message.id);
                 queue.limiter.note_delivery(now);
@@ -103,7 +112,7 @@ impl<'a> Permit<'a> {
                     &mut allocator.early_retries,
                 );
             }
-            if let Some((deferral, is_repeated, reply)) = refused {
+            if let Some((deferral, is_repeated, reply)) = deferred {
                 self.note_deferral(queue, deferral, is_repeated, reply);
             }
         });
@@ -129,7 +138,7 @@ impl<'a> Permit<'a> {
         }
     }
 
-    /// Returns a refusal that may concern other mail, whether the address has had it before, and its text.
+    /// Returns a deferral that may concern other mail, whether the address has had it before, and its text.
     fn deferral_of<'s>(
         &self,
         address: &'a Address,

@@ -61,9 +61,10 @@ impl Pools {
 
     fn used_slots(&mut self, Slot { class, is_answering }: Slot) -> &mut usize {
         let own = usize::from(class.is_own);
-        match is_answering {
-            true => &mut self.answering[own],
-            false => &mut self.unproven[own][usize::from(class.is_retry)],
+        if is_answering {
+            &mut self.answering[own]
+        } else {
+            &mut self.unproven[own][usize::from(class.is_retry)]
         }
     }
 }

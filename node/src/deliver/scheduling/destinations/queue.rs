@@ -70,19 +70,19 @@ impl DestinationQueue {
     }
 
     pub(super) fn load(&self, is_alone: bool, now: Instant) -> QueueLoad {
-        let count = |count: usize| count.min(CONNECTIONS_MAX as usize * 2) as u32;
         let demand = Demand {
-            wanted_connections: count(self.running + self.waiting),
-            open_connections: count(self.connections.count().max(self.running)),
+            wanted_connections: capped(self.running + self.waiting),
+            open_connections: capped(self.connections.count().max(self.running)),
         };
-        QueueLoad { demand, running: count(self.running), is_alone, now }
+        QueueLoad { demand, running: capped(self.running), is_alone, now }
     }
 
     /// Whether the window has room for a transaction of this size. Large messages never take the last quarter of the slots.
     pub(super) fn has_room(&self, is_large: bool) -> bool {
-        let has_room = match is_large {
-            true => self.running_large < self.window.min(self.window_max * 3 / 4),
-            false => self.running - self.running_large < self.window,
+        let has_room = if is_large {
+            self.running_large < self.window.min(self.window_max * 3 / 4)
+        } else {
+            self.running - self.running_large < self.window
         };
         has_room && self.running < self.window_max
     }
@@ -100,20 +100,27 @@ impl DestinationQueue {
 
     /// Whether other mail would be passed over if this started now.
     pub(super) fn has_mail_before(&self, mail: &MailPattern<&str>) -> bool {
-        let throttles = self.throttles.throttles.iter().filter(|it| it.pattern.matches(mail));
-        let mut all = throttles.map(|it| &it.waiting).chain([&self.unthrottled]);
-        let has_mail = |lines: &FairQueues, is_large| {
-            [false, true]
-                .into_iter()
-                .any(|is_retry| !lines[fair_queue_index(is_retry, is_large)].is_empty())
-        };
-        // Mail whose window is full cannot use the slot.
-        let could_start = |lines: &FairQueues| {
-            [false, true]
-                .into_iter()
-                .any(|is_large| self.has_room(is_large) && has_mail(lines, is_large))
-        };
-        self.waiting > 0 && all.any(could_start)
+        if self.waiting == 0 {
+            return false;
+        }
+        for throttle in &self.throttles.throttles {
+            if throttle.pattern.matches(mail) && self.has_mail_with_room(&throttle.waiting) {
+                return true;
+            }
+        }
+        self.has_mail_with_room(&self.unthrottled)
+    }
+
+    /// Whether these queues have mail that could use a slot. Mail whose window is full cannot.
+    fn has_mail_with_room(&self, queues: &FairQueues) -> bool {
+        for is_large in [false, true] {
+            let fresh = &queues[fair_queue_index(false, is_large)];
+            let retries = &queues[fair_queue_index(true, is_large)];
+            if self.has_room(is_large) && (!fresh.is_empty() || !retries.is_empty()) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns the fair queues of a throttle, or those of the other mail.
@@ -132,33 +139,47 @@ impl DestinationQueue {
         load: QueueLoad,
     ) {
         self.running += 1;
-        self.running_large += usize::from(slot.class.is_large);
+        if slot.class.is_large {
+            self.running_large += 1;
+        }
         self.limiter.charge(load);
-        let throttles = self.throttles.throttles.iter_mut().filter(|it| it.pattern.matches(mail));
-        throttles.for_each(|throttle| throttle.start(load));
+        for throttle in &mut self.throttles.throttles {
+            if throttle.pattern.matches(mail) {
+                throttle.start(load);
+            }
+        }
         self.allow_connections(load);
     }
 
     pub(super) fn finish(&mut self, slot: Slot) {
         self.running -= 1;
-        self.running_large -= usize::from(slot.class.is_large);
+        if slot.class.is_large {
+            self.running_large -= 1;
+        }
     }
 
     /// Takes back [`Self::start`] for a transaction that has not taken place.
     pub(super) fn refund(&mut self, mail: &MailPattern, slot: Slot, now: Instant) {
         self.finish(slot);
         self.limiter.refund(now);
-        let throttles = self.throttles.throttles.iter_mut().filter(|it| it.pattern.matches(mail));
-        throttles.for_each(|throttle| throttle.limiter.refund(now));
+        for throttle in &mut self.throttles.throttles {
+            if throttle.pattern.matches(mail) {
+                throttle.limiter.refund(now);
+            }
+        }
     }
 
     /// Tells the connection pool how many connections this node may have.
     pub(super) fn allow_connections(&self, QueueLoad { is_alone, now, .. }: QueueLoad) {
-        let allowed = self.limiters().filter_map(|limiter| {
-            let limits = limiter.limits(now).filter(|limits| limits.connections.is_some())?;
-            Some(limiter.connections(limits, is_alone, now) as usize)
-        });
-        self.connections.set_limit(allowed.min().unwrap_or(usize::MAX));
+        let mut allowed = usize::MAX;
+        for limiter in self.limiters() {
+            if let Some(limits) = limiter.limits(now)
+                && limits.connections.is_some()
+            {
+                allowed = allowed.min(limiter.connections(limits, is_alone, now) as usize);
+            }
+        }
+        self.connections.set_limit(allowed);
     }
 
     fn limiters(&self) -> impl Iterator<Item = &RateLimiter> {
@@ -190,4 +211,9 @@ impl DestinationQueue {
         self.limiters()
             .any(|limiter| limiter.limits(now).is_some_and(|limits| limits.rate.is_some()))
     }
+}
+
+/// Converts a count for a [`QueueLoad`], and caps it at twice the connections that a node may have.
+fn capped(count: usize) -> u32 {
+    count.min(CONNECTIONS_MAX as usize * 2) as u32
 }

@@ -34,7 +34,7 @@ impl DestinationQueues {
     pub(crate) fn slowed_destinations(&self) -> Vec<pb::SlowedDestination> {
         let allocator = self.allocator.locked();
         let now = self.clock.instant();
-        let mut under: HashMap<(&str, usize), usize> = HashMap::new();
+        let mut waiting_by_throttle: HashMap<(&str, usize), usize> = HashMap::new();
         if allocator
             .queues
             .values()
@@ -42,7 +42,7 @@ impl DestinationQueues {
         {
             for entry in allocator.entries() {
                 if let Some((number, _)) = strictest_throttle(&allocator, entry, now) {
-                    *under.entry((&entry.queue, number)).or_default() += 1;
+                    *waiting_by_throttle.entry((&entry.queue, number)).or_default() += 1;
                 }
             }
         }
@@ -51,7 +51,7 @@ impl DestinationQueues {
             let waiting = queue.waiting + queue.following_transactions.values().sum::<usize>();
             slowed.extend(describe(|| name.to_string(), &queue.limiter, waiting, now));
             for (number, throttle) in queue.throttles.throttles.iter().enumerate() {
-                let count = under.get(&(name, number)).copied().unwrap_or(0);
+                let count = waiting_by_throttle.get(&(name, number)).copied().unwrap_or(0);
                 let count = if count > 0 && count >= queue.waiting { waiting } else { count };
                 slowed.extend(describe(
                     || throttle.pattern.describe(name),
@@ -75,12 +75,15 @@ impl DestinationQueues {
         let allocator = self.allocator.locked();
         let now = self.clock.instant();
         let entry = allocator.entries_of(message).min_by_key(|entry| entry.enqueued_at)?;
-        let slowed = strictest_throttle(&allocator, entry, now).and_then(|(_, throttle)| {
+        let reason = if let Some((_, throttle)) = strictest_throttle(&allocator, entry, now)
+            && let Some(slowdown) = throttle.limiter.slowdown(now)
+        {
             let name = throttle.pattern.describe(&entry.queue);
-            let reply = &throttle.limiter.slowdown(now)?.reason;
-            Some(format!(", because {name} is slowed down; last: {reply}"))
-        });
-        let reason = slowed.unwrap_or_else(|| format!(" at {}", entry.queue));
+            let reply = &slowdown.reason;
+            format!(", because {name} is slowed down; last: {reply}")
+        } else {
+            format!(" at {}", entry.queue)
+        };
         let why = format!("not tried yet: the message waits for its turn{reason}");
         Some(WaitReason { reason: why, duration: now.saturating_duration_since(entry.enqueued_at) })
     }
@@ -89,24 +92,13 @@ impl DestinationQueues {
     pub(crate) fn recall(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
         self.with_allocator(|allocator, now| {
             let mut found = Vec::new();
-            let mut note = |subject: String, limiter: &mut RateLimiter| {
-                found.extend(limiter.slowdown(now).map(|slowdown| pb::Remembered {
-                    kind: "slowed".to_owned(),
-                    subject,
-                    reason: slowdown.reason.clone(),
-                    seconds_left: slowdown.ends_at.saturating_duration_since(now).as_secs(),
-                    node: 0,
-                }));
-                if recall == Recall::Forget {
-                    limiter.lift_slowdown(now);
-                }
-            };
             for (queue_name, queue) in &mut allocator.queues {
                 let first_word = queue_name.split([' ', ':']).next().unwrap_or_default();
                 let is_named = name.is_empty()
                     || [first_word, queue_name].iter().any(|it| it.eq_ignore_ascii_case(name));
                 if is_named {
-                    note(queue_name.to_string(), &mut queue.limiter);
+                    let subject = queue_name.to_string();
+                    found.extend(recall_slowdown(subject, &mut queue.limiter, recall, now));
                 }
                 let mut is_concerned = is_named;
                 for throttle in &mut queue.throttles.throttles {
@@ -115,7 +107,8 @@ impl DestinationQueues {
                         .filter_map(|part| throttle.pattern.part(part));
                     if is_named || parts.any(|part| part.eq_ignore_ascii_case(name)) {
                         is_concerned = true;
-                        note(throttle.pattern.describe(queue_name), &mut throttle.limiter);
+                        let subject = throttle.pattern.describe(queue_name);
+                        found.extend(recall_slowdown(subject, &mut throttle.limiter, recall, now));
                         if recall == Recall::Forget && !name.is_empty() {
                             allocator.early_retries.extend(throttle.take_early_retries(now));
                         }
@@ -130,17 +123,47 @@ impl DestinationQueues {
     }
 }
 
+/// Describes the slowdown of a limiter, if it has one, and lifts it if the operator wants it forgotten.
+fn recall_slowdown(
+    subject: String,
+    limiter: &mut RateLimiter,
+    recall: Recall,
+    now: Instant,
+) -> Option<pb::Remembered> {
+    let slowdown = limiter.slowdown(now)?;
+    let remembered = pb::Remembered {
+        kind: "slowed".to_owned(),
+        subject,
+        reason: slowdown.reason.clone(),
+        seconds_left: slowdown.ends_at.saturating_duration_since(now).as_secs(),
+        node: 0,
+    };
+    if recall == Recall::Forget {
+        limiter.lift_slowdown(now);
+    }
+    Some(remembered)
+}
+
 /// Returns the strictest throttle that concerns an entry, with its number.
 fn strictest_throttle<'a>(
     allocator: &'a SlotAllocator,
     entry: &QueueEntry,
     now: Instant,
 ) -> Option<(usize, &'a Throttle)> {
-    let throttles = allocator.queues.get(&entry.queue)?.throttles.throttles.iter().enumerate();
-    let concerning = throttles.filter(|(_, it)| it.pattern.matches(&entry.mail));
-    let rates = concerning
-        .filter_map(|(number, it)| Some((it.limiter.slowdown(now)?.rate(), (number, it))));
-    rates.min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, found)| found)
+    let queue = allocator.queues.get(&entry.queue)?;
+    let mut strictest = None;
+    let mut lowest_rate = f64::INFINITY;
+    for (number, throttle) in queue.throttles.throttles.iter().enumerate() {
+        if throttle.pattern.matches(&entry.mail)
+            && let Some(slowdown) = throttle.limiter.slowdown(now)
+            && let rate = slowdown.rate()
+            && rate < lowest_rate
+        {
+            lowest_rate = rate;
+            strictest = Some((number, throttle));
+        }
+    }
+    strictest
 }
 
 /// Describes a slowdown, or limits for which mail is waiting.
@@ -152,11 +175,13 @@ fn describe(
 ) -> Option<pb::SlowedDestination> {
     let limits = limiter.limits(now)?;
     let slowdown = limiter.slowdown(now);
-    let per_hour = |rate: f64| (rate * 3_600.0).round() as u64;
     let is_long = waiting >= LONG_QUEUE || limits.rate.is_some_and(|rate| waiting as f64 > rate);
     // A suspicion that delays nothing is not worth an operator's attention.
     let is_slowed = slowdown.is_some_and(|slowdown| !slowdown.is_tentative || waiting > 0);
-    (is_slowed || is_long).then(|| pb::SlowedDestination {
+    if !is_slowed && !is_long {
+        return None;
+    }
+    Some(pb::SlowedDestination {
         name: name(),
         reply: slowdown.map(|slowdown| slowdown.reason.clone()).unwrap_or_default(),
         connections: limits.connections.unwrap_or(0),
@@ -164,4 +189,8 @@ fn describe(
         delivered_per_hour: per_hour(limiter.measured_rate(now)),
         waiting: waiting as u64,
     })
+}
+
+fn per_hour(rate: f64) -> u64 {
+    (rate * 3_600.0).round() as u64
 }

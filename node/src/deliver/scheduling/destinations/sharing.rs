@@ -58,14 +58,15 @@ impl Topic for RateSharing {
         allocator.is_only_node = is_alone;
         for (name, queue) in &mut allocator.queues {
             let load = queue.load(is_alone, now);
-            let announce = |limiter: &mut RateLimiter| {
-                limiter.announce(self.node, load.demand, now, unix_seconds)
-            };
-            paces.extend(announce(&mut queue.limiter).map(|news| to_proto(name, news, now)));
+            if let Some(news) = queue.limiter.announce(self.node, load.demand, now, unix_seconds) {
+                paces.push(to_proto(name, news, now));
+            }
             queue.throttles.remove_ended(now);
             for throttle in &mut queue.throttles.throttles {
-                let news = announce(&mut throttle.limiter);
-                paces.extend(news.map(|news| to_proto(&throttle.pattern.encode(name), news, now)));
+                let news = throttle.limiter.announce(self.node, load.demand, now, unix_seconds);
+                if let Some(news) = news {
+                    paces.push(to_proto(&throttle.pattern.encode(name), news, now));
+                }
             }
             queue.allow_connections(load);
         }
@@ -97,7 +98,9 @@ impl Topic for RateSharing {
 
     fn merge(&self, page: pb::ClientNews, _: UnixMs) {
         self.apply(page.paces, &page.public_addresses, |limiter, news, _| {
-            news.slowdown.into_iter().for_each(|it| limiter.adopt(it))
+            if let Some(slowdown) = news.slowdown {
+                limiter.adopt(slowdown);
+            }
         });
     }
 }
@@ -121,17 +124,21 @@ impl RateSharing {
         let mut allocator = self.queues.allocator.locked();
         let now = self.queues.clock.instant();
         for news in paces {
-            let (name, pattern) = MailPattern::decode(&news.destination).unzip();
-            let name = allocator.get_or_create_queue(name.unwrap_or(&news.destination), false, now);
-            let Some(queue) = allocator.queues.get_mut(&name) else { continue };
-            let Some(pattern) = pattern else {
-                change(&mut queue.limiter, from_proto(news, now), now);
+            let Some((name, pattern)) = MailPattern::decode(&news.destination) else {
+                let name = allocator.get_or_create_queue(&news.destination, false, now);
+                if let Some(queue) = allocator.queues.get_mut(&name) {
+                    change(&mut queue.limiter, from_proto(news, now), now);
+                }
                 continue;
             };
-            let number = match &news.slowdown {
-                _ if shares_address => queue.throttles.find_or_add(&pattern, &queue.limiter, now),
-                Some(slowdown) if slowdown.of_source => None,
-                _ => queue.throttles.index_of_shared(&pattern, now),
+            let name = allocator.get_or_create_queue(name, false, now);
+            let Some(queue) = allocator.queues.get_mut(&name) else { continue };
+            let number = if shares_address {
+                queue.throttles.find_or_add(&pattern, &queue.limiter, now)
+            } else if news.slowdown.as_ref().is_some_and(|slowdown| slowdown.of_source) {
+                None
+            } else {
+                queue.throttles.index_of_shared(&pattern, now)
             };
             if let Some(number) = number {
                 change(&mut queue.throttles.throttles[number].limiter, from_proto(news, now), now);
@@ -141,19 +148,14 @@ impl RateSharing {
 }
 
 fn to_proto(name: &str, news: Announcement, now: Instant) -> pb::PaceNews {
-    let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-    let learned = |limit: LearnedLimit| pb::LearnedLimit {
-        millionths: (limit.base * MILLION).ceil() as u64,
-        probing: limit.is_probing,
-    };
     let slowdown = news.slowdown.map(|slowdown| pb::Slowdown {
         epoch: slowdown.cut_number,
-        rate: Some(learned(slowdown.rate)),
-        connections: slowdown.connections.map(learned),
+        rate: Some(limit_to_proto(slowdown.rate)),
+        connections: slowdown.connections.map(limit_to_proto),
         deliveries: slowdown.deliveries,
         reason: slowdown.reason,
-        ends_in_us: micros(slowdown.ends_at.saturating_duration_since(now)),
-        stalls_in_us: micros(slowdown.ends_at.saturating_duration_since(now)),
+        ends_in_us: to_micros(slowdown.ends_at.saturating_duration_since(now)),
+        stalls_in_us: to_micros(slowdown.ends_at.saturating_duration_since(now)),
         tentative: slowdown.is_tentative,
         code: Some(slowdown.cause.codes.map_or(0, |it| it.code.into())),
         status: slowdown.cause.codes.map_or(0, |it| it.status.to_number()),
@@ -168,7 +170,7 @@ fn to_proto(name: &str, news: Announcement, now: Instant) -> pb::PaceNews {
         ..
     } = news;
     let destination = name.to_owned();
-    let spent_us = micros(rate_time_used);
+    let spent_us = to_micros(rate_time_used);
     pb::PaceNews {
         destination,
         wanted: wanted_connections,
@@ -181,32 +183,7 @@ fn to_proto(name: &str, news: Announcement, now: Instant) -> pb::PaceNews {
 }
 
 fn from_proto(news: pb::PaceNews, now: Instant) -> Announcement {
-    let time = |micros| Duration::from_micros(micros).min(TIME_MAX);
-    let learned = |limit: pb::LearnedLimit| LearnedLimit {
-        base: limit.millionths.max(1) as f64 / MILLION,
-        is_probing: limit.probing,
-    };
-    let slowdown = news.slowdown.and_then(|slowdown| {
-        let codes = slowdown.code.map(|code| queue::Reason {
-            code,
-            status: slowdown.status,
-            ..<_>::default()
-        });
-        let reason = read_reason(codes, &slowdown.reason);
-        Some(Slowdown {
-            cause: SlowdownCause {
-                codes: ReplyCodes::of(reason),
-                is_of_source: slowdown.of_source,
-            },
-            cut_number: slowdown.epoch,
-            rate: learned(slowdown.rate?),
-            connections: slowdown.connections.map(learned),
-            deliveries: slowdown.deliveries,
-            reason: slowdown.reason,
-            ends_at: now + time(slowdown.ends_in_us),
-            is_tentative: slowdown.tentative,
-        })
-    });
+    let slowdown = news.slowdown.and_then(|slowdown| slowdown_from_proto(slowdown, now));
     let pb::PaceNews {
         wanted: wanted_connections,
         claimed: claimed_connections,
@@ -219,8 +196,40 @@ fn from_proto(news: pb::PaceNews, now: Instant) -> Announcement {
         wanted_connections,
         claimed_connections,
         open_connections,
-        rate_time_used: time(spent_us),
+        rate_time_used: from_micros(spent_us),
         delivered,
         slowdown,
     }
+}
+
+fn slowdown_from_proto(slowdown: pb::Slowdown, now: Instant) -> Option<Slowdown> {
+    let codes =
+        slowdown.code.map(|code| queue::Reason { code, status: slowdown.status, ..<_>::default() });
+    let reason = read_reason(codes, &slowdown.reason);
+    Some(Slowdown {
+        cause: SlowdownCause { codes: ReplyCodes::of(reason), is_of_source: slowdown.of_source },
+        cut_number: slowdown.epoch,
+        rate: limit_from_proto(slowdown.rate?),
+        connections: slowdown.connections.map(limit_from_proto),
+        deliveries: slowdown.deliveries,
+        reason: slowdown.reason,
+        ends_at: now + from_micros(slowdown.ends_in_us),
+        is_tentative: slowdown.tentative,
+    })
+}
+
+fn limit_to_proto(limit: LearnedLimit) -> pb::LearnedLimit {
+    pb::LearnedLimit { millionths: (limit.base * MILLION).ceil() as u64, probing: limit.is_probing }
+}
+
+fn limit_from_proto(limit: pb::LearnedLimit) -> LearnedLimit {
+    LearnedLimit { base: limit.millionths.max(1) as f64 / MILLION, is_probing: limit.probing }
+}
+
+fn to_micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+fn from_micros(micros: u64) -> Duration {
+    Duration::from_micros(micros).min(TIME_MAX)
 }

@@ -89,16 +89,19 @@ impl Slowdown {
     /// Returns the slowdown after a refusal, or `None` if `last` has already allowed for it.
     pub(super) fn after(
         last: Option<&Self>,
-        refusal: &ThrottlingReply<'_>,
+        reply: &ThrottlingReply<'_>,
         now: Instant,
     ) -> Option<Self> {
         let cut_number = last.map_or(0, |last| last.cut_number) + 1;
-        let reason = refusal.text.to_owned();
+        let reason = reply.text.to_owned();
         let ends_at = now + LIFETIME;
-        let accepted = (refusal.is_of_connection && refusal.connections > 0)
-            .then_some(f64::from(refusal.connections));
+        let accepted = if reply.is_of_connection && reply.connections > 0 {
+            Some(f64::from(reply.connections))
+        } else {
+            None
+        };
         let Some(last) = last.filter(|last| last.is_active(now)) else {
-            let rate = LearnedLimit { base: refusal.rate.max(RATE_FIRST_MIN), is_probing: true };
+            let rate = LearnedLimit { base: reply.rate.max(RATE_FIRST_MIN), is_probing: true };
             let connections = accepted.map(|base| LearnedLimit { base, is_probing: true });
             let is_tentative = false;
             return Some(Self {
@@ -107,7 +110,7 @@ impl Slowdown {
                 connections,
                 deliveries: 0,
                 reason,
-                cause: refusal.cause,
+                cause: reply.cause,
                 ends_at,
                 is_tentative,
             });
@@ -131,7 +134,7 @@ impl Slowdown {
                 let half = rate.base / 2.0;
                 let least = if rate.is_probing { half.min(RATE_FIRST_MIN) } else { half };
                 rate = LearnedLimit {
-                    base: refusal.rate.clamp(least, rate.base * CUT),
+                    base: reply.rate.clamp(least, rate.base * CUT),
                     is_probing: false,
                 };
             }
@@ -143,7 +146,7 @@ impl Slowdown {
             connections,
             deliveries: 0,
             reason,
-            cause: refusal.cause,
+            cause: reply.cause,
             ends_at,
             ..*last
         })
@@ -151,17 +154,22 @@ impl Slowdown {
 
     /// Takes over what another node knows, if that is later or stricter.
     pub(super) fn merge(&mut self, other: Self) {
-        let strictness = |it: &Self| (it.rate.base, it.connections.map_or(f64::MAX, |it| it.base));
         if other.cut_number > self.cut_number {
             *self = other;
         } else if other.cut_number == self.cut_number {
             let deliveries = self.deliveries.max(other.deliveries);
             let is_tentative = self.is_tentative && other.is_tentative;
-            if strictness(&other) < strictness(self) {
+            if other.base_limits() < self.base_limits() {
                 *self = other;
             }
-            (self.deliveries, self.is_tentative) = (deliveries, is_tentative);
+            self.deliveries = deliveries;
+            self.is_tentative = is_tentative;
         }
+    }
+
+    /// Returns the rate and the connections after the last cut. The stricter slowdown has the smaller pair.
+    fn base_limits(&self) -> (f64, f64) {
+        (self.rate.base, self.connections.map_or(f64::MAX, |it| it.base))
     }
 
     /// Ends the slowdown, in a way that other nodes adopt.

@@ -10,7 +10,7 @@ use super::{
     deferrals::{Deferral, RecentDeferrals, ReplyCodes},
     fair_queue::{FairQueues, fair_queue_index},
     limiter::{QueueLoad, RateLimiter},
-    pattern::{MailPattern, RECIPIENT, bit},
+    pattern::{MailPattern, PartMask, RECIPIENT, bit},
     slowdown::SlowdownCause,
 };
 use crate::client::down::MessageKey;
@@ -18,8 +18,8 @@ use crate::client::down::MessageKey;
 /// Slowdowns of one destination. Those for a single recipient can take half of them.
 const THROTTLES_MAX: usize = 200;
 
-/// Refused messages that one slowdown remembers.
-const REFUSED_MAX: usize = 1_000;
+/// One slowdown remembers this many deferred messages.
+const DEFERRED_MAX: usize = 1_000;
 
 /// Under a tentative slowdown, each sender may try a fresh message this often, but only so many senders do.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -74,9 +74,9 @@ impl Throttle {
         if is_retry || !self.is_tentative(load.now) {
             return delay;
         }
-        let fresh = [false, true]
-            .map(|is_large| self.waiting[fair_queue_index(false, is_large)].sender_count());
-        let senders = (fresh[0] + fresh[1]).clamp(1, PROBING_SENDERS_MAX) as u32;
+        let small = self.waiting[fair_queue_index(false, false)].sender_count();
+        let large = self.waiting[fair_queue_index(false, true)].sender_count();
+        let senders = (small + large).clamp(1, PROBING_SENDERS_MAX) as u32;
         delay.min((self.last_start + PROBE_INTERVAL / senders).saturating_duration_since(load.now))
     }
 
@@ -92,6 +92,10 @@ impl Throttle {
         self.limiter.slowdown(now).is_some_and(|slowdown| slowdown.is_tentative)
     }
 
+    fn is_of_source(&self, now: Instant) -> bool {
+        self.limiter.slowdown(now).is_some_and(|slowdown| slowdown.cause.is_of_source)
+    }
+
     fn reply_codes(&self, now: Instant) -> Option<ReplyCodes> {
         self.limiter.slowdown(now)?.cause.codes
     }
@@ -100,21 +104,25 @@ impl Throttle {
         self.deferred_messages.retain(|it| {
             it.message != deferral.message && (it.awaits_retry || deferral.at < it.at + SOON)
         });
-        if self.deferred_messages.len() < REFUSED_MAX {
+        if self.deferred_messages.len() < DEFERRED_MAX {
             self.deferred_messages.push(DeferredMessage { is_unrelated, ..deferral.into() });
         }
     }
 
-    /// Returns the refused messages that wait for their retry schedule. While the slowdown is tentative, each gets only one
+    /// Returns the deferred messages that wait for their retry schedule. While the slowdown is tentative, each gets only one
     /// early attempt.
     pub(super) fn take_early_retries(
         &mut self,
         now: Instant,
     ) -> impl Iterator<Item = MessageKey> + use<'_> {
         let is_tentative = self.is_tentative(now);
-        let refused =
-            self.deferred_messages.iter_mut().filter(move |it| !(is_tentative && it.is_unrelated));
-        refused.filter_map(|it| std::mem::take(&mut it.awaits_retry).then_some(it.message))
+        self.deferred_messages.iter_mut().filter_map(move |deferred| {
+            if !deferred.awaits_retry || (is_tentative && deferred.is_unrelated) {
+                return None;
+            }
+            deferred.awaits_retry = false;
+            Some(deferred.message)
+        })
     }
 }
 
@@ -139,15 +147,7 @@ impl Throttles {
         let now = deferral.at;
         self.rate_limit_replies.retain(|(_, until)| now < *until);
         let is_learned = self.is_rate_limit(deferral.codes, now);
-        let explains = |it: &Throttle| {
-            it.pattern.matches(&deferral.mail) && it.reply_codes(now) == Some(deferral.codes)
-        };
-        let explaining =
-            (0..self.throttles.len()).filter(|number| explains(&self.throttles[*number]));
-        let known = explaining.max_by_key(|number| {
-            let mask = self.throttles[*number].pattern.mask();
-            (mask & bit(RECIPIENT), mask.count_ones())
-        });
+        let known = self.narrowest_explaining(&deferral);
         // The host may object to this message, which is no reason to slow down others again.
         if is_repeated && !deferral.is_limit && !deferral.is_of_connection {
             self.throttles[known?].remember_deferral(&deferral, true);
@@ -155,13 +155,9 @@ impl Throttles {
         }
         let is_limit = deferral.is_limit || is_learned;
         let known_mask = known.map(|number| self.throttles[number].pattern.mask());
-        // A slowdown may widen. And a flooded mailbox gets its own, so that it does not keep a wider one low.
-        let is_wanted = |extent: u8| match known_mask {
-            None => true,
-            Some(known) if extent & known == extent => extent != known,
-            Some(known) => extent & !known & bit(RECIPIENT) != 0 && !deferral.is_limit,
-        };
-        let new = self.recent_deferrals.note_deferral(&deferral, is_wanted);
+        let new = self
+            .recent_deferrals
+            .note_deferral(&deferral, |extent| deserves_throttle(extent, known_mask, &deferral));
         let number = new.as_ref().and_then(|pattern| self.find_or_add(pattern, overall, now));
         let Some(number) = number.or(known) else {
             // If the reply turns out to be about the rate, this message must not be the only one that waits.
@@ -180,14 +176,33 @@ impl Throttles {
         }
         throttle.limiter.set_tentative(!is_limit);
         let all = deferral.mail.with_only(0);
-        let pattern = &throttle.pattern;
-        let refused = |it: &Deferral| DeferredMessage {
-            is_unrelated: !pattern.matches(&it.mail),
-            ..it.into()
-        };
-        throttle.deferred_messages =
-            self.recent_deferrals.deferrals_within(&all, deferral.codes).map(refused).collect();
+        let mut deferred_messages = Vec::new();
+        for recent in self.recent_deferrals.deferrals_within(&all, deferral.codes) {
+            let is_unrelated = !throttle.pattern.matches(&recent.mail);
+            deferred_messages.push(DeferredMessage { is_unrelated, ..recent.into() });
+        }
+        throttle.deferred_messages = deferred_messages;
         Some(&throttle.pattern)
+    }
+
+    /// Returns the number of the narrowest throttle that explains a deferral.
+    fn narrowest_explaining(&self, deferral: &Deferral) -> Option<usize> {
+        let mut narrowest = None;
+        let mut best_rank = (0, 0);
+        for (number, throttle) in self.throttles.iter().enumerate() {
+            if !throttle.pattern.matches(&deferral.mail)
+                || throttle.reply_codes(deferral.at) != Some(deferral.codes)
+            {
+                continue;
+            }
+            let mask = throttle.pattern.mask();
+            let rank = (mask & bit(RECIPIENT), mask.count_ones());
+            if rank >= best_rank {
+                best_rank = rank;
+                narrowest = Some(number);
+            }
+        }
+        narrowest
     }
 
     /// Learns from mail that the destination has taken, in a transaction that began at `begun`. Adds the messages
@@ -201,23 +216,21 @@ impl Throttles {
         self.recent_deferrals.note_success(mail, now);
         for throttle in self.throttles.iter_mut().filter(|it| it.pattern.matches(mail)) {
             throttle.limiter.note_delivery(now);
-            let refused = throttle
-                .deferred_messages
-                .iter()
-                .find(|it| it.message == message && it.at <= begun);
-            if let Some(refused) = refused.filter(|it| now < it.at + SOON && !it.is_unrelated) {
-                let codes = refused.codes;
+            let deferrals = &throttle.deferred_messages;
+            if let Some(deferred) =
+                deferrals.iter().find(|it| it.message == message && it.at <= begun)
+                && now < deferred.at + SOON
+                && !deferred.is_unrelated
+            {
+                let codes = deferred.codes;
                 if throttle.pattern.part(RECIPIENT).is_none() {
                     self.rate_limit_replies.retain(|(known, _)| *known != codes);
                     self.rate_limit_replies.push((codes, now + LEARNED_TIME));
                 }
                 throttle.limiter.set_tentative(false);
                 throttle.trial_ends = None;
-            } else if throttle
-                .deferred_messages
-                .iter()
-                .find(|it| !it.is_unrelated)
-                .is_some_and(|first| begun < first.at)
+            } else if let Some(first) = deferrals.iter().find(|it| !it.is_unrelated)
+                && begun < first.at
             {
                 // It was taken before the throttle began.
                 continue;
@@ -232,9 +245,7 @@ impl Throttles {
 
     /// Finds the throttle for a pattern, if this node has met it too, and it is not about this node's address alone.
     pub(super) fn index_of_shared(&self, pattern: &MailPattern, now: Instant) -> Option<usize> {
-        let is_of_source =
-            |it: &Throttle| it.limiter.slowdown(now).is_some_and(|it| it.cause.is_of_source);
-        self.throttles.iter().position(|it| it.pattern == *pattern && !is_of_source(it))
+        self.throttles.iter().position(|it| it.pattern == *pattern && !it.is_of_source(now))
     }
 
     /// Finds or adds the throttle for a pattern. `None` if there are too many.
@@ -249,17 +260,18 @@ impl Throttles {
         }
         let most =
             if pattern.part(RECIPIENT).is_some() { THROTTLES_MAX / 2 } else { THROTTLES_MAX };
-        (self.throttles.len() < most).then(|| {
-            self.throttles.push(Throttle {
-                pattern: pattern.clone(),
-                limiter: overall.for_throttle(now),
-                waiting: FairQueues::default(),
-                deferred_messages: Vec::new(),
-                last_start: now,
-                trial_ends: None,
-            });
-            self.throttles.len() - 1
-        })
+        if self.throttles.len() >= most {
+            return None;
+        }
+        self.throttles.push(Throttle {
+            pattern: pattern.clone(),
+            limiter: overall.for_throttle(now),
+            waiting: FairQueues::default(),
+            deferred_messages: Vec::new(),
+            last_start: now,
+            trial_ends: None,
+        });
+        Some(self.throttles.len() - 1)
     }
 
     /// Whether a reply has turned out to be about the rate.
@@ -280,12 +292,24 @@ impl Throttles {
             throttle.limiter.slowdown(now).is_some()
                 || throttle.deferred_messages.last().is_some_and(|last| now < last.at + SOON)
                 || throttle.limiter.needs_announcement()
-                || throttle.waiting.iter().any(|line| !line.is_empty())
+                || throttle.waiting.iter().any(|queue| !queue.is_empty())
         });
     }
 
     /// Forgets the refusals that have not led to a slowdown.
     pub(super) fn forget_deferrals(&mut self) {
-        (self.recent_deferrals, self.rate_limit_replies) = Default::default();
+        self.recent_deferrals = RecentDeferrals::default();
+        self.rate_limit_replies = Vec::new();
     }
+}
+
+/// Whether a deferral may begin a throttle of this extent. `known` is the extent of a throttle that explains it already.
+fn deserves_throttle(extent: PartMask, known: Option<PartMask>, deferral: &Deferral) -> bool {
+    let Some(known) = known else { return true };
+    if extent & known == extent {
+        // A slowdown may widen.
+        return extent != known;
+    }
+    // A flooded mailbox gets its own slowdown, so that it does not keep a wider one low.
+    extent & !known & bit(RECIPIENT) != 0 && !deferral.is_limit
 }

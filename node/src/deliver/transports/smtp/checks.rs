@@ -37,27 +37,27 @@ impl Transmitter {
 
     /// Returns the detours that concern a name, or all if it is empty.
     pub(crate) fn recall_detours(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
-        let is_named = |(_, to): Ends, last: &Carried<Arc<DetourConnections>>| {
-            let names = [&last.host, &last.domain, &to.ip().to_string()];
-            name.is_empty() || names.iter().any(|it| it.eq_ignore_ascii_case(name))
-        };
         let keeps = recall == Recall::Show;
-        let found = self.detours.locked().recall(is_named, keeps, self.clock.instant());
-        let describe =
-            |((_, to), last, left): (Ends, Carried<Arc<DetourConnections>>, Duration)| {
-                let problem = match last.obstacle {
-                    Obstacle::Unreachable => "this node could not connect",
-                    Obstacle::Blocked => "it has refused the address of this node",
-                };
-                pb::Remembered {
-                    kind: "detour".to_owned(),
-                    subject: format!("{} [{}]:{}", last.host, to.ip(), to.port()),
-                    reason: format!("{problem}, so mail has left through node {}", last.through),
-                    seconds_left: left.as_secs(),
-                    node: 0,
-                }
+        let found = self.detours.locked().recall(
+            |ends, last| concerns(name, ends, last),
+            keeps,
+            self.clock.instant(),
+        );
+        let mut remembered = Vec::with_capacity(found.len());
+        for ((_, to), last, left) in found {
+            let problem = match last.obstacle {
+                Obstacle::Unreachable => "this node could not connect",
+                Obstacle::Blocked => "it has refused the address of this node",
             };
-        found.into_iter().map(describe).collect()
+            remembered.push(pb::Remembered {
+                kind: "detour".to_owned(),
+                subject: format!("{} [{}]:{}", last.host, to.ip(), to.port()),
+                reason: format!("{problem}, so mail has left through node {}", last.through),
+                seconds_left: left.as_secs(),
+                node: 0,
+            });
+        }
+        remembered
     }
 
     /// Returns the checks that are due. The caller runs [`Self::check_detour`] for each.
@@ -67,12 +67,12 @@ impl Transmitter {
 
     pub(crate) async fn check_detour(
         &self,
-        Check { ends, way, .. }: Check<Arc<DetourConnections>>,
+        Check { ends, way: target, .. }: Check<Arc<DetourConnections>>,
     ) {
-        if self.is_reachable(&way.direct, &way.name).await {
+        if self.is_reachable(&target.direct, &target.name).await {
             return self.note_reached(ends);
         }
-        let has_peer_passed = self.is_reachable(&way.borrowed, &way.name).await;
+        let has_peer_passed = self.is_reachable(&target.borrowed, &target.name).await;
         if self.detours.locked().missed(ends, has_peer_passed) {
             self.down_hosts.retry_waiting_mail(ends.1);
         }
@@ -90,6 +90,16 @@ impl Transmitter {
         let greeted =
             timeout(CHECK_TIMEOUT, self.open_and_quit(connection, name, SECOND_CONNECT_TIMEOUT))
                 .await;
-        greeted.is_ok_and(|greeted| greeted.as_ref().err().is_none_or(has_answered))
+        match greeted {
+            Ok(Ok(())) => true,
+            Ok(Err(error)) => has_answered(&error),
+            Err(_) => false,
+        }
     }
+}
+
+/// Whether a name is the host, the domain or the IP address of a detour. An empty name matches all.
+fn concerns(name: &str, (_, to): Ends, last: &Carried<Arc<DetourConnections>>) -> bool {
+    let names = [&last.host, &last.domain, &to.ip().to_string()];
+    name.is_empty() || names.iter().any(|it| it.eq_ignore_ascii_case(name))
 }

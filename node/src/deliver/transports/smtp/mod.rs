@@ -141,9 +141,10 @@ impl Transmission<'_> {
     /// Returns what another node must know to connect to a host. `None` if only this node may.
     fn egress(&self, host: &HostAddress) -> Option<Egress> {
         let client = &self.destination.client;
-        let egress =
-            || Egress { source: client.source.clone(), personality: self.personality.to_owned() };
-        (client.via.is_none() && is_shared(host.address)).then(egress)
+        if client.via.is_some() || !is_shared(host.address) {
+            return None;
+        }
+        Some(Egress { source: client.source.clone(), personality: self.personality.to_owned() })
     }
 }
 
@@ -236,7 +237,9 @@ impl Transmitter {
                 biased;
                 next = self.next_host(what, path, &mut tries) => next,
                 () = what.fence.broken() => {
-                    asked.iter().for_each(|index| sent[*index].answer = RecipientResult::Fenced);
+                    for index in &asked {
+                        sent[*index].answer = RecipientResult::Fenced;
+                    }
                     break;
                 }
             };
@@ -251,7 +254,9 @@ impl Transmitter {
                 let HostReplies { answers, further, sends_dsn, encryption, is_us, failure } =
                     self.transact(what, &candidate, connector, path, &asked).await;
                 let is_unreached = failure.as_ref().is_some_and(|it| it.1.is_unreached());
-                if let Some(failure) = failure.filter(|_| path == Path::Direct) {
+                if path == Path::Direct
+                    && let Some(failure) = failure
+                {
                     self.note_failure(what, &candidate, *failure);
                 }
                 if is_us {
@@ -285,11 +290,15 @@ impl Transmitter {
             }
         }
         if path == Path::Direct {
-            let usable =
-                hosts.iter().filter(|host| own_preference.is_none_or(|own| host.preference < own));
-            usable.for_each(|host| self.note_down(what, host, wanted, &mut sent));
+            for host in hosts {
+                if own_preference.is_none_or(|own| host.preference < own) {
+                    self.note_down(what, host, wanted, &mut sent);
+                }
+            }
         }
-        sent.iter_mut().for_each(DeliveryAnswer::finalise);
+        for answer in &mut sent {
+            answer.finalise();
+        }
         sent
     }
 
@@ -301,26 +310,25 @@ impl Transmitter {
         path: Path,
         tries: &mut AddressPicker,
     ) -> Option<(HostAddress, Option<RacedConnector>, Option<OwnedSemaphorePermit>)> {
-        let is_up = |host: &HostAddress| match path {
-            Path::Direct => self.down_hosts.is_down(host.address).is_none(),
-            Path::Through(_) => what.egress(host).is_some(),
-        };
-        let first = tries.next(is_up)?;
+        let first = tries.next(|host| self.may_try(what, path, host))?;
         let permit = self.host_permits.acquire(first.address, what.is_own).await;
         let client = &what.destination.client;
-        let ends = |host: &HostAddress| self.connection_addresses(what, host);
-        let rival = tries
-            .other_family_address(&first, is_up)
-            .filter(|_| client.via.is_none() && !self.pool.has_idle_session(first.address))
-            .filter(|_| path == Path::Direct);
-        let Some((rival, (from, rival_from))) =
-            rival.and_then(|it| ends(&first).zip(ends(&it)).map(|ends| (it, ends)))
-        else {
+        let rival = tries.other_family_address(&first, |host| self.may_try(what, path, host));
+        let Some(rival) = rival else { return Some((first, None, permit)) };
+        if client.via.is_some() || self.pool.has_idle_session(first.address) || path != Path::Direct
+        {
+            return Some((first, None, permit));
+        }
+        let Some(first_ends) = self.connection_addresses(what, &first) else {
             return Some((first, None, permit));
         };
-        let raced = match self.pool.has_idle_session(rival.address) {
-            true => None,
-            false => Some(Box::pin(race(&self.connector, from, rival_from, CONNECT_TIMEOUT)).await),
+        let Some(rival_ends) = self.connection_addresses(what, &rival) else {
+            return Some((first, None, permit));
+        };
+        let raced = if self.pool.has_idle_session(rival.address) {
+            None
+        } else {
+            Some(Box::pin(race(&self.connector, first_ends, rival_ends, CONNECT_TIMEOUT)).await)
         };
         if raced.as_ref().is_some_and(|raced| !raced.has_rival_won) {
             return Some((first, raced, permit));
@@ -329,6 +337,14 @@ impl Transmitter {
         tries.swap_with(first, &rival);
         let permit = self.host_permits.acquire(rival.address, what.is_own).await;
         Some((rival, raced, permit))
+    }
+
+    /// Whether a host may be tried by a path.
+    fn may_try(&self, what: &Transmission<'_>, path: Path, host: &HostAddress) -> bool {
+        match path {
+            Path::Direct => self.down_hosts.is_down(host.address).is_none(),
+            Path::Through(_) => what.egress(host).is_some(),
+        }
     }
 
     /// Returns the addresses of a direct connection. `None` if this node lacks the transport's
@@ -348,10 +364,10 @@ impl Transmitter {
         wanted: &[usize],
         sent: &mut [DeliveryAnswer],
     ) {
-        let is_deferred = |index: &usize| {
+        let has_deferral = wanted.iter().any(|index| {
             matches!(sent[*index].answer, RecipientResult::Deferred { elsewhere: true, .. })
-        };
-        if !wanted.iter().any(is_deferred) {
+        });
+        if !has_deferral {
             return;
         }
         if let Some(message) = what.message {
@@ -377,13 +393,13 @@ impl Transmitter {
     }
 
     /// Finds out whether a host that is down is back.
-    pub(crate) async fn probe(&self, way: ProbeTarget) {
-        let address = way.connection.to;
-        match self.open_and_quit(&way.connection, &way.name, CONNECT_TIMEOUT).await {
+    pub(crate) async fn probe(&self, target: ProbeTarget) {
+        let address = target.connection.to;
+        match self.open_and_quit(&target.connection, &target.name, CONNECT_TIMEOUT).await {
             Err(error) if !has_answered(&error) => {
-                self.down_hosts.mark_down(way, error.cause(), PROBE_PAUSE_MAX);
+                self.down_hosts.mark_down(target, error.cause(), PROBE_PAUSE_MAX);
             }
-            _ => self.note_reached((way.connection.from, address)),
+            _ => self.note_reached((target.connection.from, address)),
         }
         self.down_hosts.note_probe_end(address);
     }
@@ -470,8 +486,8 @@ impl Transmitter {
             }
         }
         let counted = (what.connections)();
-        while let Some(session) =
-            counted.as_ref().and_then(|counted| self.pool.take_surplus(counted))
+        while let Some(counter) = &counted
+            && let Some(session) = self.pool.take_surplus(counter)
         {
             session.quit().await;
         }
@@ -512,9 +528,11 @@ impl Transmitter {
     /// On other ports, a route may lead back here on purpose, or to a filter that passes our
     /// greeting on.
     fn is_us(&self, host: &HostAddress, session: &Session) -> bool {
-        let is_tagged = |tag: &String| session.greeting.split(' ').any(|word| word == tag);
-        (host.is_mx || host.address.port() == SMTP_PORT)
-            && self.own_tag.as_ref().is_some_and(is_tagged)
+        if !host.is_mx && host.address.port() != SMTP_PORT {
+            return false;
+        }
+        let Some(tag) = &self.own_tag else { return false };
+        session.greeting.split(' ').any(|word| word == tag)
     }
 
     async fn end(
@@ -576,11 +594,11 @@ impl Transmitter {
         };
         if is_public && connection.protocol == Protocol::Smtp && connection.tls != Tls::Never {
             let dane = matches!(connection.trust, Trust::Records(..));
-            let failure = match fault.map(TlsResultType::of_session) {
+            let failure = fault.and_then(TlsResultType::of_session);
+            if fault.is_some() && failure.is_none() {
                 // The domain cannot help a fault of this node.
-                Some(None) => return,
-                failure => failure.flatten(),
-            };
+                return;
+            }
             self.sessions.count(domain, &candidate.name, dane, failure, self.clock.now());
         }
     }
@@ -618,13 +636,17 @@ impl Transmitter {
         }
         let rule = (what.retry)(DeliveryError { cause, mx: Some(host.is_mx) });
         let domain = what.recipients.first().map_or("", |to| AddrSpec::new(&to.address).domain());
-        let way = ProbeTarget {
+        let target = ProbeTarget {
             name: host.name.clone(),
             connection,
             domain: domain.to_owned(),
             is_own: what.is_own,
         };
-        self.down_hosts.mark_down(way, cause, rule.next(Duration::ZERO).unwrap_or(PROBE_PAUSE_MAX));
+        self.down_hosts.mark_down(
+            target,
+            cause,
+            rule.next(Duration::ZERO).unwrap_or(PROBE_PAUSE_MAX),
+        );
     }
 }
 

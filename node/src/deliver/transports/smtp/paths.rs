@@ -57,8 +57,17 @@ impl Transmitter {
     /// Whether the destination is known to need a peer, so that the message need not wait for timeouts first.
     fn is_unreachable(&self, what: &Transmission<'_>, hosts: &[HostAddress]) -> bool {
         let detours = self.detours.locked();
-        let mut ends = hosts.iter().filter_map(|host| self.connection_addresses(what, host));
-        !detours.is_empty() && ends.any(|ends| detours.is_unreachable(ends, self.clock.instant()))
+        if detours.is_empty() {
+            return false;
+        }
+        for host in hosts {
+            if let Some(ends) = self.connection_addresses(what, host)
+                && detours.is_unreachable(ends, self.clock.instant())
+            {
+                return true;
+            }
+        }
+        false
     }
 
     /// Tries all paths. `direct` has the answers of the direct one, if that has come first.
@@ -109,8 +118,15 @@ impl Transmitter {
     /// Returns the peers whose addresses the destination has accepted of late.
     fn proven_lenders(&self, what: &Transmission<'_>, hosts: &[HostAddress]) -> Vec<NodeId> {
         let detours = self.detours.locked();
-        let ends = hosts.iter().filter_map(|host| self.connection_addresses(what, host));
-        ends.filter_map(|ends| detours.lender(ends, self.clock.instant())).collect()
+        let mut lenders = Vec::new();
+        for host in hosts {
+            if let Some(ends) = self.connection_addresses(what, host)
+                && let Some(lender) = detours.lender(ends, self.clock.instant())
+            {
+                lenders.push(lender);
+            }
+        }
+        lenders
     }
 
     /// Takes out the recipients for which the peer has just failed, and gives them that result again.
@@ -126,10 +142,14 @@ impl Transmitter {
         let detours = self.detours.locked();
         let now = self.clock.instant();
         wanted.retain(|index| {
-            let resting =
-                |host: &HostAddress| detours.resting(peer, host.address, what.domain(*index), now);
-            let met = hosts.iter().find_map(resting);
-            met.inspect(|met| search.hear(*index, path, *met)).is_none()
+            for host in hosts {
+                if let Some(outcome) = detours.resting(peer, host.address, what.domain(*index), now)
+                {
+                    search.hear(*index, path, outcome);
+                    return false;
+                }
+            }
+            true
         });
         wanted
     }
@@ -167,18 +187,10 @@ impl Transmitter {
         lenders: &[NodeId],
     ) {
         let now = self.clock.instant();
-        let delivered = (0..what.recipients.len()).find_map(|index| {
-            let Choice::Of(path @ Path::Through(through)) = search.choice(index) else {
-                return None;
-            };
-            let sent = &tried.iter().find(|it| it.path == path)?.sent[index];
-            let host = sent.host.as_ref()?;
-            matches!(sent.answer, RecipientResult::Delivered(_)).then_some((index, host, through))
-        });
+        let delivered = first_delivered_by_peer(what, search, tried);
         let Some((index, host, through)) = delivered else { return };
-        let lines = [Path::Direct, Path::Through(through)]
-            .map(|path| self.connection_key(what, host, path));
-        let [Ok(direct), Ok(borrowed)] = lines else { return };
+        let Ok(direct) = self.connection_key(what, host, Path::Direct) else { return };
+        let Ok(borrowed) = self.connection_key(what, host, Path::Through(through)) else { return };
         let ends = (direct.from, host.address);
         let obstacle = search.obstacle(index).unwrap_or(Obstacle::Unreachable);
         let carried = Carried {
@@ -191,9 +203,30 @@ impl Transmitter {
         };
         if self.detours.locked().carried(ends, carried, now) {
             tracing::warn!(host = host.name, address = %host.address, ?obstacle, node = through, "delivering through another node");
-            hosts.iter().for_each(|host| self.down_hosts.retry_waiting_mail(host.address));
+            for host in hosts {
+                self.down_hosts.retry_waiting_mail(host.address);
+            }
         }
     }
+}
+
+/// Returns the index of the first recipient that was delivered through a peer, with its host and that peer.
+fn first_delivered_by_peer<'a>(
+    what: &Transmission<'_>,
+    search: &Search,
+    tried: &'a [PathAnswers],
+) -> Option<(usize, &'a HostAddress, NodeId)> {
+    for index in 0..what.recipients.len() {
+        let Choice::Of(path @ Path::Through(peer)) = search.choice(index) else { continue };
+        let Some(answers) = tried.iter().find(|it| it.path == path) else { continue };
+        let sent = &answers.sent[index];
+        if let Some(host) = &sent.host
+            && matches!(sent.answer, RecipientResult::Delivered(_))
+        {
+            return Some((index, host, peer));
+        }
+    }
+    None
 }
 
 /// Returns the obstacle that a recipient has met. After one, the host certainly lacks the message.
@@ -208,7 +241,7 @@ fn obstacle(sent: &DeliveryAnswer) -> Option<Obstacle> {
         RecipientResult::Deferred { why, elsewhere: true, .. } => why,
         _ => return None,
     };
-    why.reply.as_ref()?.blocks_our_address().then_some(Obstacle::Blocked)
+    if why.reply.as_ref()?.blocks_our_address() { Some(Obstacle::Blocked) } else { None }
 }
 
 fn outcome(sent: &DeliveryAnswer, path: Path) -> Outcome {
