@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_base::NodeId;
+use ppsw_base::{Cache, NodeId, lru_cache};
 use ppsw_proto::control::{self as pb, FaultKind, NodeFault};
 
 use crate::{
@@ -88,12 +88,12 @@ type Rested = (NodeId, SocketAddr, Option<String>);
 #[derive(Debug)]
 pub struct Detours<T> {
     detours: BTreeMap<Ends, Detour<T>>,
-    rests: BTreeMap<Rested, (Instant, Outcome)>,
+    rests: Cache<Rested, (Instant, Outcome)>,
 }
 
 impl<T> Default for Detours<T> {
     fn default() -> Self {
-        Self { detours: BTreeMap::new(), rests: BTreeMap::new() }
+        Self { detours: BTreeMap::new(), rests: lru_cache(SERVERS_MAX as u64) }
     }
 }
 
@@ -182,16 +182,13 @@ impl<T: Clone> Detours<T> {
             keeps || !is_named
         });
         if !keeps {
-            self.rests.clear();
+            self.rests = lru_cache(SERVERS_MAX as u64);
         }
         found
     }
 
     /// Lets a peer rest that has met an obstacle or a rate limit. Its own mail would suffer if ours went on.
     pub fn rest(&mut self, peer: NodeId, to: SocketAddr, domain: &str, met: Outcome, now: Instant) {
-        if self.rests.len() >= SERVERS_MAX {
-            self.rests.clear();
-        }
         let is_blocked = matches!(met, Outcome::Declined { obstacle: Some(Obstacle::Blocked), .. });
         self.rests.insert((peer, to, is_blocked.then(|| domain.to_owned())), (now + REST, met));
     }
@@ -206,7 +203,7 @@ impl<T: Clone> Detours<T> {
         now: Instant,
     ) -> Option<Outcome> {
         let rests = [None, Some(domain.to_owned())].map(|it| self.rests.get(&(peer, to, it)));
-        rests.into_iter().flatten().find(|(until, _)| now < *until).map(|(_, met)| *met)
+        rests.into_iter().flatten().find(|(until, _)| now < *until).map(|(_, met)| met)
     }
 
     /// Returns the checks that must begin now. The caller reports each result to [`Self::reached`] or [`Self::missed`].
@@ -247,7 +244,7 @@ impl<T: Clone> Detours<T> {
         let is_unreachable = |(_, met): &(Instant, Outcome)| {
             matches!(met, Outcome::Declined { obstacle: Some(Obstacle::Unreachable), .. })
         };
-        let has_rested = self.rests.get(&rested).is_some_and(is_unreachable)
+        let has_rested = self.rests.get(&rested).as_ref().is_some_and(is_unreachable)
             && self.rests.remove(&rested).is_some();
         had_peer_failed || has_rested
     }

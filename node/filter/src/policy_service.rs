@@ -4,7 +4,7 @@
 use std::{io, sync::Arc};
 
 use metrics::counter;
-use moka::{policy::EvictionPolicy, sync::Cache};
+use ppsw_base::{Cache, lru_cache};
 use ppsw_dial::Dialler;
 use ppsw_policy::{PolicyService, ServiceAnswer};
 use tokio::time::timeout;
@@ -31,13 +31,7 @@ pub struct PolicyServices {
 impl PolicyServices {
     #[must_use]
     pub fn new(dialler: Arc<dyn Dialler>) -> Self {
-        Self {
-            dialler,
-            servers: Cache::builder()
-                .max_capacity(SERVERS_KNOWN_MAX)
-                .eviction_policy(EvictionPolicy::lru())
-                .build(),
-        }
+        Self { dialler, servers: lru_cache(SERVERS_KNOWN_MAX) }
     }
 
     /// Sends a complete request. Returns within the timeout of the service.

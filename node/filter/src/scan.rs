@@ -12,7 +12,7 @@ use futures::{
     stream::FuturesUnordered,
 };
 use metrics::{counter, histogram};
-use moka::{policy::EvictionPolicy, sync::Cache};
+use ppsw_base::{Cache, lru_cache};
 use ppsw_dial::Dialler;
 use ppsw_policy::{Edit, Filter, FilterResult, Protocol, Verdict};
 use tokio::{sync::OnceCell, task::JoinHandle, time::Instant};
@@ -66,14 +66,7 @@ pub struct Scan {
 impl Filters {
     #[must_use]
     pub fn new(dialler: Arc<dyn Dialler>) -> Self {
-        Self {
-            dialler,
-            servers: Cache::builder()
-                .max_capacity(SERVERS_KNOWN_MAX)
-                .eviction_policy(EvictionPolicy::lru())
-                .build(),
-            wrap: None,
-        }
+        Self { dialler, servers: lru_cache(SERVERS_KNOWN_MAX), wrap: None }
     }
 
     /// Returns the dialler, which also serves for the servers that check passwords.

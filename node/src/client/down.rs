@@ -99,6 +99,21 @@ fn probe_interval(down: Duration) -> Duration {
     (down / 4).clamp(PAUSE_MIN, PAUSE_SHORT_MAX) + down / 60
 }
 
+/// Makes room for new hosts. A general cache would let a stranger's dead domains push out our own hosts, whose mail would then
+/// have to wait for its retry time.
+fn forget_half(hosts: &mut HashMap<SocketAddr, DownHost>, now: Instant) {
+    let mut by_importance = Vec::with_capacity(hosts.len());
+    for (address, down) in hosts.iter() {
+        let is_needed = down.until > now || !down.waiting.is_empty();
+        let is_own = down.probe_target.as_ref().is_some_and(|target| target.is_own);
+        by_importance.push((is_needed, is_own, down.until, *address));
+    }
+    by_importance.sort_unstable();
+    for (.., address) in &by_importance[..by_importance.len() / 2] {
+        hosts.remove(address);
+    }
+}
+
 impl DownHosts {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, hosts: Mutex::default(), mail_to_retry: Mutex::default() }
@@ -113,15 +128,15 @@ impl DownHosts {
     }
 
     /// Records that a delivery or a probe could not reach a host. It is left alone for no longer than `most`.
-    pub(crate) fn mark_down(&self, way: ProbeTarget, cause: Cause, most: Duration) {
-        self.mark(way.connection.to, cause, |down, now| {
+    pub(crate) fn mark_down(&self, target: ProbeTarget, cause: Cause, most: Duration) {
+        self.mark(target.connection.to, cause, |down, now| {
             let flapping = (PAUSE_MIN * (1 << down.repeated_failures.min(5))).min(PAUSE_SHORT_MAX);
             let time = now.saturating_duration_since(down.since);
             let early = (time / 60).min(OWN_PROBE_PAUSE_MAX).max(flapping);
-            down.early_probe = way.is_own.then_some(now + early);
-            down.probe_target = Some(way);
+            down.early_probe = if target.is_own { Some(now + early) } else { None };
+            down.probe_target = Some(target);
             if down.is_probed && now < down.until {
-                // Early probes must not keep deliveries, which may go a new way, off for ever.
+                // Early probes must not keep deliveries, which may take a new route, off for ever.
                 return down.until.saturating_duration_since(now);
             }
             probe_interval(time).max(flapping).min(most)
@@ -142,13 +157,7 @@ impl DownHosts {
         let now = self.clock.instant();
         let mut hosts = self.hosts.locked();
         if hosts.len() >= HOSTS_KNOWN_MAX && !hosts.contains_key(&address) {
-            hosts.retain(|_, down| down.until > now || !down.waiting.is_empty());
-            if hosts.len() >= HOSTS_KNOWN_MAX / 2 {
-                hosts.retain(|_, down| down.probe_target.as_ref().is_some_and(|way| way.is_own));
-            }
-            if hosts.len() >= HOSTS_KNOWN_MAX / 2 {
-                hosts.clear();
-            }
+            forget_half(&mut hosts, now);
         }
         let down = hosts.entry(address).or_insert_with(|| DownHost::new(cause, now));
         if !down.is_current(now) {
@@ -156,12 +165,14 @@ impl DownHosts {
                 if now < down.until + RELAPSE_TIME { down.repeated_failures + 1 } else { 0 };
             *down = DownHost { repeated_failures, ..DownHost::new(cause, now) };
         }
-        (down.until, down.cause) = (now + wait(down, now), cause);
+        down.until = now + wait(down, now);
+        down.cause = cause;
     }
 
     pub(crate) fn mark_up(&self, address: SocketAddr) {
         if let Some(down) = self.hosts.locked().get_mut(&address).filter(|down| !down.is_back) {
-            (down.is_back, down.until) = (true, self.clock.instant());
+            down.is_back = true;
+            down.until = self.clock.instant();
             self.mail_to_retry.locked().extend(std::mem::take(&mut down.waiting));
         }
     }
@@ -196,36 +207,36 @@ impl DownHosts {
         let now = self.clock.instant();
         let mut hosts = self.hosts.locked();
         let mut running = [0; 2];
-        for way in hosts
-            .values()
-            .filter(|down| down.is_probed)
-            .filter_map(|down| down.probe_target.as_ref())
-        {
-            running[usize::from(way.is_own)] += 1;
-        }
-        let is_due = |down: &&mut DownHost| {
+        let mut due = Vec::new();
+        for down in hosts.values_mut() {
             let is_time = down.until <= now || down.early_probe.is_some_and(|at| at <= now);
-            is_time && !down.is_probed && !down.waiting.is_empty()
-        };
-        let mut due: Vec<&mut DownHost> = hosts.values_mut().filter(is_due).collect();
+            if down.is_probed {
+                if let Some(target) = &down.probe_target {
+                    running[usize::from(target.is_own)] += 1;
+                }
+            } else if is_time && !down.waiting.is_empty() {
+                due.push(down);
+            }
+        }
         // A host that has just failed is the likeliest to be back.
         due.sort_by_key(|down| std::cmp::Reverse(down.since));
         let mut probes = Vec::new();
         for down in due {
-            let Some(way) = &down.probe_target else {
-                // A message finds the way again.
+            let Some(target) = &down.probe_target else {
+                // The attempt of a message tells how to reach the host.
                 self.mail_to_retry.locked().extend(down.waiting.pop_first());
                 continue;
             };
-            let running = &mut running[usize::from(way.is_own)];
+            let running = &mut running[usize::from(target.is_own)];
             while *running < PROBES_MAX
                 && down.waiting.first().is_some_and(|first| !is_queued(*first))
             {
                 down.waiting.pop_first();
             }
             if *running < PROBES_MAX && !down.waiting.is_empty() {
-                (*running, down.is_probed) = (*running + 1, true);
-                probes.push(way.clone());
+                *running += 1;
+                down.is_probed = true;
+                probes.push(target.clone());
             }
         }
         probes
@@ -244,8 +255,10 @@ impl DownHosts {
         for (address, down) in
             self.hosts.locked().iter_mut().filter(|(_, down)| down.is_current(now))
         {
-            let (host, domain) =
-                down.probe_target.as_ref().map_or(("", ""), |way| (&way.name, &way.domain));
+            let (host, domain) = down
+                .probe_target
+                .as_ref()
+                .map_or(("", ""), |target| (&target.name, &target.domain));
             let ip = address.ip().to_string();
             if !name.is_empty()
                 && ![host, domain, &ip].iter().any(|it| it.eq_ignore_ascii_case(name))
@@ -262,7 +275,9 @@ impl DownHosts {
             });
             if recall == Recall::Forget {
                 // Its mail still follows if the next probe succeeds.
-                (down.since, down.until, down.repeated_failures) = (now, now, 0);
+                down.since = now;
+                down.until = now;
+                down.repeated_failures = 0;
             }
         }
         found
@@ -273,17 +288,21 @@ impl DownHosts {
         let now = self.clock.instant();
         let unix_now = self.clock.now();
         let hosts = self.hosts.locked();
-        let record = |(address, down): (&SocketAddr, &DownHost)| {
-            let (word, _) = KEPT_CAUSES.iter().find(|(_, cause)| *cause == down.cause)?;
+        let mut records = Vec::new();
+        for (address, down) in hosts.iter().filter(|(_, down)| down.is_current(now)) {
+            let Some((word, _)) = KEPT_CAUSES.iter().find(|(_, cause)| *cause == down.cause) else {
+                continue;
+            };
             let kept = StoredDownHost {
                 cause: (*word).to_owned(),
                 since: unix_now.0.saturating_sub(millis(now.saturating_duration_since(down.since))),
                 until: unix_now.plus(down.until.saturating_duration_since(now)).0,
             };
-            Some((address.to_string().into_bytes(), serde_json::to_vec(&kept).ok()?))
-        };
-        let known = hosts.iter().filter(|(_, down)| down.is_current(now));
-        known.filter_map(record).collect()
+            if let Ok(json) = serde_json::to_vec(&kept) {
+                records.push((address.to_string().into_bytes(), json));
+            }
+        }
+        records
     }
 
     /// Takes what [`Self::dump`] returned before a restart.
@@ -293,11 +312,8 @@ impl DownHosts {
         let mut hosts = self.hosts.locked();
         for (address, kept) in records.iter().take(HOSTS_KNOWN_MAX) {
             let address = std::str::from_utf8(address).ok().and_then(|text| text.parse().ok());
-            let Some((address, kept)) =
-                address.zip(serde_json::from_slice::<StoredDownHost>(kept).ok())
-            else {
-                continue;
-            };
+            let Some(address) = address else { continue };
+            let Ok(kept) = serde_json::from_slice::<StoredDownHost>(kept) else { continue };
             let cause = KEPT_CAUSES.iter().find(|(word, _)| *word == kept.cause);
             let cause = cause.map_or(Cause::Other, |(_, cause)| *cause);
             let age = unix_now.since(UnixMs(kept.since));
@@ -365,15 +381,33 @@ mod tests {
     }
 
     #[test]
+    fn dead_hosts_of_strangers_do_not_push_out_our_own() {
+        let down = DownHosts::new(Arc::new(StillClock::default()));
+        let own = "192.0.2.1:25".parse().unwrap();
+        let minute = Duration::from_secs(60);
+        let connection = ConnectionKey::anonymous(own, Tls::May);
+        let target =
+            ProbeTarget { name: "mx".into(), connection, domain: "d".into(), is_own: true };
+        down.mark_down(target, Cause::Refused, minute);
+        for number in 0..2 * HOSTS_KNOWN_MAX as u32 {
+            let address = SocketAddr::from((number.to_be_bytes(), 25));
+            down.mark_down_for(address, Cause::Refused, minute);
+        }
+        assert!(down.is_down(own).is_some());
+        assert!((HOSTS_KNOWN_MAX / 2..=HOSTS_KNOWN_MAX).contains(&down.hosts.locked().len()));
+    }
+
+    #[test]
     fn host_is_probed_less_and_less_often_until_its_mail_follows() {
         let clock = Arc::new(StillClock::default());
         let down = DownHosts::new(Arc::clone(&clock) as _);
         let address = "192.0.2.1:25".parse().unwrap();
         let second = Duration::from_secs(1);
         let connection = ConnectionKey::anonymous(address, Tls::May);
-        let way = ProbeTarget { name: "mx".into(), connection, domain: "d".into(), is_own: false };
+        let target =
+            ProbeTarget { name: "mx".into(), connection, domain: "d".into(), is_own: false };
         let fail = || {
-            down.mark_down(way.clone(), Cause::Refused, 900 * second);
+            down.mark_down(target.clone(), Cause::Refused, 900 * second);
             down.is_down(address).unwrap().1
         };
         let message = (1, MessageId { second: 1, counter: 1, node: 1 });

@@ -7,8 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use moka::{policy::EvictionPolicy, sync::Cache};
-use ppsw_base::{Clock, MutexExt as _};
+use ppsw_base::{Cache, Clock, MutexExt as _, lru_cache};
 
 use super::{
     connections::ConnectionCounter,
@@ -44,10 +43,7 @@ impl SessionPool {
         Self {
             clock,
             idle: Mutex::default(),
-            transaction_limits: Cache::builder()
-                .max_capacity(HOSTS_KNOWN_MAX as u64)
-                .eviction_policy(EvictionPolicy::lru())
-                .build(),
+            transaction_limits: lru_cache(HOSTS_KNOWN_MAX as u64),
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! A change here rebuilds everything, so this crate holds only what several others need.
 
+mod cache;
 mod clock;
 mod envelope;
 mod glob;
@@ -16,6 +17,7 @@ mod status;
 mod sync;
 pub mod units;
 
+pub use cache::{Cache, lru_cache};
 pub use clock::{Clock, SystemClock, UnixMs};
 pub use envelope::{Envelope, Expansion, Origin, Quarantine, Recipient, Ret, TlsDemand};
 pub use glob::Glob;

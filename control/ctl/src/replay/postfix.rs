@@ -3,8 +3,9 @@
 //! It names the recipients of an accepted message only in the lines about deliveries, and the sender
 //! only after rewriting. The HELO name appears only if a restriction has acted.
 
-use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
 
+use ppsw_base::{Cache, MutexExt as _, lru_cache};
 use ppsw_policy::{
     Service, Stage,
     offline::{Client, Envelope, Unknown, Unknowns},
@@ -17,7 +18,7 @@ use super::{
 };
 
 /// Sessions that are remembered. A log without the lines about disconnections would let them pile up.
-const SESSIONS_MAX: usize = 20_000;
+const SESSIONS_MAX: u64 = 20_000;
 
 /// Recipients of a held or discarded message that a session remembers.
 const NOTED_MAX: usize = 100;
@@ -26,12 +27,17 @@ const NOTED_MAX: usize = 100;
 const LINE_BYTES_MAX: usize = 4_096;
 
 /// The state between lines.
-#[derive(Default)]
 pub(super) struct Postfix {
     /// By host and process.
-    sessions: HashMap<String, Session>,
+    sessions: Cache<String, Arc<Mutex<Session>>>,
     /// The submission services log with names of their own, so all other lines are about port 25.
     names_services: bool,
+}
+
+impl Default for Postfix {
+    fn default() -> Self {
+        Self { sessions: lru_cache(SESSIONS_MAX), names_services: false }
+    }
 }
 
 /// The facts from earlier lines of an smtpd process about its client.
@@ -72,7 +78,7 @@ impl Postfix {
             _ if line.text.len() > LINE_BYTES_MAX => return None,
             "smtpd" | "postscreen" if id.is_empty() => {
                 if text.starts_with("connect from ") || text.starts_with("disconnect from ") {
-                    self.sessions.remove(&[line.host, line.process].join(" "));
+                    self.sessions.invalidate(&[line.host, line.process].join(" "));
                 }
                 collector.unrelated();
             }
@@ -133,10 +139,8 @@ impl Postfix {
         };
         self.names_services |= service.is_some();
         let service = service.or_else(|| self.names_services.then_some(Service::Smtp));
-        if self.sessions.len() >= SESSIONS_MAX {
-            self.sessions.clear();
-        }
-        let session = self.sessions.entry([line.host, line.process].join(" ")).or_default();
+        let session = self.sessions.get_with([line.host, line.process].join(" "), Arc::default);
+        let session = &mut *session.locked();
         let key = [line.host, id].join(" ");
         if let Some(text) = text.strip_prefix("client=") {
             let (client, rest) = client(text)?;
