@@ -1,11 +1,15 @@
 //! Interfaces through which delivery uses the rest of ppswitch, so that tests can replace it.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use ppsw_base::{
-    Clock as _, Envelope, FilterVerdict, MessageId, PartitionId, Provenance, SystemClock, TlsDemand,
+    Clock as _, Envelope, FilterVerdict, MessageId, MutexExt as _, PartitionId, Provenance,
+    SystemClock, TlsDemand,
 };
 use ppsw_control::Verb;
 use ppsw_lists::List;
@@ -166,7 +170,7 @@ impl From<RecipientResult> for ListResult {
 pub trait Router: Send + Sync + 'static {
     fn current(&self) -> Arc<dyn Routing>;
     /// Returns a number that changes with the routing.
-    fn version(&self) -> usize;
+    fn version(&self) -> u64;
 }
 
 /// Forwards an outcome to the node that leads the partition now.
@@ -241,11 +245,18 @@ impl Forward for ppsw_control::Plane {
 #[derive(Clone)]
 pub struct ConfiguredRouter {
     configuration: watch::Receiver<Arc<Configuration>>,
+    changes: Arc<Mutex<ChangeCounter>>,
     dns: Arc<dyn Dns>,
     rules: Arc<RetryRules>,
     sts: Option<(StsPolicies, TlsSessions)>,
     batv_senders: BatvSenders,
     grace: CurrentGrace,
+}
+
+/// Counts the changes of the configuration.
+struct ChangeCounter {
+    configuration: watch::Receiver<Arc<Configuration>>,
+    count: u64,
 }
 
 struct RetryRules {
@@ -276,8 +287,10 @@ impl ConfiguredRouter {
             for_own_domains: parse(RULE_OURS),
             for_other_domains: parse(RULE_OTHERS),
         });
+        let changes = ChangeCounter { configuration: configuration.clone(), count: 0 };
         Self {
             configuration,
+            changes: Arc::new(Mutex::new(changes)),
             dns,
             rules,
             sts: None,
@@ -327,9 +340,12 @@ impl std::fmt::Debug for ConfiguredRouter {
 }
 
 impl Router for ConfiguredRouter {
-    fn version(&self) -> usize {
-        // The old configuration still exists when the new one is made, so their addresses differ.
-        Arc::as_ptr(&self.configuration.borrow()).addr()
+    fn version(&self) -> u64 {
+        let mut changes = self.changes.locked();
+        if changes.configuration.borrow_and_update().has_changed() {
+            changes.count += 1;
+        }
+        changes.count
     }
 
     fn current(&self) -> Arc<dyn Routing> {
@@ -349,7 +365,10 @@ impl Router for ConfiguredRouter {
 impl ConfiguredRouting {
     /// Returns where domains publish their demands for TLS, unless these do not apply to the message.
     fn publications(&self, envelope: &Envelope) -> Option<TlsPolicySources<'_>> {
-        let (sts, _) = self.sts.as_ref().filter(|_| envelope.tls != TlsDemand::Optional)?;
+        if envelope.tls == TlsDemand::Optional {
+            return None;
+        }
+        let (sts, _) = self.sts.as_ref()?;
         Some(TlsPolicySources { dns: &*self.dns, sts })
     }
 }
@@ -374,8 +393,8 @@ impl Routing for ConfiguredRouting {
         let recipients = recipients_of(message, numbers);
         let routes = self.configuration.routes();
         let mut routed = route_recipients(routes, &*self.dns, &context, &recipients).await;
-        if let Some((publications, (sts, sessions))) =
-            self.publications(envelope).zip(self.sts.as_ref())
+        if let Some(publications) = self.publications(envelope)
+            && let Some((sts, sessions)) = &self.sts
         {
             for failure in
                 publications.apply_tls_policies(&mut routed, requires_tls(envelope)).await
@@ -421,8 +440,11 @@ impl Routing for ConfiguredRouting {
         let context = context_of(message);
         let recipients = recipients_of(message, numbers);
         let changed = changed_targets(baseline, &self.configuration, &context, &recipients).await;
+        if changed.is_empty() {
+            return None;
+        }
         let keys = Some(changed.iter().map(Target::key).collect());
-        (!changed.is_empty()).then_some(ProtectedAddresses { grace, keys })
+        Some(ProtectedAddresses { grace, keys })
     }
     fn configuration(&self) -> Option<Arc<Configuration>> {
         Some(Arc::clone(&self.configuration))
@@ -486,13 +508,14 @@ pub(crate) fn recipients_of<'a>(
     numbers: &[u32],
 ) -> Vec<QueuedRecipient<'a>> {
     let received_ms = message.envelope.received.0;
-    let recipient_of = |number: &u32| {
+    let mut recipients = Vec::with_capacity(numbers.len());
+    for number in numbers {
         let recipient = message.recipients.get(*number as usize).map(|attempt| &attempt.recipient);
-        QueuedRecipient {
+        recipients.push(QueuedRecipient {
             address: recipient.map_or("", |it| &it.address),
             ancestors: message.ancestors(*number),
             accepted: recipient.map(|it| Acceptance { owner: &it.owner, received_ms }),
-        }
-    };
-    numbers.iter().map(recipient_of).collect()
+        });
+    }
+    recipients
 }

@@ -8,15 +8,14 @@ use std::{
 };
 
 use metrics::counter;
-use moka::{policy::EvictionPolicy, sync::Cache};
-use ppsw_base::{MessageId, Quarantine, Reason, Status};
+use ppsw_base::{Cache, MessageId, Quarantine, Reason, Status, lru_cache};
 use ppsw_control::Verb;
 use ppsw_spool::queue::{Delivered, MessageState, Outcome, QueuedMessage, Replica, Verdict};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, warn};
 
-use super::attempt;
+use super::{attempt, saved_plan::SavedPlan};
 use crate::{
     deliver::{
         context::{AttemptEnd, DeliveryContext},
@@ -63,13 +62,7 @@ pub(crate) struct Containment {
 
 impl Containment {
     pub(crate) fn new(suspects: Suspects) -> Self {
-        Self {
-            suspects,
-            panic_counts: Cache::builder()
-                .max_capacity(PANICKED_MAX)
-                .eviction_policy(EvictionPolicy::lru())
-                .build(),
-        }
+        Self { suspects, panic_counts: lru_cache(PANICKED_MAX) }
     }
 
     /// Makes one attempt.
@@ -79,7 +72,8 @@ impl Containment {
         replica: &Arc<Replica>,
         message: &Arc<QueuedMessage>,
         work: Work,
-        ended: &CancellationToken,
+        cancellation: &CancellationToken,
+        saved_plan: &mut Option<Box<SavedPlan>>,
     ) -> AttemptEnd {
         let attempt = pin!(async {
             let sender = message.envelope.sender.as_bytes();
@@ -87,17 +81,16 @@ impl Containment {
             if let Some(bug) = faults::bug("computation", sender) {
                 blocking::run(bug).await;
             }
-            attempt(context, replica, message, ended).await
+            attempt(context, replica, message, cancellation, saved_plan).await
         });
         match work.scope(Task::Delivery).catch(attempt).await {
             Ok(AttemptEnd::Done) => {
                 // An attempt that was given up early proves nothing.
-                let was_whole = || {
-                    !ended.is_cancelled()
-                        && replica.may_deliver()
-                        && !context.is_stopping.load(Ordering::Acquire)
-                };
-                if work.is_trial() && was_whole() {
+                if work.is_trial()
+                    && !cancellation.is_cancelled()
+                    && replica.may_deliver()
+                    && !context.is_stopping.load(Ordering::Acquire)
+                {
                     self.suspects.settle(message.id);
                 }
                 if self.panic_counts.contains_key(&message.id) {
@@ -158,8 +151,10 @@ impl Containment {
         let earlier = self.panic_counts.get(&id).unwrap_or(0);
         let count = (earlier + 1).min(PANICS_MAX);
         self.panic_counts.insert(id, count);
-        let held = count == PANICS_MAX && self.hold(context, replica, id, FOR_PANICS).await;
-        (!held).then(|| PANIC_DELAY * (1 << (count - 1)))
+        if count == PANICS_MAX && self.hold(context, replica, id, FOR_PANICS).await {
+            return None;
+        }
+        Some(PANIC_DELAY * (1 << (count - 1)))
     }
 
     /// Holds a message that was tried alone during two crashes. Returns false if that has failed.

@@ -85,9 +85,10 @@ impl Lease<'_> {
 #[async_trait]
 impl Fence for Lease<'_> {
     fn holds(&self) -> bool {
-        let has_lease = match self.has_sent_final_dot.load(Ordering::Acquire) {
-            true => self.replica.may_deliver(),
-            false => self.replica.may_prepare(),
+        let has_lease = if self.has_sent_final_dot.load(Ordering::Acquire) {
+            self.replica.may_deliver()
+        } else {
+            self.replica.may_prepare()
         };
         has_lease
             && !self.context.is_stopping.load(Ordering::Acquire)

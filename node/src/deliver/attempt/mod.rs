@@ -15,6 +15,7 @@ pub(crate) mod plan;
 pub(crate) mod progress;
 pub(crate) mod record;
 pub(crate) mod result;
+pub(crate) mod saved_plan;
 pub(crate) mod transaction;
 pub(crate) mod transaction_order;
 pub(crate) mod waiting;
@@ -40,6 +41,7 @@ use self::{
     plan::{Plan, due_recipients, partial_plan, plan},
     progress::{Progress, transmit},
     record::{OutcomeNotRecorded, record},
+    saved_plan::{RoutingStamp, SavedPlan},
 };
 use super::{
     context::{AttemptEnd, DeliveryContext},
@@ -59,13 +61,14 @@ const LOOKUP_PATIENCE: Duration = Duration::from_millis(500);
 /// A message with more recipients is slow to route anyway, so it is not routed twice.
 const PARTIAL_RECIPIENTS_MAX: usize = 5_000;
 
-/// Makes one attempt. The caller ensures that a message has only one at a time. Once `ended` is
-/// cancelled, no further final dot is sent.
+/// Makes one attempt. The caller ensures that a message has only one at a time. Once `cancellation` is
+/// cancelled, no further final dot is sent. `saved_plan` brings the plan of the last attempt, and takes that for the next.
 pub(crate) async fn attempt(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
     cancellation: &CancellationToken,
+    saved_plan: &mut Option<Box<SavedPlan>>,
 ) -> AttemptEnd {
     replica.note_tried(message.id);
     if let Some(ended) = apply_standing_rule(context, replica, message).await {
@@ -74,25 +77,30 @@ pub(crate) async fn attempt(
     if let Some(ended) = wait_for_unlock(context, replica, message).await {
         return ended;
     }
+    // The version is read first, so that a plan never seems newer than it is.
+    let stamp = RoutingStamp {
+        at: context.deps.clock.instant(),
+        policy_version: context.deps.router.version(),
+    };
     let routing = context.deps.router.current();
     if incoming::is_expected(message, &*routing) {
         // Boxed, so that the future of every attempt does not grow.
         Box::pin(incoming::read(context, replica, message, &*routing)).await;
     }
-    let begun = OnceCell::new();
-    let is_final = AtomicBool::new(false);
+    let is_marked = OnceCell::new();
+    let has_sent_final_dot = AtomicBool::new(false);
     let fence = Lease {
         replica,
         context,
         message: message.id,
         user: &message.envelope.origin.authenticated,
-        is_marked: &begun,
-        has_sent_final_dot: &is_final,
+        is_marked: &is_marked,
+        has_sent_final_dot: &has_sent_final_dot,
         cancellation,
         addresses: &[],
     };
     tokio::select! {
-        ended = work(context, replica, message, &*routing, fence) => ended,
+        ended = work(context, replica, message, &*routing, stamp, fence, saved_plan) => ended,
         () = fence.cancel_when_lost() => AttemptEnd::Done,
     }
 }
@@ -103,48 +111,67 @@ async fn work(
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
     routing: &dyn Routing,
+    mut routed: RoutingStamp,
     fence: Lease<'_>,
+    saved_plan: &mut Option<Box<SavedPlan>>,
 ) -> AttemptEnd {
-    let planned = tokio::select! {
-        planned = plan_with_expansions(context, replica, message, routing) => planned,
-        () = fence.broken() => return AttemptEnd::Done,
+    let planned = match saved_plan.take() {
+        Some(mut saved) if saved.is_valid(message, routed, context.deps.clock.now()) => {
+            routed = saved.routed;
+            defer_suspended(context, &mut saved.plan);
+            Ok((saved.message, saved.plan, None))
+        }
+        _ => tokio::select! {
+            planned = plan_with_expansions(context, replica, message, routing) => planned,
+            () = fence.broken() => return AttemptEnd::Done,
+        },
     };
     let (message, first, rest) = match planned {
         Ok(planned) => planned,
         Err(ended) => return ended,
     };
-    let message = &message;
     if !fence.holds() {
         return AttemptEnd::Done;
     }
-    let (mut progress, planned) = match rest {
-        None => (transmit(context, replica, message, routing, &first, fence).await, first),
+    // A grace period can end without a new version of the policy.
+    let may_save_plan = rest.is_none() && routing.grace_rule().is_none();
+    let (mut progress, plan) = match rest {
+        None => (transmit(context, replica, &message, routing, &first, fence).await, first),
         // Boxed, so that the future of every attempt does not grow.
         Some(rest) => {
             Box::pin(transmit_partial_then_rest(
-                context, replica, message, routing, first, rest, fence,
+                context, replica, &message, routing, first, rest, fence,
             ))
             .await
         }
     };
     let review =
-        progress.add_waiting_results(context, &context.attempt_context(message, routing), &planned);
-    let ended = record_results(context, replica, message, routing, &planned, progress).await;
+        progress.add_waiting_results(context, &context.attempt_context(&message, routing), &plan);
+    let ended = record_results(context, replica, &message, routing, &plan, progress).await;
     context.logged_deliveries.forget(message.id);
-    if let Some(spared) = &planned.protected {
+    if let Some(protected) = &plan.protected {
         // If the grace period has ended during this attempt, the retry of its mail has missed this
         // message.
-        context.suspending_rules().insert(spared.grace.suspension.rule);
+        context.suspending_rules().insert(protected.grace.suspension.rule);
     }
-    let Some(review) = review.filter(|_| ended == AttemptEnd::Done) else { return ended };
-    let Some(left) = replica.get(message.id) else { return ended };
+    if ended != AttemptEnd::Done {
+        return ended;
+    }
+    let Some(mut review) = review else { return ended };
+    let Some(remaining) = replica.get(message.id) else { return ended };
+
     // The other recipients keep their retry times.
     let now = context.deps.clock.now();
-    let later = left.recipients.iter().zip(0..).filter(|(it, number)| {
-        it.is_open() && (it.next_due > now || !planned.keys_by_recipient.contains_key(number))
-    });
-    let later = later.map(|(attempt, _)| attempt.next_due.since(now)).min();
-    AttemptEnd::Waiting(later.map_or(review, |later| later.min(review)))
+    for (number, recipient) in (0..).zip(&remaining.recipients) {
+        let is_waiting = recipient.next_due <= now && plan.keys_by_recipient.contains_key(&number);
+        if recipient.is_open() && !is_waiting {
+            review = review.min(recipient.next_due.since(now));
+        }
+    }
+    if may_save_plan && remaining == message {
+        *saved_plan = Some(Box::new(SavedPlan { plan, message, routed }));
+    }
+    AttemptEnd::Waiting(review)
 }
 
 /// Transmits a partial plan at once, and the rest as soon as the whole plan is known. Returns the
@@ -220,7 +247,10 @@ async fn whole_or_partial_plan<'a>(
             return None;
         }
         let plan = Box::pin(partial_plan(message, routing, due, LOOKUP_PATIENCE)).await;
-        (!plan.deliveries.is_empty() || !plan.expansions.is_empty()).then_some(plan)
+        if plan.deliveries.is_empty() && plan.expansions.is_empty() {
+            return None;
+        }
+        Some(plan)
     };
     tokio::select! {
         biased;

@@ -74,6 +74,8 @@ pub(crate) struct Progress {
 enum ProgressEvent {
     /// A delivery has ended.
     Ended(usize, TransactionResult),
+    /// The time for gathering the results of a partial outcome is over.
+    Gathered,
     /// These results were recorded by this partial outcome. Without an outcome, recording them
     /// failed, and they wait for the end of the attempt.
     Recorded(Vec<AddressResult>, Option<Outcome>),
@@ -88,7 +90,9 @@ impl Progress {
         attempted: &AttemptContext<'_>,
         plan: &Plan,
     ) -> Option<Duration> {
-        self.waiting.first()?;
+        if self.waiting.is_empty() {
+            return None;
+        }
         let wait = context.destinations.wait_reason(attempted.message.id)?;
         let waiting = self.waiting.iter().filter_map(|number| plan.deliveries.get(*number));
         Some(waiting::add_warnings_and_expiries(attempted, waiting, &wait, &mut self.results))
@@ -160,10 +164,10 @@ impl Progress {
         attempted: &AttemptContext<'_>,
         plan: &Plan,
         number: usize,
-        is: TransactionResult,
+        result: TransactionResult,
     ) {
         self.running -= 1;
-        match (is, plan.deliveries.get(number)) {
+        match (result, plan.deliveries.get(number)) {
             (TransactionResult::Sent(sent), Some(delivery)) => {
                 sent_results(attempted, plan, delivery, sent, &mut self.results);
             }
@@ -242,20 +246,9 @@ pub(crate) async fn transmit(
             }
         };
         let step = tokio::select! {
-                    step = steps.next() => step,
-                    () = gathered => {
-                        gather = None;
-                        let attempted = context.attempt_context(message, routing);
-                        if progress.has_early(&attempted) {
-                            recording = Some(context.deps.clock.instant());
-                            let results = progress.take_early(&attempted);
-                            let outcome = attempted.outcome(plan, &results, &progress.recorded_early);
-                            let recorded = record_early(context, replica, outcome);
-        steps.push(recorded.map(|outcome| ProgressEvent::Recorded(results, outcome)).boxed());
-                        }
-                        continue;
-                    }
-                };
+            step = steps.next() => step,
+            () = gathered => Some(ProgressEvent::Gathered),
+        };
         match step {
             None => return progress,
             Some(ProgressEvent::Ended(number, result)) => {
@@ -268,6 +261,19 @@ pub(crate) async fn transmit(
                 let before = progress.results.len();
                 progress.note_transaction_end(&attempted, plan, number, result);
                 context.trace(message, &progress.results[before..]);
+            }
+            Some(ProgressEvent::Gathered) => {
+                gather = None;
+                let attempted = context.attempt_context(message, routing);
+                if progress.has_early(&attempted) {
+                    recording = Some(context.deps.clock.instant());
+                    let results = progress.take_early(&attempted);
+                    let outcome = attempted.outcome(plan, &results, &progress.recorded_early);
+                    steps.push(Box::pin(async move {
+                        let outcome = record_early(context, replica, outcome).await;
+                        ProgressEvent::Recorded(results, outcome)
+                    }));
+                }
             }
             Some(ProgressEvent::Recorded(results, outcome)) => {
                 if let Some(since) = recording.take() {
@@ -299,10 +305,11 @@ async fn record_early(
 ) -> Option<Outcome> {
     let outcome = Outcome { partial: true, ..outcome };
     let recorded = record(replica, &*context.deps.forward, outcome.clone()).await;
-    if let Err(why) = &recorded {
+    if let Err(why) = recorded {
         warn!(id = %outcome.message, "cannot record an early result: {why}");
+        return None;
     }
-    recorded.is_ok().then_some(outcome)
+    Some(outcome)
 }
 
 /// Results of the addresses that routing itself decided.
@@ -362,16 +369,19 @@ fn sent_results(
         };
         let judgement =
             attempted.apply_retry_rules(&address.rcpt.address, sent.answer, sent.is_mx, status);
-        let judgement = judgement.map(|judged| {
-            attempted.defer_if_protected(plan, address, judged, AnswerSource::Delivery)
-        });
         let Some(judgement) = judgement else { continue };
+        let judgement =
+            attempted.defer_if_protected(plan, address, judgement, AnswerSource::Delivery);
         count_result(&judgement.verdict, transport);
         if sent.host.is_some() || is_local {
             histogram!("ppsw_delivery_seconds", "transport" => transport)
                 .record(sent.duration.as_secs_f64());
         }
         let delivered = judgement.verdict == Verdict::Delivered;
+        let mut success_report = None;
+        if !sent.sends_dsn {
+            success_report = Some(success_report_kind(delivery.destination.protocol));
+        }
         out.push(AddressResult {
             router: delivery.destination.router.clone(),
             transport: delivery.destination.transport.clone(),
@@ -379,8 +389,7 @@ fn sent_results(
             host: sent.host,
             duration: sent.duration,
             shares_transaction: delivered && further,
-            success_report: (!sent.sends_dsn)
-                .then(|| success_report_kind(delivery.destination.protocol)),
+            success_report,
             encryption: sent.encryption,
             output: sent.output,
             other_host_replies: sent.other_host_replies,

@@ -91,13 +91,14 @@ pub(crate) async fn run(
         },
         Err(error) => return unsent_result(delivery, &RecipientResult::Unread(error.to_string())),
     };
-    let _ticket = destination.client.is_content_filter.then(|| {
+    // The filter can return the message as long as the ticket lives.
+    let ticket;
+    if destination.client.is_content_filter {
         let recipients =
             delivery.addresses.iter().map(|it| recipient_after_filter(message, it)).collect();
-        let ticket = context.deps.tickets.issue(Original::new(&message.envelope, recipients));
+        ticket = context.deps.tickets.issue(Original::new(&message.envelope, recipients));
         head.fields = ticket.field(&context.deps.name).into();
-        ticket
-    });
+    }
     let mut sent = match &destination.program {
         Some(program) => {
             let body = SignedMessage::new(&head, replica, message);
@@ -146,12 +147,15 @@ async fn send_to_hosts(
     let envelope = &message.envelope;
     // Notification options apply only to the sender who chose them (RFC 3461 §5.2.7.3).
     let keeps = delivery.addresses.iter().all(|address| address.return_path == envelope.sender);
+    let mut xforward = None;
+    if delivery.destination.client.is_content_filter {
+        let is_trusted = kind_of(envelope) != SenderKind::Stranger;
+        xforward =
+            Some(Box::new(Xforward::new(&envelope.origin, message.id.to_string(), is_trusted)));
+    }
     let mut mail = Mail {
         original_sender: None,
-        xforward: delivery.destination.client.is_content_filter.then(|| {
-            let is_trusted = kind_of(envelope) != SenderKind::Stranger;
-            Box::new(Xforward::new(&envelope.origin, message.id.to_string(), is_trusted))
-        }),
+        xforward,
         sender: delivery.return_path.clone(),
         size: (message.size + head.fields.len() as u64).saturating_sub(head.replaced_bytes as u64),
         eight_bit: envelope.eight_bit,
@@ -162,7 +166,7 @@ async fn send_to_hosts(
             _ => RequireTls::No,
         },
         strip_nul: delivery.destination.strip_nul && envelope.nul_count > 0,
-        ret: delivery.ret.filter(|_| keeps),
+        ret: if keeps { delivery.ret } else { None },
         envelope_id: if keeps { envelope.envelope_id.clone() } else { String::new() },
     };
     let mut recipients: Vec<_> = delivery.addresses.iter().map(|a| a.rcpt.clone()).collect();

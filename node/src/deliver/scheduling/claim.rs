@@ -14,7 +14,10 @@ use tokio_util::sync::CancellationToken;
 use super::scheduler::{Event, Scheduler};
 use crate::{
     client::down::MessageKey,
-    deliver::context::{AttemptEnd, DeliveryContext},
+    deliver::{
+        attempt::saved_plan::SavedPlan,
+        context::{AttemptEnd, DeliveryContext},
+    },
 };
 
 /// How long a message is left alone after an attempt that has gone wrong.
@@ -38,6 +41,8 @@ pub(crate) struct Claim {
     pub(crate) ended: AttemptEnd,
     /// Once this is cancelled, the attempt sends no further final dot.
     pub(crate) stop: CancellationToken,
+    /// The plan of the last attempt, if that has only waited for a slot.
+    pub(crate) saved_plan: Option<Box<SavedPlan>>,
     /// The value of [`DeliveryContext::route_generation`] at the start.
     route_generation: u64,
 }
@@ -97,6 +102,7 @@ impl Claims {
             id,
             ended: AttemptEnd::Done,
             stop,
+            saved_plan: scheduler.take_plan(key),
             route_generation: self.context.route_generation(),
         })
     }
@@ -173,6 +179,9 @@ impl Drop for Claim {
             Some(event) => {
                 let turn = self.replica.renew_loan(self.id).unwrap_or(Turn::First);
                 scheduler.wait(key, turn, event);
+                if let Some(plan) = self.saved_plan.take() {
+                    scheduler.save_plan(key, plan);
+                }
                 drop(scheduler);
             }
             None => {

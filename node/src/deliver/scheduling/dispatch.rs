@@ -232,8 +232,8 @@ impl Dispatcher {
         let dispatcher = Arc::clone(self);
         self.attempts.spawn(async move {
             let Self { containment, context, .. } = &*dispatcher;
-            claim.ended =
-                containment.attempt(context, &claim.replica, &message, work, &claim.stop).await;
+            let Claim { replica, stop, saved_plan, ended, .. } = &mut claim;
+            *ended = containment.attempt(context, replica, &message, work, stop, saved_plan).await;
             // The claim ends when the outcome is recorded, not before.
             drop(claim);
         });

@@ -10,7 +10,10 @@ use std::{
 use ppsw_base::PartitionId;
 use ppsw_spool::queue::Turn;
 
-use crate::{client::down::MessageKey, sys::limits::MESSAGES_TAKEN_MAX};
+use crate::{
+    client::down::MessageKey, deliver::attempt::saved_plan::SavedPlan,
+    sys::limits::MESSAGES_TAKEN_MAX,
+};
 
 /// Running messages that were tried before. New mail always has the other half, even if no
 /// destination answers.
@@ -18,6 +21,9 @@ const RETRIES_RUNNING_MAX: usize = MESSAGES_TAKEN_MAX / 2;
 
 /// With this many messages, no more are borrowed. They stay due in the spool, which needs less memory.
 const MESSAGES_MAX: usize = 1_000_000;
+
+/// Addresses in all saved plans, each of which takes about 2 KiB. Further messages are routed again after their wait.
+const SAVED_ADDRESSES_MAX: usize = 10_000;
 
 /// Time between two searches for waits that are over.
 pub(crate) const TIMER_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,6 +71,9 @@ pub(crate) struct Scheduler {
     retries: usize,
     /// The number of commands that operators are applying to a message.
     commands: HashMap<MessageKey, usize>,
+    /// The plans of messages that have been routed, and have not had their slot yet.
+    plans: HashMap<MessageKey, Box<SavedPlan>>,
+    saved_addresses: usize,
     next_timer_search: Option<Instant>,
 }
 
@@ -157,10 +166,26 @@ impl Scheduler {
 
     /// Forgets a message. The caller must give it back to the spool.
     pub(crate) fn remove(&mut self, key: MessageKey) {
+        self.take_plan(key);
         let Some(entry) = self.messages.remove(&key) else { return };
         if entry.state == State::Running {
             self.count_end(key.0, entry.turn);
         }
+    }
+
+    /// Keeps the plan of a waiting message for its next attempt, if there is room.
+    pub(crate) fn save_plan(&mut self, key: MessageKey, plan: Box<SavedPlan>) {
+        self.take_plan(key);
+        if self.saved_addresses + plan.size() <= SAVED_ADDRESSES_MAX {
+            self.saved_addresses += plan.size();
+            self.plans.insert(key, plan);
+        }
+    }
+
+    pub(crate) fn take_plan(&mut self, key: MessageKey) -> Option<Box<SavedPlan>> {
+        let plan = self.plans.remove(&key)?;
+        self.saved_addresses -= plan.size();
+        Some(plan)
     }
 
     /// Notes that a destination has a slot for a message.
@@ -195,6 +220,9 @@ impl Scheduler {
             return;
         }
         self.next_timer_search = Some(now + TIMER_INTERVAL);
+        for (_, plan) in self.plans.extract_if(|_, plan| plan.has_expired(now)) {
+            self.saved_addresses -= plan.size();
+        }
         let mut expired = Vec::new();
         for (key, entry) in &mut self.messages {
             if entry.state.deadline().is_some_and(|deadline| *deadline <= now) {
@@ -211,6 +239,8 @@ impl Scheduler {
 
     /// Keeps attempts from starting until [`Self::end_command`].
     pub(crate) fn begin_command(&mut self, key: MessageKey) {
+        // An operator who asks for a retry expects new lookups.
+        self.take_plan(key);
         *self.commands.entry(key).or_default() += 1;
     }
 
@@ -243,7 +273,9 @@ impl Scheduler {
             State::Ready => self.ready[turn as usize].push_back(key),
             State::Running => {
                 *self.running.entry(key.0).or_default() += 1;
-                self.retries += usize::from(turn == Turn::Again);
+                if turn == Turn::Again {
+                    self.retries += 1;
+                }
             }
             State::Waiting(Event::Trial) => self.suspects.push(key),
             State::Waiting(_) => {}
@@ -252,7 +284,9 @@ impl Scheduler {
 
     fn count_end(&mut self, partition: PartitionId, turn: Turn) {
         *self.running.entry(partition).or_default() -= 1;
-        self.retries -= usize::from(turn == Turn::Again);
+        if turn == Turn::Again {
+            self.retries -= 1;
+        }
     }
 }
 

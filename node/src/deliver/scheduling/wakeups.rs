@@ -98,9 +98,9 @@ async fn probe_hosts(dispatcher: &Arc<Dispatcher>) {
         ticks::pause(PROBE_POLL).await;
         while probes.try_join_next().is_some() {}
         let hosts = dispatcher.context.transmitter.down_hosts();
-        for way in hosts.begin_probes(|message| is_queued(dispatcher, message)) {
+        for target in hosts.begin_probes(|message| is_queued(dispatcher, message)) {
             let dispatcher = Arc::clone(dispatcher);
-            probes.spawn(async move { dispatcher.context.transmitter.probe(way).await });
+            probes.spawn(async move { dispatcher.context.transmitter.probe(target).await });
         }
         for check in dispatcher.context.transmitter.begin_checks() {
             let dispatcher = Arc::clone(dispatcher);

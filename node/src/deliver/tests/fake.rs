@@ -100,11 +100,14 @@ pub(super) struct Table {
     pub(super) moved: Arc<AtomicBool>,
     pub(super) moved_routes: BTreeMap<String, Vec<Target>>,
     pub(super) options: Options,
+    /// Counts how often a message was routed.
+    pub(super) routings: Arc<AtomicU64>,
 }
 
 #[async_trait]
 impl Routing for Table {
     async fn route(&self, message: &QueuedMessage, numbers: &[u32]) -> Vec<Vec<Target>> {
+        self.routings.fetch_add(1, Ordering::SeqCst);
         let routed = |number: &u32| {
             let address = &message.recipients[*number as usize].recipient.address;
             assert_ne!(address, PANICS, "a bug on purpose");
@@ -130,7 +133,7 @@ impl Routing for Table {
 pub(super) struct Fixed(pub(super) Arc<Table>);
 
 impl Router for Fixed {
-    fn version(&self) -> usize {
+    fn version(&self) -> u64 {
         self.0.moved.load(Ordering::SeqCst).into()
     }
     fn current(&self) -> Arc<dyn Routing> {
