@@ -80,7 +80,9 @@ fn main() {
             }
         });
     });
-    measure("list 500 messages that are due", 0, || {
-        partition.due(SystemClock.now(), Turn::First, 500, &|_| false).len()
+    measure("borrow and give back 500 messages that are due", 0, || {
+        for id in partition.lend(SystemClock.now(), Turn::First, 500) {
+            partition.give_back(id);
+        }
     });
 }

@@ -4,7 +4,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use ppsw_base::{Clock as _, Envelope, NodeId, PartitionId, Reason, Recipient, UnixMs};
+use ppsw_base::{Clock as _, Envelope, MessageId, NodeId, PartitionId, Reason, Recipient, UnixMs};
 use ppsw_spool::{
     group::ProposeError,
     log::LogError,
@@ -106,24 +106,31 @@ pub(crate) async fn run(process: Process) {
                 continue;
             }
             let free = ATTEMPTS_MAX.saturating_sub(process.in_flight().len());
-            let id = partition.id();
-            let in_flight = process.in_flight().clone();
-            let of = |turn| {
-                let skip = |message| in_flight.contains(&(id, message));
-                partition.due(process.clock.now(), turn, free, &skip)
-            };
-            let due = [Turn::First, Turn::Again].into_iter().flat_map(of);
-            for message in due {
-                process.in_flight().insert((id, message.id));
-                let (process, partition) = (process.clone(), partition.clone());
-                tokio::spawn(async move {
-                    let id = (partition.id(), message.id);
-                    attempt(&process, &partition, &message).await;
-                    process.in_flight().remove(&id);
-                });
+            for turn in [Turn::First, Turn::Again] {
+                for lent in partition.lend(process.clock.now(), turn, free) {
+                    start(&process, &partition, lent);
+                }
             }
         }
     }
+}
+
+/// Starts an attempt for a message that the spool has lent, and gives the message back afterwards.
+fn start(process: &Process, partition: &Partition, id: MessageId) {
+    let Some(message) = partition.get(id) else { return };
+    let key = (partition.id(), id);
+    // After a change of leader, a message is lent again while its attempt may still run.
+    if !process.in_flight().insert(key) {
+        partition.give_back(id);
+        return;
+    }
+    let process = process.clone();
+    let partition = partition.clone();
+    tokio::spawn(async move {
+        attempt(&process, &partition, &message).await;
+        process.in_flight().remove(&key);
+        partition.give_back(id);
+    });
 }
 
 /// Makes one attempt, from the connection to the recorded outcome.

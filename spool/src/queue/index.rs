@@ -283,29 +283,13 @@ impl Index {
         slot.is_some_and(|slot| slot.are_open(addresses))
     }
 
-    /// Returns up to `limit` messages of a turn that are due at `now`, earliest first. Begins
-    /// after `after`.
-    pub(super) fn due(
-        &mut self,
-        now: UnixMs,
-        turn: Turn,
-        limit: usize,
-        after: Option<(UnixMs, MessageId)>,
-    ) -> Vec<(UnixMs, MessageId)> {
+    /// Returns up to `limit` messages of a turn that are due at `now`, earliest first.
+    pub(super) fn due(&mut self, now: UnixMs, turn: Turn, limit: usize) -> Vec<MessageId> {
         if self.grace.until <= now {
             self.end_grace();
         }
-        let after = after.and_then(|(due, id)| Some(Due::new(turn, due, Key::of(id)?)));
-        let from = after.map_or_else(|| Bound::Included(Due::first_of(turn)), Bound::Excluded);
-        let last = Due::last_at(turn, now);
-        if after.is_some_and(|after| after >= last) {
-            return Vec::new();
-        }
-        self.due
-            .range((from, Bound::Included(last)))
-            .take(limit)
-            .map(|due| (due.due(), due.key().id()))
-            .collect()
+        let due = self.due.range(Due::first_of(turn)..=Due::last_at(turn, now));
+        due.take(limit).map(|due| due.key().id()).collect()
     }
 
     pub(super) fn next_due(&self) -> Option<UnixMs> {

@@ -226,8 +226,8 @@ impl QueueMachine {
         } else {
             let now = self.clock.now();
             let due = [Turn::First, Turn::Again]
-                .map(|turn| state.index.due(now, turn, INHERITED_MAX, None));
-            state.inherited = due.into_iter().flatten().map(|(_, id)| id).collect();
+                .map(|turn| state.index.due(now, turn, INHERITED_MAX));
+            state.inherited = due.into_iter().flatten().collect();
             let waiting = state.index.begin_grace(now.plus(self.takeover_grace));
             counter!("ppsw_possible_duplicates_total").increment(waiting as u64);
             info!(

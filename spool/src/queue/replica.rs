@@ -157,36 +157,16 @@ impl Replica {
         self.messages().collect()
     }
 
-    /// Returns up to `limit` messages of a turn that are due at `now`, earliest first. Leaves out
-    /// those for which `skip` is true, such as messages in flight.
-    pub fn due(
-        &self,
-        now: UnixMs,
-        turn: Turn,
-        limit: usize,
-        skip: &dyn Fn(MessageId) -> bool,
-    ) -> Vec<Arc<QueuedMessage>> {
-        let mut found = Vec::new();
-        let mut after = None;
-        loop {
-            let batch = self.machine.lock().index.due(now, turn, limit.saturating_add(1), after);
-            for &(_, id) in &batch {
-                if found.len() == limit {
-                    return found;
-                }
-                if !self.has_pending_abort(id) && !skip(id) {
-                    found.extend(self.get(id));
-                }
-            }
-            if batch.len() <= limit {
-                return found;
-            }
-            after = batch.last().copied();
-        }
+    /// Returns the messages that [`Self::lend`] would lend.
+    #[cfg(test)]
+    pub(super) fn due(&self, now: UnixMs, turn: Turn, limit: usize) -> Vec<Arc<QueuedMessage>> {
+        let aborting = self.sessions().pending_aborts.clone();
+        let due = self.machine.lock().index.lendable(now, turn, limit, &aborting);
+        due.into_iter().filter_map(|id| self.get(id)).collect()
     }
 
     /// Lends up to `limit` messages of a turn that are due at `now`, earliest first. A message is not lent
-    /// again, and is not [due](Self::due), until it is given back or the leader changes.
+    /// again until it is given back or the leader changes.
     pub fn lend(&self, now: UnixMs, turn: Turn, limit: usize) -> Vec<MessageId> {
         // Their clients got `451`, so they are delivered only if the abort is refused.
         let aborting = self.sessions().pending_aborts.clone();

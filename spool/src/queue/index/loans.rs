@@ -49,7 +49,19 @@ impl Loans {
 }
 
 impl Index {
-    /// Lends up to `limit` messages of a turn that are due at `now`, earliest first.
+    /// Returns up to `limit` messages of a turn that are due at `now`, earliest first.
+    pub(in crate::queue) fn lendable(
+        &mut self,
+        now: UnixMs,
+        turn: Turn,
+        limit: usize,
+        except: &BTreeSet<MessageId>,
+    ) -> Vec<MessageId> {
+        let due = self.due(now, turn, limit.saturating_add(except.len()));
+        due.into_iter().filter(|id| !except.contains(id)).take(limit).collect()
+    }
+
+    /// Lends the messages that [`Self::lendable`] returns.
     pub(in crate::queue) fn lend(
         &mut self,
         now: UnixMs,
@@ -58,13 +70,7 @@ impl Index {
         except: &BTreeSet<MessageId>,
     ) -> Vec<MessageId> {
         let mut lent = Vec::new();
-        for (_, id) in self.due(now, turn, limit.saturating_add(except.len()), None) {
-            if lent.len() == limit {
-                break;
-            }
-            if except.contains(&id) {
-                continue;
-            }
+        for id in self.lendable(now, turn, limit, except) {
             let Some(due) = self.due_entry(id) else { continue };
             self.due.remove(&due);
             self.backlog.note_tried(due);

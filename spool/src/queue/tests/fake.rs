@@ -58,7 +58,7 @@ impl World {
     }
 
     pub(super) fn due(&self) -> Vec<MessageId> {
-        let of = |turn| self.replica.due(self.clock.now(), turn, 100, &|_| false);
+        let of = |turn| self.replica.due(self.clock.now(), turn, 100);
         let mut due: Vec<_> = [Turn::First, Turn::Again].into_iter().flat_map(of).collect();
         let when = |message: &QueuedMessage| {
             message.recipients.iter().filter(|r| r.is_open()).map(|r| r.next_due).min()

@@ -238,15 +238,16 @@ async fn quiescing_ends_with_the_leadership() {
 }
 
 #[tokio::test]
-async fn due_leaves_out_skipped_messages() {
+async fn due_messages_are_lent_in_order_and_in_batches() {
     let world = world();
     world.fake.elect();
     let all: Vec<_> = (0..50).map(|n| accept(&world, n, 1_000_000 + n)).collect();
-    let skip = |id: MessageId| !id.counter.is_multiple_of(10);
-    let due = world.replica.due(world.clock.now(), Turn::First, 3, &skip);
-    assert_eq!(due.iter().map(|m| m.id).collect::<Vec<_>>(), [all[0], all[10], all[20]]);
-    assert_eq!(world.replica.due(world.clock.now(), Turn::First, 100, &skip).len(), 5);
-    assert_eq!(world.replica.due(UnixMs(999_999), Turn::First, 100, &|_| false).len(), 0);
+    let now = world.clock.now();
+    assert_eq!(world.replica.lend(UnixMs(999_999), Turn::First, 100), []);
+    assert_eq!(world.replica.lend(now, Turn::First, 3), all[..3]);
+    assert_eq!(world.replica.lend(now, Turn::First, 100), all[3..]);
+    world.replica.give_back(all[7]);
+    assert_eq!(world.replica.lend(now, Turn::First, 100), [all[7]]);
 }
 
 #[tokio::test]
