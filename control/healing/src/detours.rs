@@ -167,7 +167,7 @@ impl<T: Clone> Detours<T> {
     }
 
     /// Forgets the detours that an operator has named, and returns them. With `keeps`, it only returns them.
-    pub fn recall(
+    pub fn list_or_clear_hints(
         &mut self,
         is_named: impl Fn(Ends, &Carried<T>) -> bool,
         keeps: bool,

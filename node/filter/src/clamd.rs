@@ -78,7 +78,7 @@ fn read(answer: &[u8], filter: &Filter) -> Result<FilterResult, Failure> {
         verdict: Verdict::Deny(format!("Message contains a virus ({virus})")),
         codes: Codes::of(REFUSED),
         why,
-        malware: true,
+        found_malware: true,
         ..FilterResult::default()
     })
 }
@@ -96,7 +96,7 @@ mod tests {
         assert_eq!(read("stream: OK").unwrap().verdict, Verdict::Accept);
         let found = read("stream: Win.Test.EICAR_HDB-1 FOUND\n").unwrap();
         assert!(
-            found.malware
+            found.found_malware
                 && matches!(&found.verdict, Verdict::Deny(text) if text.contains("EICAR"))
         );
         for unchecked in [
@@ -107,7 +107,7 @@ mod tests {
             assert!(matches!(read(unchecked), Err(Failure::TooLarge(_))), "{unchecked}");
         }
         let macros = read("stream: Heuristics.OLE2.ContainsMacros.VBA FOUND").unwrap();
-        assert!(!macros.malware && matches!(macros.edits[..], [Edit::Hold { .. }]));
+        assert!(!macros.found_malware && matches!(macros.edits[..], [Edit::Hold { .. }]));
         for garbage in ["", "OK", "stream: ", "stream: Can't allocate memory ERROR", "\u{fffd}"] {
             assert!(matches!(read(garbage), Err(Failure::Answer(_))), "{garbage}");
         }

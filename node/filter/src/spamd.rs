@@ -82,7 +82,14 @@ impl Answer {
         let why = format!("{name}: {word}{points} ({rules})").replace(" ()", "");
         let (spam, score) = (self.is_spam, self.score);
         let hints_at_virus = names_virus(&self.rules);
-        FilterResult { why, spam, score, edits, hints_at_virus, ..FilterResult::default() }
+        FilterResult {
+            why,
+            found_spam: spam,
+            score,
+            edits,
+            hints_at_virus,
+            ..FilterResult::default()
+        }
     }
 }
 

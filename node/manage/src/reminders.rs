@@ -45,7 +45,7 @@ async fn check_passwords(site: &Site) {
     let longest = configuration.options().application_password_expiry;
     let mut changes = 0;
     for account in configuration.accounts_with("password=") {
-        for password in records::read(site, &account).passwords {
+        for password in records::read(site, &account).application_passwords {
             let Some(upkeep) = password.validity.due_update(longest, site.cluster.now_ms()) else {
                 continue;
             };
@@ -78,7 +78,9 @@ async fn update_password(
     reminder.send_if_due(site, upkeep).await?;
     let update = |record: &mut Record| {
         // The owner may have renewed it meanwhile.
-        if let Some(unchanged) = record.passwords.iter_mut().find(|it| **it == *password) {
+        if let Some(unchanged) =
+            record.application_passwords.iter_mut().find(|it| **it == *password)
+        {
             unchanged.validity.clone_from(&upkeep.validity);
         }
         Ok(())

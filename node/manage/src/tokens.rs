@@ -1,6 +1,6 @@
 //! The stored form of API tokens: `ID: PURPOSE (USER, DATE; limits: VALIDITY)`.
 
-use ppsw_policy::{Configuration, accounts::Validity, tables::line};
+use ppsw_policy::{Configuration, accounts::CredentialValidity, tables::line};
 
 use crate::rights::ManagedObject;
 
@@ -19,7 +19,7 @@ pub(crate) struct Token {
     /// `PURPOSE (USER, DATE)`, or any text for a token that an administrator has pushed.
     pub(crate) title: String,
     /// This is missing if the limits cannot be read. Such a token does not work.
-    pub(crate) validity: Option<Validity>,
+    pub(crate) validity: Option<CredentialValidity>,
 }
 
 impl Token {
@@ -30,7 +30,7 @@ impl Token {
             Some((title, limits)) => (format!("{title})"), limits),
             None => (value.to_owned(), ""),
         };
-        Self { id: id.to_owned(), title, validity: Validity::read(limits) }
+        Self { id: id.to_owned(), title, validity: CredentialValidity::read(limits) }
     }
 
     pub(crate) fn of_line(text: &str) -> Self {
@@ -51,7 +51,7 @@ impl Token {
     }
 
     /// Returns the line of this token with other limits.
-    pub(crate) fn line_with(&self, validity: &Validity) -> String {
+    pub(crate) fn line_with(&self, validity: &CredentialValidity) -> String {
         match self.title.strip_suffix(')').filter(|_| validity.is_limited()) {
             Some(title) => format!("{}: {title}{LIMITS}{validity})", self.id),
             None => format!("{}: {}", self.id, self.title),
@@ -84,9 +84,9 @@ mod tests {
     fn purpose_cannot_pose_as_limits_or_as_a_creator() {
         let line = "ab: x (ben, 1; limits: from=::/0) (anna, 2027-01-15)";
         let token = Token::of_line(line);
-        assert_eq!(token.validity, Some(Validity::default()));
-        assert_eq!(token.line_with(&Validity::default()), line);
-        let validity = Validity::read("from=192.0.2.0/24").unwrap();
+        assert_eq!(token.validity, Some(CredentialValidity::default()));
+        assert_eq!(token.line_with(&CredentialValidity::default()), line);
+        let validity = CredentialValidity::read("from=192.0.2.0/24").unwrap();
         let limited = Token::of_line(&token.line_with(&validity));
         assert_eq!(creator(&limited.title), Some("anna"));
         assert_eq!(limited, Token { validity: Some(validity), ..token });

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ppsw_base::levels::EXPIRY_LEVEL;
 use ppsw_policy::{
-    accounts::{Expiry, Validity},
+    accounts::{CredentialValidity, Expiry},
     tables::line::net,
 };
 
@@ -24,7 +24,7 @@ pub(crate) fn read(
     site: &Site,
     form: &Form,
     longest: Option<Duration>,
-) -> Result<Validity, Problem> {
+) -> Result<CredentialValidity, Problem> {
     let lifetime =
         chosen_lifetime(form.get("days").trim(), longest)?.into_iter().chain(longest).min();
     let expiry = lifetime.map(|lifetime| Expiry::after(lifetime, site.cluster.now_ms()));
@@ -40,7 +40,7 @@ pub(crate) fn read(
         };
         networks.push(network.trunc());
     }
-    let validity = Validity { expiry, networks };
+    let validity = CredentialValidity { expiry, networks };
     if validity.is_limited() && !site.cluster.supports(EXPIRY_LEVEL) {
         let field = if expiry.is_some() { "days" } else { "networks" };
         return Err(Problem::new(

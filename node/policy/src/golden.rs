@@ -102,7 +102,7 @@ impl Checks for Checked {
             Self::Check(given, words) if *given == check => words,
             _ => &["none"][..],
         };
-        Finding { words, why: format!("{check:?}: {}", words.concat()) }
+        Finding { result_keywords: words, why: format!("{check:?}: {}", words.concat()) }
     }
 
     fn fields(&self, _: &str) -> Vec<String> {
@@ -164,8 +164,8 @@ async fn explained_reply(
         let transaction = Transaction {
             sender: sender.to_owned(),
             recipient: recipient.map(str::to_owned),
-            checks: checks.clone().filter(|_| stage == Stage::Data),
-            settings: decision.settings.clone(),
+            content_checks: checks.clone().filter(|_| stage == Stage::Data),
+            settings: decision.recipient_settings.clone(),
             ..Transaction::default()
         };
         let explanation;

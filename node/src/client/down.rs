@@ -62,7 +62,7 @@ struct DownHost {
     /// The host is not asked before this time. Once it is back: the time of its return.
     until: Instant,
     /// When to probe the host, if that may be before `until`.
-    early_probe: Option<Instant>,
+    early_probe_at: Option<Instant>,
     cause: Cause,
     is_back: bool,
     repeated_failures: u32,
@@ -78,7 +78,7 @@ impl DownHost {
         Self {
             since: now,
             until: now,
-            early_probe: None,
+            early_probe_at: None,
             cause,
             is_back: false,
             repeated_failures: 0,
@@ -129,11 +129,11 @@ impl DownHosts {
 
     /// Records that a delivery or a probe could not reach a host. It is left alone for no longer than `most`.
     pub(crate) fn mark_down(&self, target: ProbeTarget, cause: Cause, most: Duration) {
-        self.mark(target.connection.to, cause, |down, now| {
+        self.record_failure(target.connection.to, cause, |down, now| {
             let flapping = (PAUSE_MIN * (1 << down.repeated_failures.min(5))).min(PAUSE_SHORT_MAX);
             let time = now.saturating_duration_since(down.since);
             let early = (time / 60).min(OWN_PROBE_PAUSE_MAX).max(flapping);
-            down.early_probe = if target.is_own { Some(now + early) } else { None };
+            down.early_probe_at = if target.is_own { Some(now + early) } else { None };
             down.probe_target = Some(target);
             if down.is_probed && now < down.until {
                 // Early probes must not keep deliveries, which may take a new route, off for ever.
@@ -145,10 +145,10 @@ impl DownHosts {
 
     /// Records that a host could not be reached, and leaves it alone for `wait`.
     pub(crate) fn mark_down_for(&self, address: SocketAddr, cause: Cause, wait: Duration) {
-        self.mark(address, cause, |_, _| wait);
+        self.record_failure(address, cause, |_, _| wait);
     }
 
-    fn mark(
+    fn record_failure(
         &self,
         address: SocketAddr,
         cause: Cause,
@@ -209,7 +209,7 @@ impl DownHosts {
         let mut running = [0; 2];
         let mut due = Vec::new();
         for down in hosts.values_mut() {
-            let is_time = down.until <= now || down.early_probe.is_some_and(|at| at <= now);
+            let is_time = down.until <= now || down.early_probe_at.is_some_and(|at| at <= now);
             if down.is_probed {
                 if let Some(target) = &down.probe_target {
                     running[usize::from(target.is_own)] += 1;
@@ -249,7 +249,7 @@ impl DownHosts {
     }
 
     /// Returns the hosts that concern a name, or all if it is empty. A host that is forgotten is asked again at once.
-    pub(crate) fn recall(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+    pub(crate) fn list_or_clear_hints(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
         let now = self.clock.instant();
         let mut found = Vec::new();
         for (address, down) in

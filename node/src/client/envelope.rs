@@ -108,7 +108,7 @@ pub(crate) struct DeliveryAnswer {
     /// How the connection was encrypted.
     pub(crate) encryption: Encryption,
     /// Output of a program that goes into the bounce.
-    pub(crate) output: String,
+    pub(crate) program_output: String,
     /// The answers of the other hosts that were asked.
     pub(crate) other_host_replies: Vec<(HostAddress, String)>,
 }

@@ -17,7 +17,7 @@ use super::connect::{Connector, Dialler, Stream};
 
 /// A connector whose first connection is the result of a race.
 pub(crate) struct RacedConnector {
-    pub(crate) has_rival_won: bool,
+    pub(crate) has_other_family_won: bool,
     /// The address to which `result` belongs.
     to: SocketAddr,
     result: Mutex<Option<io::Result<Box<dyn Stream>>>>,
@@ -33,12 +33,12 @@ pub(crate) async fn race(
 ) -> RacedConnector {
     let attempts =
         [attempt(&**connector, first, false, limit), attempt(&**connector, rival, true, limit)];
-    let (has_rival_won, to, result) = match ppsw_dial::race(attempts).await {
-        Ok(Attempt { is_rival, to, result }) => (is_rival, to, Some(result)),
+    let (has_other_family_won, to, result) = match ppsw_dial::race(attempts).await {
+        Ok(Attempt { is_other_family, to, result }) => (is_other_family, to, Some(result)),
         Err(_) => (false, first.1, None),
     };
     RacedConnector {
-        has_rival_won,
+        has_other_family_won,
         to,
         result: Mutex::new(result),
         connector: Arc::clone(connector),
@@ -47,7 +47,7 @@ pub(crate) async fn race(
 
 /// An attempt to connect that ends the race.
 struct Attempt {
-    is_rival: bool,
+    is_other_family: bool,
     to: SocketAddr,
     result: io::Result<Box<dyn Stream>>,
 }
@@ -55,14 +55,14 @@ struct Attempt {
 async fn attempt(
     connector: &dyn Connector,
     ends: Ends,
-    is_rival: bool,
+    is_other_family: bool,
     limit: Duration,
 ) -> io::Result<Attempt> {
     let (from, to) = ends;
     match connector.connect(from, to, limit).await {
-        Err(error) if is_rival => Err(error),
+        Err(error) if is_other_family => Err(error),
         // A failure of the first address ends the race too, so that the caller can record it.
-        result => Ok(Attempt { is_rival, to, result }),
+        result => Ok(Attempt { is_other_family, to, result }),
     }
 }
 

@@ -42,22 +42,22 @@ impl SaslExchange {
             Login::External { identity } if identity.is_empty() => {
                 ("EXTERNAL", Some(Zeroizing::new("=".to_owned())), Vec::new())
             }
-            Login::External { identity } => ("EXTERNAL", Some(encoded(identity)), Vec::new()),
+            Login::External { identity } => ("EXTERNAL", Some(encode_base64(identity)), Vec::new()),
             _ if !is_encrypted => return Err(SaslError::Plaintext),
             Login::Token { user, .. } => {
                 let token = token.ok_or(SaslError::NoToken)?;
                 let bearer = Zeroizing::new(format!("user={user}\x01auth=Bearer {token}\x01\x01"));
-                ("XOAUTH2", Some(encoded(&bearer)), Vec::new())
+                ("XOAUTH2", Some(encode_base64(&bearer)), Vec::new())
             }
             Login::Password { user, password, mechanism: PasswordMechanism::PlainOrLogin }
                 if is_offered(offered, "PLAIN") || !is_offered(offered, "LOGIN") =>
             {
                 let plain = Zeroizing::new(format!("\0{user}\0{}", *password.0));
-                ("PLAIN", Some(encoded(&plain)), Vec::new())
+                ("PLAIN", Some(encode_base64(&plain)), Vec::new())
             }
             // The texts of the two challenges differ between servers, but their order does not.
             Login::Password { user, password, .. } => {
-                ("LOGIN", None, vec![encoded(user), encoded(&password.0)])
+                ("LOGIN", None, vec![encode_base64(user), encode_base64(&password.0)])
             }
         };
         if !is_offered(offered, mechanism) {
@@ -78,7 +78,7 @@ fn is_offered(offered: &[String], mechanism: &str) -> bool {
     offered.iter().any(|it| it == mechanism)
 }
 
-fn encoded(text: &str) -> Zeroizing<String> {
+fn encode_base64(text: &str) -> Zeroizing<String> {
     Zeroizing::new(BASE64_STANDARD.encode(text))
 }
 

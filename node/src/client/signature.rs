@@ -96,7 +96,7 @@ pub(super) fn verify_certificate(
     certificate: &X509Certificate<'_>,
     issuer: &X509Certificate<'_>,
 ) -> Result<(), CertificateError> {
-    let algorithm = field(certificate.as_raw(), 1)?;
+    let algorithm = der_sequence_field(certificate.as_raw(), 1)?;
     let signed = certificate.tbs_certificate.as_ref();
     verify(issuer, algorithm, signed, &certificate.signature_value.data)
 }
@@ -117,11 +117,11 @@ fn verify(
 }
 
 fn key_type<'a>(certificate: &X509Certificate<'a>) -> Result<&'a [u8], CertificateError> {
-    field(certificate.tbs_certificate.subject_pki.raw, 0)
+    der_sequence_field(certificate.tbs_certificate.subject_pki.raw, 0)
 }
 
 /// Returns the content of one field of a DER sequence.
-fn field(sequence: &[u8], index: usize) -> Result<&[u8], CertificateError> {
+fn der_sequence_field(sequence: &[u8], index: usize) -> Result<&[u8], CertificateError> {
     let (mut fields, _) = split_element(sequence)?;
     for _ in 0..index {
         let (_, rest) = split_element(fields)?;

@@ -45,7 +45,7 @@ impl NextTransaction {
 
 /// Returns how many of the first recipients the server accepts at once, by its announced limits. At
 /// least one.
-pub(super) fn recipient_limit(limits: Limits, recipients: &[Rcpt]) -> usize {
+pub(super) fn announced_recipient_limit(limits: Limits, recipients: &[Rcpt]) -> usize {
     let mut count = match limits.domains {
         None => recipients.len(),
         Some(limit) => count_within_domain_limit(recipients, limit as usize),

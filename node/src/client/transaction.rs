@@ -42,9 +42,9 @@ const FINAL_REPLY_TIMEOUT: Duration = Duration::from_secs(600);
 pub(crate) struct Outcome {
     /// One for each recipient, in their order.
     pub(crate) answers: Vec<RecipientResult>,
-    pub(crate) after: SessionState,
+    pub(crate) session_state: SessionState,
     /// A further transaction for which the same host may be asked now; `None`: it would not help.
-    pub(crate) further: Option<NextTransaction>,
+    pub(crate) next_transaction: Option<NextTransaction>,
 }
 
 /// State of the connection after a transaction.
@@ -71,7 +71,7 @@ pub(crate) async fn send(
     body: &mut dyn BodySource,
     fence: &dyn Fence,
 ) -> Outcome {
-    let room = surplus::recipient_limit(session.extensions.limits, recipients);
+    let room = surplus::announced_recipient_limit(session.extensions.limits, recipients);
     let (now, later) = recipients.split_at(room);
     let mut outcome = send_all(session, client, mail, now, body, fence).await;
     if later.is_empty() {
@@ -80,8 +80,9 @@ pub(crate) async fn send(
     let why = "the server accepts fewer recipients at once".into();
     let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Other };
     outcome.answers.resize(recipients.len(), answer);
-    if outcome.after == SessionState::Reusable {
-        let further = outcome.further.get_or_insert_with(|| NextTransaction::with_room(room));
+    if outcome.session_state == SessionState::Reusable {
+        let further =
+            outcome.next_transaction.get_or_insert_with(|| NextTransaction::with_room(room));
         further.recipients.extend(room..recipients.len());
     }
     outcome
@@ -100,7 +101,7 @@ async fn send_all(
         let why = Diagnostic::local(Status::NO_REQUIRETLS, text);
         let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::RequireTls };
         let answers = vec![answer; recipients.len()];
-        return Outcome { answers, after: SessionState::Reusable, further: None };
+        return Outcome { answers, session_state: SessionState::Reusable, next_transaction: None };
     }
     if let Some(limit) = session.extensions.size_max
         && mail.size > limit
@@ -113,7 +114,7 @@ async fn send_all(
         let why = Diagnostic::local(Status::TOO_LARGE, &text);
         let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Size };
         let answers = vec![answer; recipients.len()];
-        return Outcome { answers, after: SessionState::Reusable, further: None };
+        return Outcome { answers, session_state: SessionState::Reusable, next_transaction: None };
     }
     let mut body = PeekableBody::new(body);
     let utf8_header = if mail.smtputf8 {
@@ -128,33 +129,37 @@ async fn send_all(
         Ok(found) => found,
         Err(error) => {
             let answers = vec![outcome_of_error(&error, fence); recipients.len()];
-            return Outcome { answers, after: SessionState::Reusable, further: None };
+            return Outcome {
+                answers,
+                session_state: SessionState::Reusable,
+                next_transaction: None,
+            };
         }
     };
     let support = Utf8Support::of(session.extensions.smtputf8, session.protocol, client);
     let FittedEnvelope { mail, recipients: fitting, sendable_recipients } =
         FittedEnvelope::new(mail, recipients, utf8_header, support);
     let Some(sendable) = sendable_recipients else {
-        return send_fitting(session, client, &mail, &fitting, &mut body, fence).await;
+        return send_supported_recipients(session, client, &mail, &fitting, &mut body, fence).await;
     };
     let mut answers = vec![utf8::smtputf8_refusal(); recipients.len()];
     if sendable.is_empty() {
-        return Outcome { answers, after: SessionState::Reusable, further: None };
+        return Outcome { answers, session_state: SessionState::Reusable, next_transaction: None };
     }
-    let sent = send_fitting(session, client, &mail, &fitting, &mut body, fence).await;
+    let sent = send_supported_recipients(session, client, &mail, &fitting, &mut body, fence).await;
     for (number, answer) in sendable.iter().zip(sent.answers) {
         answers[*number] = answer;
     }
-    let mut further = sent.further;
+    let mut further = sent.next_transaction;
     if let Some(next) = &mut further {
         next.recipients =
             next.recipients.iter().filter_map(|at| sendable.get(*at).copied()).collect();
     }
-    Outcome { answers, after: sent.after, further }
+    Outcome { answers, session_state: sent.session_state, next_transaction: further }
 }
 
 /// Runs the transaction for everything that the server can accept.
-async fn send_fitting(
+async fn send_supported_recipients(
     session: &mut Session,
     client: &ClientOptions,
     mail: &Mail,
@@ -171,12 +176,12 @@ async fn send_fitting(
         answers: vec![None; recipients.len()],
         rcpt_replies: RcptReplies::default(),
         has_replied: false,
-        is_session_spent: false,
+        was_mail_deferred: false,
         chunking: client.chunking && offered.chunking && offered.pipelining,
         pending_chunk_replies: 0,
         unsent_content: Vec::new(),
         has_sent_content: false,
-        folder: if client.fold_long_lines { Some(LineFolder::default()) } else { None },
+        line_folder: if client.fold_long_lines { Some(LineFolder::default()) } else { None },
     };
     if mail.eight_bit && client.eight_bit_strict && !offered.eight_bit {
         // RFC 6152 §3. It also allows a conversion, which would break signatures.
@@ -241,7 +246,7 @@ struct Transaction<'a> {
     /// The server has sent a reply.
     has_replied: bool,
     /// `MAIL` was refused temporarily.
-    is_session_spent: bool,
+    was_mail_deferred: bool,
     /// Uses `BDAT` instead of `DATA`.
     chunking: bool,
     /// Number of chunks whose replies are still to come.
@@ -251,7 +256,7 @@ struct Transaction<'a> {
     /// Some of the content was sent.
     has_sent_content: bool,
     /// For transports that fold long lines.
-    folder: Option<LineFolder>,
+    line_folder: Option<LineFolder>,
 }
 
 impl Transaction<'_> {
@@ -282,9 +287,9 @@ impl Transaction<'_> {
             return Ok(true);
         }
         let data = if self.session.extensions.pipelining {
-            self.envelope_at_once().await?
+            self.send_envelope_pipelined().await?
         } else {
-            self.envelope_step_by_step().await?
+            self.send_envelope_unpipelined().await?
         };
         let Some(data) = data else { return Ok(false) };
         if data.code != 354 {
@@ -305,9 +310,9 @@ impl Transaction<'_> {
         Ok(true)
     }
 
-    async fn envelope_at_once(&mut self) -> Result<Option<Reply>, SessionError> {
+    async fn send_envelope_pipelined(&mut self) -> Result<Option<Reply>, SessionError> {
         self.envelope_replies("DATA\r\n").await?;
-        let reply = self.reply("DATA", DATA_REPLY_TIMEOUT).await?;
+        let reply = self.read_reply("DATA", DATA_REPLY_TIMEOUT).await?;
         // If everything else was refused, a refusal of DATA says nothing new.
         if self.answers.iter().all(Option::is_some) && reply.code != 354 {
             return Ok(None);
@@ -323,19 +328,19 @@ impl Transaction<'_> {
         }
         lines.push_str(last);
         self.session.send_commands("MAIL", lines.as_bytes()).await?;
-        let reply = self.reply("MAIL", REMOTE_REPLY_TIMEOUT).await?;
+        let reply = self.read_reply("MAIL", REMOTE_REPLY_TIMEOUT).await?;
         self.mail_reply(&reply);
         for index in 0..self.recipients.len() {
-            let reply = self.reply("RCPT", REMOTE_REPLY_TIMEOUT).await?;
+            let reply = self.read_reply("RCPT", REMOTE_REPLY_TIMEOUT).await?;
             self.recipient_reply(index, &reply);
         }
         Ok(())
     }
 
-    async fn envelope_step_by_step(&mut self) -> Result<Option<Reply>, SessionError> {
+    async fn send_envelope_unpipelined(&mut self) -> Result<Option<Reply>, SessionError> {
         let command = commands::mail_command(self.mail, self.session.extensions);
         self.session.send_commands("MAIL", command.as_bytes()).await?;
-        let reply = self.reply("MAIL", REMOTE_REPLY_TIMEOUT).await?;
+        let reply = self.read_reply("MAIL", REMOTE_REPLY_TIMEOUT).await?;
         self.mail_reply(&reply);
         if !reply.is_positive() {
             return Ok(None);
@@ -343,14 +348,14 @@ impl Transaction<'_> {
         for (index, recipient) in self.recipients.iter().enumerate() {
             let command = commands::rcpt_command(recipient, self.session.extensions);
             self.session.send_commands("RCPT", command.as_bytes()).await?;
-            let reply = self.reply("RCPT", REMOTE_REPLY_TIMEOUT).await?;
+            let reply = self.read_reply("RCPT", REMOTE_REPLY_TIMEOUT).await?;
             self.recipient_reply(index, &reply);
         }
         if self.answers.iter().all(Option::is_some) {
             return Ok(None);
         }
         self.session.send_commands("DATA", b"DATA\r\n").await?;
-        self.reply("DATA", DATA_REPLY_TIMEOUT).await.map(Some)
+        self.read_reply("DATA", DATA_REPLY_TIMEOUT).await.map(Some)
     }
 
     /// Sends the content except for its end: the rest in `unsent_content` goes with the final dot
@@ -365,13 +370,13 @@ impl Transaction<'_> {
         loop {
             let chunk = body.next().await.map_err(|e| SessionError::Spool(e.to_string()))?;
             let Some(chunk) = chunk else {
-                if let Some(folder) = &mut self.folder {
+                if let Some(folder) = &mut self.line_folder {
                     stuffer.encode(&folder.finish(), &mut self.unsent_content);
                 }
                 stuffer.finish(&mut self.unsent_content);
                 return Ok(());
             };
-            if let Some(folder) = &mut self.folder {
+            if let Some(folder) = &mut self.line_folder {
                 let (made, rest) = folder.feed(&chunk);
                 stuffer.encode(&made, &mut self.unsent_content);
                 stuffer.encode(rest, &mut self.unsent_content);
@@ -439,7 +444,7 @@ impl Transaction<'_> {
         // The first chunk that was refused says why. The replies to later chunks do not.
         let mut refusal = None;
         for _ in 0..std::mem::take(&mut self.pending_chunk_replies) {
-            let reply = self.reply(stage, FINAL_REPLY_TIMEOUT).await?;
+            let reply = self.read_reply(stage, FINAL_REPLY_TIMEOUT).await?;
             if refusal.is_none() && !reply.is_positive() {
                 refusal = Some(reply);
             }
@@ -451,12 +456,12 @@ impl Transaction<'_> {
             if self.session.protocol == Protocol::Lmtp {
                 return Err(SessionError::Refused { stage, reply });
             }
-            self.reply(stage, FINAL_REPLY_TIMEOUT).await?;
+            self.read_reply(stage, FINAL_REPLY_TIMEOUT).await?;
             return Ok(());
         }
         match self.session.protocol {
             Protocol::Smtp | Protocol::Pipe | Protocol::List | Protocol::Discard => {
-                let reply = self.reply(stage, FINAL_REPLY_TIMEOUT).await?;
+                let reply = self.read_reply(stage, FINAL_REPLY_TIMEOUT).await?;
                 self.answer_remaining(&result_of_reply(Step::Data, stage, &reply));
             }
             Protocol::Lmtp => {
@@ -464,7 +469,7 @@ impl Transaction<'_> {
                 let accepted: Vec<usize> =
                     (0..self.answers.len()).filter(|i| self.answers[*i].is_none()).collect();
                 for index in accepted {
-                    let reply = self.reply(stage, FINAL_REPLY_TIMEOUT).await?;
+                    let reply = self.read_reply(stage, FINAL_REPLY_TIMEOUT).await?;
                     self.answers[index] = Some(result_of_reply(Step::Data, stage, &reply));
                 }
             }
@@ -474,7 +479,7 @@ impl Transaction<'_> {
 
     /// Resets a transaction that sent nothing, so that the session can be used again.
     async fn reset(self) -> Outcome {
-        if self.is_session_spent {
+        if self.was_mail_deferred {
             return self.outcome(SessionState::Spent);
         }
         let reset = self.session.command("RSET", "RSET\r\n").await;
@@ -497,7 +502,11 @@ impl Transaction<'_> {
         self.outcome(after)
     }
 
-    async fn reply(&mut self, stage: &'static str, limit: Duration) -> Result<Reply, SessionError> {
+    async fn read_reply(
+        &mut self,
+        stage: &'static str,
+        limit: Duration,
+    ) -> Result<Reply, SessionError> {
         let reply = self.session.read_reply(stage, limit).await?;
         self.has_replied = true;
         Ok(reply)
@@ -506,7 +515,7 @@ impl Transaction<'_> {
     fn mail_reply(&mut self, reply: &Reply) {
         if !reply.is_positive() {
             self.answer_remaining(&result_of_refusal(self.session, Step::Mail, "MAIL", reply));
-            self.is_session_spent = !reply.is_permanent();
+            self.was_mail_deferred = !reply.is_permanent();
         }
     }
 
@@ -532,6 +541,6 @@ impl Transaction<'_> {
         let mut answers: Vec<RecipientResult> =
             self.answers.into_iter().map(|answer| answer.unwrap_or_else(no_answer)).collect();
         let further = self.rcpt_replies.next_transaction(&mut answers);
-        Outcome { answers, after, further }
+        Outcome { answers, session_state: after, next_transaction: further }
     }
 }

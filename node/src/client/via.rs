@@ -22,7 +22,7 @@ pub(crate) struct ClusterConnector {
     direct: TcpConnector,
     find_certificate: FindCertificate,
     /// Turns true when the node has tried to load the certificates of the cluster.
-    has_certificates: watch::Receiver<bool>,
+    certificates_loaded: watch::Receiver<bool>,
 }
 
 impl ClusterConnector {
@@ -31,7 +31,12 @@ impl ClusterConnector {
         find_certificate: FindCertificate,
         has_certificates: watch::Receiver<bool>,
     ) -> Self {
-        Self { plane, direct: TcpConnector::default(), find_certificate, has_certificates }
+        Self {
+            plane,
+            direct: TcpConnector::default(),
+            find_certificate,
+            certificates_loaded: has_certificates,
+        }
     }
 }
 
@@ -59,7 +64,7 @@ impl Dialler for ClusterConnector {
 impl Connector for ClusterConnector {
     async fn certificate(&self, name: &str) -> Option<Arc<SingleCertAndKey>> {
         // The first deliveries after a start must not be deferred, or present an old file.
-        self.has_certificates.clone().wait_for(|has| *has).await.ok()?;
+        self.certificates_loaded.clone().wait_for(|has| *has).await.ok()?;
         (self.find_certificate)(name)
     }
 

@@ -56,7 +56,7 @@ pub type ActiveRulesSource = Arc<dyn Fn() -> Arc<ActiveRules> + Send + Sync>;
 #[derive(Clone)]
 pub struct DeliveryDeps {
     /// Host name of this node, for EHLO and for reports.
-    pub name: String,
+    pub own_hostname: String,
     pub queues: Arc<dyn traits::Queues>,
     pub router: Arc<dyn traits::Router>,
     pub connector: Arc<dyn Connector>,
@@ -65,7 +65,7 @@ pub struct DeliveryDeps {
     pub log: MailLog,
     pub programs: Programs,
     /// See [`Sources`].
-    pub sources: Sources,
+    pub source_addresses: Sources,
     pub load: Arc<Load>,
     pub active_rules: ActiveRulesSource,
     pub confirmed_clock: ConfirmedClock,
@@ -74,22 +74,22 @@ pub struct DeliveryDeps {
     /// See [`ppsw_control::Plane::stands_in_for`].
     pub stands_in_for: Arc<dyn Fn(ppsw_base::PartitionId) -> bool + Send + Sync>,
     pub(crate) loops: LoopGuard,
-    pub(crate) tickets: crate::shared::tickets::Tickets,
+    pub(crate) reinjection_tickets: crate::shared::tickets::Tickets,
     /// Keys that sign mail.
-    pub keys: Keys,
+    pub dkim_keys: Keys,
     /// Counts sessions with other mail servers.
     pub tls_sessions: TlsSessions,
     pub(crate) received_reports: crate::shared::received::ReceivedReports,
     /// Fetches access tokens.
-    pub(crate) tokens: Tokens,
+    pub(crate) oauth_tokens: Tokens,
     /// Shows sessions to operators.
     pub tracer: Tracer,
-    pub(crate) lists: Arc<dyn traits::ListProgram>,
+    pub(crate) list_processor: Arc<dyn traits::ListProgram>,
 }
 
 impl std::fmt::Debug for DeliveryDeps {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("DeliveryDeps").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("DeliveryDeps").field("name", &self.own_hostname).finish_non_exhaustive()
     }
 }
 
@@ -143,7 +143,7 @@ impl DeliveryContext {
         routing: &'a dyn Routing,
     ) -> AttemptContext<'a> {
         let now = self.deps.clock.now();
-        let name = self.deps.name.as_str();
+        let name = self.deps.own_hostname.as_str();
         let knows_age = (self.deps.confirmed_clock)().is_some();
         AttemptContext {
             message,
@@ -153,7 +153,7 @@ impl DeliveryContext {
             outage_end: self.outages.last_end(),
             active_rules: &*self.deps.active_rules,
             stands_in_for: &*self.deps.stands_in_for,
-            name,
+            own_hostname: name,
         }
     }
 
@@ -298,18 +298,18 @@ impl DeliveryContext {
     ) -> ReturnedMessage {
         let path = routing.return_path(&message.envelope).await;
         let limit = return_limit(routing.options());
-        let mut original = ReturnedMessage { beginning: Vec::new(), is_whole: false, path };
+        let mut original = ReturnedMessage { first_bytes: Vec::new(), is_whole: false, path };
         let mut body = BodyReader::new(Arc::clone(replica), message);
         let mut header = HeaderScan::default();
         loop {
-            let read = original.beginning.len();
+            let read = original.first_bytes.len();
             let has_header =
-                header.end(&original.beginning).is_some() || read > RETURNED_HEADER_BYTES_MAX;
+                header.end(&original.first_bytes).is_some() || read > RETURNED_HEADER_BYTES_MAX;
             if has_header && read > limit {
                 return original;
             }
             match body.next().await {
-                Ok(Some(chunk)) => original.beginning.extend_from_slice(&chunk),
+                Ok(Some(chunk)) => original.first_bytes.extend_from_slice(&chunk),
                 Ok(None) => return ReturnedMessage { is_whole: true, ..original },
                 Err(error) => {
                     warn!(id = %message.id, "cannot read the original message, so the DSN omits it: {error}");

@@ -63,11 +63,11 @@ impl Deliverer {
         let transmitter = Transmitter::new(
             Arc::clone(&deps.connector),
             Arc::clone(&deps.clock),
-            deps.name.clone(),
-            deps.sources.clone(),
+            deps.own_hostname.clone(),
+            deps.source_addresses.clone(),
         )
         .with_tls_counters(deps.tls_sessions.clone())
-        .with_tokens(deps.tokens.clone())
+        .with_tokens(deps.oauth_tokens.clone())
         .with_own_greeting_tag(deps.loops.greeting_tag())
         .with_tracer(deps.tracer.clone());
         describe_metrics();
@@ -115,8 +115,8 @@ impl Deliverer {
     }
 
     /// Describes the hosts that this node reaches only through others.
-    pub(crate) fn faults(&self) -> Vec<ppsw_proto::control::NodeFault> {
-        self.dispatcher.context.transmitter.faults()
+    pub(crate) fn unreachable_host_faults(&self) -> Vec<ppsw_proto::control::NodeFault> {
+        self.dispatcher.context.transmitter.unreachable_host_faults()
     }
 
     pub(crate) fn detours(&self) -> Vec<ppsw_proto::control::Detour> {

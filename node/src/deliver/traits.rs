@@ -109,7 +109,7 @@ pub trait Routing: Send + Sync + 'static {
     }
     /// Returns the sender of a list's mail to one member, so that a bounce names the member. `None`: this
     /// return path belongs to no list.
-    fn member_path(&self, _return_path: &str, _member: &str) -> Option<String> {
+    fn verp_sender_for_member(&self, _return_path: &str, _member: &str) -> Option<String> {
         None
     }
     /// See [`Configuration::knows_domain`].
@@ -117,7 +117,7 @@ pub trait Routing: Send + Sync + 'static {
         false
     }
     /// Whether mail of authors in this domain is signed, if there is a key for it.
-    fn signs_for(&self, _domain: &str) -> bool {
+    fn dkim_signs_for(&self, _domain: &str) -> bool {
         true
     }
     /// Infers the provenance of a message that an older version has accepted.
@@ -308,7 +308,7 @@ impl ConfiguredRouter {
 
     /// Records there which senders use tagged return paths.
     #[must_use]
-    pub fn with_tagged(self, batv_senders: BatvSenders) -> Self {
+    pub fn with_batv_senders(self, batv_senders: BatvSenders) -> Self {
         Self { batv_senders, ..self }
     }
 
@@ -364,7 +364,7 @@ impl Router for ConfiguredRouter {
 
 impl ConfiguredRouting {
     /// Returns where domains publish their demands for TLS, unless these do not apply to the message.
-    fn publications(&self, envelope: &Envelope) -> Option<TlsPolicySources<'_>> {
+    fn tls_policy_sources(&self, envelope: &Envelope) -> Option<TlsPolicySources<'_>> {
         if envelope.tls == TlsDemand::Optional {
             return None;
         }
@@ -393,7 +393,7 @@ impl Routing for ConfiguredRouting {
         let recipients = recipients_of(message, numbers);
         let routes = self.configuration.routes();
         let mut routed = route_recipients(routes, &*self.dns, &context, &recipients).await;
-        if let Some(publications) = self.publications(envelope)
+        if let Some(publications) = self.tls_policy_sources(envelope)
             && let Some((sts, sessions)) = &self.sts
         {
             for failure in
@@ -417,8 +417,10 @@ impl Routing for ConfiguredRouting {
         let deadline = Instant::now() + limit / 2;
         let mut routed =
             route_recipients_until(routes, &*self.dns, &context, &recipients, deadline).await;
-        if let Some(publications) = self.publications(envelope) {
-            publications.secure_within(&mut routed, requires_tls(envelope), limit / 2).await;
+        if let Some(publications) = self.tls_policy_sources(envelope) {
+            publications
+                .apply_tls_policies_within(&mut routed, requires_tls(envelope), limit / 2)
+                .await;
         }
         routed
     }
@@ -473,7 +475,7 @@ impl Routing for ConfiguredRouting {
         self.batv_senders.note(sender, user, marked.is_some(), SystemClock.now());
         marked
     }
-    fn member_path(&self, return_path: &str, member: &str) -> Option<String> {
+    fn verp_sender_for_member(&self, return_path: &str, member: &str) -> Option<String> {
         let name = self.configuration.list_of_bounces(return_path)?;
         let (_, domain) = AddrSpec::new(return_path).parts()?;
         ppsw_lists::return_path(&List { name, domain }, member)
@@ -481,7 +483,7 @@ impl Routing for ConfiguredRouting {
     fn is_own_domain(&self, domain: &str) -> bool {
         self.configuration.knows_domain(domain)
     }
-    fn signs_for(&self, domain: &str) -> bool {
+    fn dkim_signs_for(&self, domain: &str) -> bool {
         self.configuration.signs_for(domain)
     }
     async fn infer_provenance(&self, envelope: &Envelope, authors: Authors) -> Provenance {

@@ -41,7 +41,11 @@ impl HealingHooks for Hooks {
     }
 
     fn faults(&self) -> Vec<pb::NodeFault> {
-        let detours = self.parts.get().into_iter().flat_map(|(_, deliverer)| deliverer.faults());
+        let detours = self
+            .parts
+            .get()
+            .into_iter()
+            .flat_map(|(_, deliverer)| deliverer.unreachable_host_faults());
         detours.chain(self.dns.get().and_then(|dns| dns.fault())).collect()
     }
 

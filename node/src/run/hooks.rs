@@ -240,7 +240,7 @@ impl QueueHooks for Hooks {
 
     fn forget_hosts(&self) {
         if let Some((_, deliverer)) = self.parts.get() {
-            deliverer.recall("", Recall::Forget);
+            deliverer.list_or_clear_hints("", Recall::Forget);
         }
     }
 
@@ -249,10 +249,13 @@ impl QueueHooks for Hooks {
         let mut found = self
             .parts
             .get()
-            .map(|(_, deliverer)| deliverer.recall(name, recall))
+            .map(|(_, deliverer)| deliverer.list_or_clear_hints(name, recall))
             .unwrap_or_default();
         found.extend(
-            self.callouts.get().map(|callouts| callouts.recall(name, recall)).unwrap_or_default(),
+            self.callouts
+                .get()
+                .map(|callouts| callouts.list_or_clear_hints(name, recall))
+                .unwrap_or_default(),
         );
         found
     }

@@ -258,14 +258,14 @@ impl Node<'_> {
             .with_retry(config.retry.as_ref())
             .with_grace(hooks.grace.clone())
             .with_sts(outgoing.sts.clone(), hooks.tls_sessions.clone())
-            .with_tagged(hooks.tagged.clone());
+            .with_batv_senders(hooks.tagged.clone());
         let input_dir = config.data.join(PROGRAMS_DIR);
         let is_confined = self.dialler.is_confined();
         let programs =
             Programs { host: self.name(), input_dir, local_smtp: config.local_smtp, is_confined };
         let _ = hooks.programs.set(programs.clone());
         let parts = DeliveryDeps {
-            name: self.name(),
+            own_hostname: self.name(),
             queues: Arc::new(plane.spool()),
             router: Arc::new(router),
             connector: outgoing.connector.clone(),
@@ -273,7 +273,7 @@ impl Node<'_> {
             clock: Arc::new(SystemClock),
             log: self.log.clone(),
             programs,
-            sources: config.sources(),
+            source_addresses: config.sources(),
             load: Arc::clone(load),
             active_rules: {
                 let plane = plane.clone();
@@ -291,14 +291,14 @@ impl Node<'_> {
                 let plane = plane.clone();
                 Arc::new(move |partition| plane.stands_in_for(partition))
             },
-            tickets: hooks.tickets.clone(),
+            reinjection_tickets: hooks.tickets.clone(),
             loops: LoopGuard::new(&plane.cluster_id()),
-            keys: keys.clone(),
+            dkim_keys: keys.clone(),
             tls_sessions: hooks.tls_sessions.clone(),
             received_reports: hooks.received_reports.clone(),
-            tokens: outgoing.tokens.clone(),
+            oauth_tokens: outgoing.tokens.clone(),
             tracer: hooks.tracer.clone(),
-            lists: Arc::new(hooks.lists.clone()),
+            list_processor: Arc::new(hooks.lists.clone()),
         };
         Deliverer::start(parts, hooks.suspects.clone())
     }

@@ -103,7 +103,7 @@ impl Asking {
     fn refuse(&self, why: &Error) {
         let mut shown = self.shown.locked();
         let shown = shown.get_or_insert_default();
-        shown.refused.get_or_insert_with(|| why.to_string());
+        shown.verification_error.get_or_insert_with(|| why.to_string());
     }
 
     fn signed(&self, signed: Result<HandshakeSignatureValid, Error>) -> HandshakeSignatureValid {
@@ -164,7 +164,7 @@ impl ClientCertVerifier for Asking {
 fn read(der: &CertificateDer<'_>) -> ClientCertificate {
     let Ok((_, certificate)) = X509Certificate::from_der(der) else {
         let refused = Some("it cannot be read".to_owned());
-        return ClientCertificate { refused, ..ClientCertificate::default() };
+        return ClientCertificate { verification_error: refused, ..ClientCertificate::default() };
     };
     let alternatives = certificate.subject_alternative_name().ok().flatten();
     let mut names: Vec<String> = alternatives
@@ -180,7 +180,7 @@ fn read(der: &CertificateDer<'_>) -> ClientCertificate {
         let common = certificate.subject().iter_common_name().filter_map(|cn| cn.as_str().ok());
         names.extend(common.filter_map(name_of_host).take(1));
     }
-    ClientCertificate { subject: subject(certificate.subject()), names, refused: None }
+    ClientCertificate { subject: subject(certificate.subject()), names, verification_error: None }
 }
 
 fn name_of_host(name: &str) -> Option<String> {
@@ -288,7 +288,7 @@ mod tests {
     proptest! {
         #[test]
         fn garbage_is_not_a_certificate(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
-            prop_assert!(read(&CertificateDer::from(bytes)).refused.is_some());
+            prop_assert!(read(&CertificateDer::from(bytes)).verification_error.is_some());
         }
 
         #[test]

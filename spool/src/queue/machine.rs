@@ -225,8 +225,8 @@ impl QueueMachine {
             info!(partition = self.partition, term, "became leader after a handover");
         } else {
             let now = self.clock.now();
-            let due = [Turn::First, Turn::Again]
-                .map(|turn| state.index.due(now, turn, INHERITED_MAX));
+            let due =
+                [Turn::First, Turn::Again].map(|turn| state.index.due(now, turn, INHERITED_MAX));
             state.inherited = due.into_iter().flatten().collect();
             let waiting = state.index.begin_grace(now.plus(self.takeover_grace));
             counter!("ppsw_possible_duplicates_total").increment(waiting as u64);

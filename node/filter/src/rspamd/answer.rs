@@ -69,8 +69,13 @@ impl Answer<'_> {
         };
         let mut symbols = self.json["symbols"].as_object().into_iter().flatten();
         let hints_at_virus = symbols.any(|(name, _)| names_virus(name));
-        let filter_result =
-            FilterResult { why: why.clone(), spam, score, hints_at_virus, ..<_>::default() };
+        let filter_result = FilterResult {
+            why: why.clone(),
+            found_spam: spam,
+            score,
+            hints_at_virus,
+            ..<_>::default()
+        };
         let text = |default: &str| {
             let own = self.json["messages"]["smtp_message"].as_str();
             own.filter(|own| !own.is_empty()).unwrap_or(default).to_owned()
@@ -305,7 +310,7 @@ mod tests {
             assert!(with("add header").edits.ends_with(&mark()), "{member}");
         }
         let latin = b"{\"action\":\"reject\",\"subject\":\"\xfc\"}";
-        assert!(read(latin, "rspamd", b"").unwrap().spam);
+        assert!(read(latin, "rspamd", b"").unwrap().found_spam);
     }
 
     #[test]

@@ -58,7 +58,7 @@ impl Part {
                 record.tags_sender = None;
                 record.wants_digest = None;
             }
-            Self::Secrets => record.passwords.clear(),
+            Self::Secrets => record.application_passwords.clear(),
         }
     }
 }

@@ -99,7 +99,11 @@ async fn ask_address(me: &Me<'_>, forwarding: Forwarding) -> Result<Response, Pa
     me.count("question", &QUESTIONS).await?;
     let (key, to) = (random(), forwarding.address.clone());
     let until_ms = me.site.cluster.now_ms() + LINK_DAYS * 24 * 3_600 * 1_000;
-    let pending = UnconfirmedForwarding { forwarding, hash: secret_hash(key.as_bytes()), until_ms };
+    let pending = UnconfirmedForwarding {
+        forwarding,
+        confirmation_key_hash: secret_hash(key.as_bytes()),
+        until_ms,
+    };
     let (own, url) = (me.addresses.join(" and "), &me.site.settings.url);
     let text = format!(
         "The owner of {own}\nwants their mail to be forwarded to this address.\n\n\
@@ -127,7 +131,8 @@ async fn ask_address(me: &Me<'_>, forwarding: Forwarding) -> Result<Response, Pa
 /// the owner of a mistyped address cannot take their mail.
 fn requested(me: &Me<'_>, link: &str) -> Result<Forwarding, PageError> {
     let is_valid = |pending: &UnconfirmedForwarding| {
-        pending.hash == secret_hash(link.as_bytes()) && me.site.cluster.now_ms() <= pending.until_ms
+        pending.confirmation_key_hash == secret_hash(link.as_bytes())
+            && me.site.cluster.now_ms() <= pending.until_ms
     };
     me.record().unconfirmed_forwarding.filter(is_valid).map(|pending| pending.forwarding).ok_or_else(|| {
         let text = "This link has been used, has expired, or belongs to another user. Ask for a new one on your page.";

@@ -51,7 +51,7 @@ pub(crate) async fn page(
 fn show(me: &Me<'_>, page: PasswordsPage<'_>) -> Response {
     let with_use =
         |password: ApplicationPassword| (me.site.cluster.last_use(password.id()), password);
-    let passwords: Vec<_> = me.record().passwords.into_iter().map(with_use).collect();
+    let passwords: Vec<_> = me.record().application_passwords.into_iter().map(with_use).collect();
     let mut fresh = Form::default();
     fresh.set("senders", me.addresses.join("\n"));
     fresh.set("rate", USUAL_RATE.to_owned());
@@ -88,12 +88,12 @@ pub(crate) async fn change(
     };
     me.count_change().await?;
     let add = |record: &mut Record| {
-        if record.passwords.len() >= PASSWORDS_MAX {
+        if record.application_passwords.len() >= PASSWORDS_MAX {
             let text =
                 format!("You can have {PASSWORDS_MAX} application passwords. Revoke one first.");
             return Err(PageError::Form(text));
         }
-        record.passwords.push(password.clone());
+        record.application_passwords.push(password.clone());
         Ok(())
     };
     me.change(&format!("created the application password {:?}", password.name), add).await?;
@@ -101,7 +101,7 @@ pub(crate) async fn change(
 }
 
 fn find(me: &Me<'_>, id: &str) -> Result<ApplicationPassword, PageError> {
-    let found = me.record().passwords.into_iter().find(|password| password.id() == id);
+    let found = me.record().application_passwords.into_iter().find(|password| password.id() == id);
     let text = "You have no such application password. It may already be revoked.";
     found.ok_or_else(|| PageError::Form(text.to_owned()))
 }
@@ -111,7 +111,9 @@ async fn renew(me: &Me<'_>, id: &str) -> Result<Response, PageError> {
     me.count_change().await?;
     let longest = me.configuration.options().application_password_expiry;
     let renew = |record: &mut Record| {
-        for password in record.passwords.iter_mut().filter(|password| password.id() == id) {
+        for password in
+            record.application_passwords.iter_mut().filter(|password| password.id() == id)
+        {
             password.validity.renew(longest, me.site.cluster.now_ms());
         }
         Ok(())
@@ -124,7 +126,7 @@ async fn renew(me: &Me<'_>, id: &str) -> Result<Response, PageError> {
 async fn revoke(me: &Me<'_>, id: &str) -> Result<Response, PageError> {
     let password = find(me, id)?;
     let remove = |record: &mut Record| {
-        record.passwords.retain(|other| other.hash != password.hash);
+        record.application_passwords.retain(|other| other.hash != password.hash);
         Ok(())
     };
     me.change(&format!("revoked the application password {:?}", password.name), remove).await?;
@@ -140,7 +142,7 @@ fn read(me: &Me<'_>, form: &Form) -> Result<ApplicationPassword, Vec<Problem>> {
         ));
     }
     // This also keeps a reload of the page from making a second password.
-    if me.record().passwords.iter().any(|password| password.name == name) {
+    if me.record().application_passwords.iter().any(|password| password.name == name) {
         problems.push(Problem::new(
             "name",
             "you already have a password with this name; choose another name, or revoke it",

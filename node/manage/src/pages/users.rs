@@ -106,7 +106,7 @@ impl Known<'_> {
         let spam = spam_choices(&record);
         let cluster = &self.site.cluster;
         let has_forwarding = record.forwarding.is_some() || record.unconfirmed_forwarding.is_some();
-        let has_secrets = !record.passwords.is_empty() || !tokens.is_empty();
+        let has_secrets = !record.application_passwords.is_empty() || !tokens.is_empty();
         let button = |action: &str, label: &str| {
             self.form(
                 visitor,
@@ -125,7 +125,7 @@ impl Known<'_> {
                 @for sentence in &spam { p { (sentence) } }
                 @if spam.is_empty() { p { "The user has made no choices." } } @else { (button("reset-spam", "Remove the spam choices")) }
                 h3 { "Application passwords and API tokens" }
-                @for password in &record.passwords {
+                @for password in &record.application_passwords {
                     p {
                         strong { bdi { (password.name) } } " was created " (time(password.created_ms))
                         ", and may send as " bdi { (password.senders.join(", ")) }

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use maud::{Markup, html};
-use ppsw_policy::accounts::Validity;
+use ppsw_policy::accounts::CredentialValidity;
 
 use super::{fields::Field, time};
 use crate::{entry::Problem, form::Form, validity::days};
 
-pub(super) fn describe(validity: &Validity, now_ms: u64) -> Markup {
+pub(super) fn describe(validity: &CredentialValidity, now_ms: u64) -> Markup {
     let networks: Vec<String> = validity.networks.iter().map(ToString::to_string).collect();
     let verb = if validity.has_expired(now_ms) { "Expired" } else { "Expires" };
     html! {

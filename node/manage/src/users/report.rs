@@ -3,7 +3,7 @@
 use ppsw_base::UnixMs;
 use ppsw_control::HookError;
 use ppsw_mail::message::date::rfc3339;
-use ppsw_policy::accounts::{Account, ApplicationPassword, Forwarding, Record, Validity};
+use ppsw_policy::accounts::{Account, ApplicationPassword, CredentialValidity, Forwarding, Record};
 use serde_json::{Value, json};
 
 use super::{
@@ -65,7 +65,7 @@ pub async fn show_user(site: &Site, name: &str) -> Result<String, HookError> {
         json!({ "for": subject.to_string(), "name": token.title, "limits": limits })
     });
     let record = named.record();
-    let passwords = record.passwords.iter().map(|it| password(site, it));
+    let passwords = record.application_passwords.iter().map(|it| password(site, it));
     let report = json!({
         "account": identity(&named),
         "api_tokens": Value::from_iter(tokens),
@@ -123,7 +123,7 @@ fn choices(record: &Record, wants_digest: bool) -> Value {
     })
 }
 
-fn limits(validity: &Validity) -> Value {
+fn limits(validity: &CredentialValidity) -> Value {
     let expires = validity.expiry.and_then(|expiry| time(expiry.at_ms));
     json!({ "expires": expires, "networks": validity.networks })
 }

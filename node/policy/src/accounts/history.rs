@@ -54,7 +54,7 @@ pub struct Period {
     /// A digest of their last entry in `users/passwd`, or empty.
     pub(crate) password_digest: String,
     /// It did not begin with a version, so no rollback undoes it.
-    pub(crate) is_firm: bool,
+    pub(crate) survives_rollback: bool,
     /// A rollback is replacing one owner by another, and meanwhile neither counts.
     pub(crate) is_pending: bool,
     /// The address that the person took instead, if a rename has ended this period.
@@ -69,7 +69,7 @@ pub(crate) struct Rename {
     /// The address that the person had before.
     pub(crate) from: String,
     /// The id of whoever held the new address.
-    pub(crate) displaced: String,
+    pub(crate) displaced_account_id: String,
     pub(crate) prior_use: PriorUse,
 }
 
@@ -99,7 +99,7 @@ pub(crate) struct Handover {
     pub(crate) id: String,
     pub(crate) at_ms: u64,
     /// The same change has given the alias to somebody who had no account before.
-    pub(crate) is_to_newcomer: bool,
+    pub(crate) goes_to_new_account: bool,
 }
 
 /// The past of an address, oldest first.
@@ -155,7 +155,7 @@ impl History {
             return Some(last);
         }
         let renamed = earlier.last().filter(|period| period.moved_to.is_some())?;
-        let is_nominal = last.is_firm
+        let is_nominal = last.survives_rollback
             && last.since_ms == renamed.until_ms
             && last.is_of_new_person()
             && !Account::of_record(&last.id).has_record(tables);
@@ -210,7 +210,7 @@ impl History {
                 let until_ms = values.next()?.parse().ok()?;
                 let password_digest = values.next()?;
                 let flags: Vec<String> = values.collect();
-                let [has_login, has_address, has_mailbox, is_firm, is_pending] =
+                let [has_login, has_address, has_mailbox, survives_rollback, is_pending] =
                     FLAGS.map(|flag| flags.iter().any(|it| it == flag));
                 self.periods.push(Period {
                     id,
@@ -218,7 +218,7 @@ impl History {
                     until_ms,
                     presence: AccountPresence { has_login, has_address, has_mailbox },
                     password_digest,
-                    is_firm,
+                    survives_rollback,
                     is_pending,
                     ..Period::default()
                 });
@@ -231,13 +231,14 @@ impl History {
                 let displaced = values.next()?;
                 let is_in_use = values.next()? == IN_USE;
                 let prior_use = PriorUse { is_in_use, tables: values.collect() };
-                self.periods.last_mut()?.rename = Some(Rename { from, displaced, prior_use });
+                self.periods.last_mut()?.rename =
+                    Some(Rename { from, displaced_account_id: displaced, prior_use });
             }
             "alias" => {
                 let id = values.next()?;
                 let at_ms = values.next()?.parse().ok()?;
-                let is_to_newcomer = values.next().is_some_and(|flag| flag == TO_NEWCOMER);
-                self.handovers.push(Handover { id, at_ms, is_to_newcomer });
+                let goes_to_new_account = values.next().is_some_and(|flag| flag == TO_NEWCOMER);
+                self.handovers.push(Handover { id, at_ms, goes_to_new_account });
             }
             _ => return None,
         }
@@ -249,7 +250,8 @@ impl History {
         let mut words = Vec::new();
         for period in &self.periods {
             let AccountPresence { has_login, has_address, has_mailbox } = period.presence;
-            let flags = [has_login, has_address, has_mailbox, period.is_firm, period.is_pending];
+            let flags =
+                [has_login, has_address, has_mailbox, period.survives_rollback, period.is_pending];
             let mut values = vec![
                 period.id.clone(),
                 period.since_ms.to_string(),
@@ -265,7 +267,9 @@ impl History {
             push_word(&mut words, "void", &period.void_grants);
             push_word(&mut words, "held", &period.held_grants);
             push_word(&mut words, "moved", period.moved_to.as_slice());
-            if let Some(Rename { from, displaced, prior_use }) = &period.rename {
+            if let Some(Rename { from, displaced_account_id: displaced, prior_use }) =
+                &period.rename
+            {
                 let state = if prior_use.is_in_use { IN_USE } else { "unused" };
                 let fixed = [from.clone(), displaced.clone(), state.to_owned()];
                 push_word(&mut words, "renamed", &[&fixed[..], &prior_use.tables].concat());
@@ -273,7 +277,7 @@ impl History {
         }
         for handover in &self.handovers {
             let mut values = vec![handover.id.clone(), handover.at_ms.to_string()];
-            if handover.is_to_newcomer {
+            if handover.goes_to_new_account {
                 values.push(TO_NEWCOMER.to_owned());
             }
             push_word(&mut words, "alias", &values);

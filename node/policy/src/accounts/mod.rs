@@ -18,7 +18,7 @@ pub use history::{Period, PriorUse};
 pub use password::ApplicationPassword;
 pub use record::{Forwarding, Record, UnconfirmedForwarding};
 pub use spam::SpamChoices;
-pub use validity::{Expiry, Validity, ValidityUpdate};
+pub use validity::{CredentialValidity, Expiry, ValidityUpdate};
 
 use crate::tables::Tables;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ppsw_mail::{AddrSpec, canonical};
 
-use super::validity::Validity;
+use super::validity::CredentialValidity;
 use crate::rate::Rate;
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -25,7 +25,7 @@ pub struct ApplicationPassword {
     pub needs_entry: bool,
     /// Addresses, and domains as `@DOMAIN`.
     pub senders: Vec<String>,
-    pub validity: Validity,
+    pub validity: CredentialValidity,
 }
 
 impl ApplicationPassword {

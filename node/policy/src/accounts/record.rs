@@ -3,7 +3,7 @@
 use super::{
     password::ApplicationPassword,
     spam::SpamChoices,
-    validity::Validity,
+    validity::CredentialValidity,
     words::{push_word, unescaped},
 };
 
@@ -20,7 +20,7 @@ pub struct Record {
     pub wants_digest: Option<bool>,
     /// Whether the user's mail gets tagged return paths. `None`: `users/settings` decides.
     pub tags_sender: Option<bool>,
-    pub passwords: Vec<ApplicationPassword>,
+    pub application_passwords: Vec<ApplicationPassword>,
     /// Words of a later version, which a change must not remove.
     unknown_words: Vec<String>,
 }
@@ -38,7 +38,7 @@ pub struct Forwarding {
 pub struct UnconfirmedForwarding {
     pub forwarding: Forwarding,
     /// The hash of the key in the link.
-    pub hash: String,
+    pub confirmation_key_hash: String,
     pub until_ms: u64,
 }
 
@@ -68,8 +68,11 @@ impl Record {
                     Forwarding { address: values.next()?, keeps_copy: values.next()? == YES };
                 let hash = values.next()?;
                 let until_ms = values.next()?.parse().ok()?;
-                self.unconfirmed_forwarding =
-                    Some(UnconfirmedForwarding { forwarding, hash, until_ms });
+                self.unconfirmed_forwarding = Some(UnconfirmedForwarding {
+                    forwarding,
+                    confirmation_key_hash: hash,
+                    until_ms,
+                });
             }
             "deputy" => self.deputy = Some(values.next()?),
             "junk" => self.spam.junk = Some(values.next()?.parse().ok()?),
@@ -79,10 +82,10 @@ impl Record {
             "refuse" => self.spam.refused.extend(values),
             "digest" => self.wants_digest = Some(values.next()? == YES),
             "tag-sender" => self.tags_sender = Some(values.next()? == YES),
-            "password" | LIMITED_PASSWORD => self.passwords.push(ApplicationPassword {
+            "password" | LIMITED_PASSWORD => self.application_passwords.push(ApplicationPassword {
                 validity: match name {
-                    LIMITED_PASSWORD => Validity::read(&values.next()?)?,
-                    _ => Validity::default(),
+                    LIMITED_PASSWORD => CredentialValidity::read(&values.next()?)?,
+                    _ => CredentialValidity::default(),
                 },
                 hash: values.next()?,
                 name: values.next()?,
@@ -101,14 +104,14 @@ impl Record {
     pub fn to_value(&self) -> String {
         let mut words = Vec::new();
         if let Some(Forwarding { address, keeps_copy }) = &self.forwarding {
-            push_word(&mut words, "forward", &[address.clone(), flag(*keeps_copy)]);
+            push_word(&mut words, "forward", &[address.clone(), format_boolean(*keeps_copy)]);
             push_word(&mut words, "deputy", self.deputy.as_slice());
         }
-        if let Some(UnconfirmedForwarding { forwarding, hash, until_ms }) =
+        if let Some(UnconfirmedForwarding { forwarding, confirmation_key_hash: hash, until_ms }) =
             &self.unconfirmed_forwarding
         {
             let address = forwarding.address.clone();
-            let keeps_copy = flag(forwarding.keeps_copy);
+            let keeps_copy = format_boolean(forwarding.keeps_copy);
             push_word(
                 &mut words,
                 "pending",
@@ -120,15 +123,15 @@ impl Record {
         }
         push_word(&mut words, "accept", &self.spam.accepted);
         push_word(&mut words, "refuse", &self.spam.refused);
-        push_word(&mut words, "digest", self.wants_digest.map(flag).as_slice());
-        push_word(&mut words, "tag-sender", self.tags_sender.map(flag).as_slice());
-        for password in &self.passwords {
+        push_word(&mut words, "digest", self.wants_digest.map(format_boolean).as_slice());
+        push_word(&mut words, "tag-sender", self.tags_sender.map(format_boolean).as_slice());
+        for password in &self.application_passwords {
             let fixed = [
                 password.hash.clone(),
                 password.name.clone(),
                 password.created_ms.to_string(),
                 password.recipients_per_hour.to_string(),
-                flag(password.needs_entry),
+                format_boolean(password.needs_entry),
             ];
             let (name, limits) = if password.validity.is_limited() {
                 (LIMITED_PASSWORD, Some(password.validity.to_string()))
@@ -147,7 +150,7 @@ const LIMITED_PASSWORD: &str = "limited-password";
 
 const YES: &str = "yes";
 
-fn flag(is_on: bool) -> String {
+fn format_boolean(is_on: bool) -> String {
     if is_on { YES } else { "no" }.to_owned()
 }
 
@@ -166,7 +169,7 @@ mod tests {
         let record = Record::read(value);
         assert_eq!(record.to_value(), value);
         assert_eq!(record.unconfirmed_forwarding.unwrap().forwarding.address, "c=d@e.example");
-        assert_eq!(record.passwords[0].name, "Printer #2");
+        assert_eq!(record.application_passwords[0].name, "Printer #2");
         assert_eq!((record.spam.hold, record.spam.reject), (None, Some(15)));
         assert_eq!(record.unknown_words, ["later=1,2"]);
     }
@@ -176,7 +179,7 @@ mod tests {
         fn texts_of_users_survive_a_table(name in "[a-zé:#%.]{1,8}", text in ".{0,20}") {
             let account = Account::of_record(&name);
             let password = ApplicationPassword { name: text, ..ApplicationPassword::default() };
-            let record = Record { passwords: vec![password], ..Record::default() };
+            let record = Record { application_passwords: vec![password], ..Record::default() };
             let line = format!("{}: {}\n", account.key(), record.to_value());
             let files = BTreeMap::from([(account.table(), line.into_bytes())]);
             let tables = Tables::from_files(&files).unwrap();

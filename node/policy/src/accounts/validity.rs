@@ -11,7 +11,7 @@ const NOTICE_MS: u64 = 14 * DAY_MS;
 
 /// The limits of a secret. The default has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Validity {
+pub struct CredentialValidity {
     pub expiry: Option<Expiry>,
     /// The secret works everywhere if this is empty.
     pub networks: Vec<IpNet>,
@@ -41,12 +41,12 @@ impl Expiry {
 /// A change that the passage of time or a new maximum lifetime requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValidityUpdate {
-    pub validity: Validity,
+    pub validity: CredentialValidity,
     /// The time of an expiry about which the owner must be told first.
     pub expiry_to_announce: Option<u64>,
 }
 
-impl Validity {
+impl CredentialValidity {
     #[must_use]
     pub fn is_limited(&self) -> bool {
         self.expiry.is_some() || !self.networks.is_empty()
@@ -119,7 +119,7 @@ impl Validity {
 }
 
 /// Writes the stored form.
-impl fmt::Display for Validity {
+impl fmt::Display for CredentialValidity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut words = Vec::new();
         if let Some(Expiry { at_ms, lifetime_ms, is_announced }) = self.expiry {
@@ -137,18 +137,18 @@ mod tests {
     #[test]
     fn secret_works_in_its_networks_until_it_expires() {
         let text = "expiry=50/20/false from=192.0.2.0/24 from=2001:db8::/32";
-        let validity = Validity::read(text).unwrap();
+        let validity = CredentialValidity::read(text).unwrap();
         assert_eq!(validity.to_string(), text);
         let admits = |client: &str, now_ms| validity.allows_client(client.parse().unwrap(), now_ms);
         assert!(admits("::ffff:192.0.2.7", 49) && admits("2001:db8::1", 49));
         assert!(!admits("192.0.3.7", 49) && !admits("192.0.2.7", 50));
-        assert_eq!(Validity::read("from=192.0.2.0/24 hours=9-17"), None);
+        assert_eq!(CredentialValidity::read("from=192.0.2.0/24 hours=9-17"), None);
     }
 
     #[test]
     fn new_maximum_leaves_time_for_one_notice() {
         let longest = Some(Duration::from_millis(DAY_MS));
-        let mut validity = Validity::default();
+        let mut validity = CredentialValidity::default();
         let mut steps = Vec::new();
         for day in 100..130 {
             if let Some(upkeep) = validity.due_update(longest, day * DAY_MS) {

@@ -34,10 +34,10 @@ pub struct CalloutOptions {
     /// answer about the real one means nothing.
     pub random: bool,
     /// Timeout for each command.
-    pub time: Duration,
-    /// Timeout for connecting. Default: `time`.
-    pub connect: Option<Duration>,
-    /// Timeout for all hosts together. Default: four times `time`.
+    pub command_timeout: Duration,
+    /// Timeout for connecting. Default: `command_timeout`.
+    pub connect_timeout: Option<Duration>,
+    /// Timeout for all hosts together. Default: four times `command_timeout`.
     pub maxwait: Option<Duration>,
 }
 
@@ -48,8 +48,8 @@ impl Default for CalloutOptions {
             defer_ok: false,
             no_cache: false,
             random: false,
-            time: CALLOUT_TIME,
-            connect: None,
+            command_timeout: CALLOUT_TIME,
+            connect_timeout: None,
             maxwait: None,
         }
     }
@@ -98,16 +98,20 @@ fn callout_word(
         ("defer-ok", _) => options.defer_ok = true,
         ("no-cache", _) => options.no_cache = true,
         ("random", _) => options.random = true,
-        (_, Some(("connect", text))) if timeout(text).is_some() => options.connect = timeout(text),
-        (_, Some(("maxwait", text))) if timeout(text).is_some() => options.maxwait = timeout(text),
-        (text, None) if timeout(text).is_some() => {
-            options.time = timeout(text).unwrap_or(options.time);
+        (_, Some(("connect", text))) if parse_timeout(text).is_some() => {
+            options.connect_timeout = parse_timeout(text)
+        }
+        (_, Some(("maxwait", text))) if parse_timeout(text).is_some() => {
+            options.maxwait = parse_timeout(text)
+        }
+        (text, None) if parse_timeout(text).is_some() => {
+            options.command_timeout = parse_timeout(text).unwrap_or(options.command_timeout);
         }
         _ => compiler.errors.unknown(span, "option of a callout", word, CALLOUT_WORDS),
     }
 }
 
-fn timeout(text: &str) -> Option<Duration> {
+fn parse_timeout(text: &str) -> Option<Duration> {
     parse_exim_time(text).filter(|time| !time.is_zero())
 }
 

@@ -26,7 +26,7 @@ pub enum Check {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Finding {
     /// The words of [`Check::words`] that hold.
-    pub words: &'static [&'static str],
+    pub result_keywords: &'static [&'static str],
     /// The facts behind them, for replies and explanations.
     pub why: String,
 }
@@ -61,7 +61,7 @@ impl Finding {
             Some(&"temperror") => &["permerror", "temperror"],
             _ => &["permerror"],
         };
-        Some(Self { words, why: why.to_owned() })
+        Some(Self { result_keywords: words, why: why.to_owned() })
     }
 }
 
@@ -75,8 +75,8 @@ pub struct FilterResult {
     pub why: String,
     /// False if the filter did not check the message. Then the verdict is that of its fallback.
     pub checked: bool,
-    pub malware: bool,
-    pub spam: bool,
+    pub found_malware: bool,
+    pub found_spam: bool,
     /// A part of the score may come from a virus scanner, so no user can overrule it.
     pub hints_at_virus: bool,
     /// Spam score in hundredths of a point.
@@ -92,8 +92,8 @@ impl Default for FilterResult {
             codes: Codes::default(),
             why: String::new(),
             checked: true,
-            malware: false,
-            spam: false,
+            found_malware: false,
+            found_spam: false,
             hints_at_virus: false,
             score: None,
             edits: Vec::new(),

@@ -28,7 +28,7 @@ pub(crate) const STRANGERS: [IpAddr; 4] = [
 
 /// Returns an address that no single site shares with one of [`STRANGERS`]. A site may own the network
 /// of a stranger, so rules are open to everybody only if they admit both.
-pub(crate) fn unrelated_to(stranger: IpAddr) -> IpAddr {
+pub(crate) fn address_outside_network_of(stranger: IpAddr) -> IpAddr {
     match stranger {
         IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits() ^ (1 << 23)).into(),
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() ^ (1 << 111)).into(),
@@ -60,15 +60,15 @@ pub struct Connection {
     /// Variables or settings come from rules that might not have run if the name were known.
     pub has_speculative_state: bool,
     /// A rule has done without the name only because the client may still log in.
-    pub owes_login: bool,
+    pub must_still_authenticate: bool,
     pub helo: Option<String>,
     /// The client has greeted with `EHLO`.
     pub is_esmtp: bool,
     pub authenticated: Option<String>,
     /// The usual login of that user, if it is another one. Rates count under this name.
-    pub usual_login: Option<Box<str>>,
+    pub primary_login: Option<Box<str>>,
     /// The application password that the user has logged in with, whose limits apply.
-    pub application: Option<Arc<ApplicationPassword>>,
+    pub application_password: Option<Arc<ApplicationPassword>>,
     /// The SASL mechanism with which the client has authenticated.
     pub mechanism: Option<&'static str>,
     /// TLS version and cipher.
@@ -86,9 +86,9 @@ pub struct Connection {
     /// The client has turned out to be a relay host, so the rules need not be asked again.
     pub is_relay_host: bool,
     /// Set by a rule, for the current message.
-    pub dkim: Option<DkimSwitch>,
+    pub dkim_signing: Option<DkimSwitch>,
     /// The actions that `check` rules have left for later stages.
-    pub pending: Pending,
+    pub pending_actions: Pending,
     pub strictness: Strictness,
 }
 
@@ -98,7 +98,7 @@ pub(super) const MESSAGE_VARIABLE: &str = "acl_m";
 impl Connection {
     /// Puts the usual login into the key of a rate, so that all names of a user share one count.
     pub(crate) fn rate_key(&self, mut key: String) -> String {
-        let (Some(usual), Some(user)) = (&self.usual_login, &self.authenticated) else {
+        let (Some(usual), Some(user)) = (&self.primary_login, &self.authenticated) else {
             return key;
         };
         if let Some(word) = find_login(&key, user) {
@@ -117,12 +117,12 @@ impl Connection {
             client_name: None,
             is_name_unavailable: false,
             has_speculative_state: false,
-            owes_login: false,
+            must_still_authenticate: false,
             helo: None,
             is_esmtp: false,
             authenticated: None,
-            usual_login: None,
-            application: None,
+            primary_login: None,
+            application_password: None,
             mechanism: None,
             tls: None,
             certificate: None,
@@ -131,14 +131,14 @@ impl Connection {
             variables: BTreeMap::new(),
             queue_length: None,
             is_relay_host: false,
-            dkim: None,
-            pending: Pending::default(),
+            dkim_signing: None,
+            pending_actions: Pending::default(),
             strictness: Strictness::default(),
         }
     }
 
     /// Whether the client may have a name that is not known.
-    pub(crate) const fn lacks_name(&self) -> bool {
+    pub(crate) const fn lacks_client_name(&self) -> bool {
         self.is_name_unavailable && self.client_name.is_none()
     }
 
@@ -151,14 +151,14 @@ impl Connection {
 
     /// Removes the variables and controls of the current message.
     pub fn forget_message(&mut self) {
-        self.dkim = None;
-        self.pending.forget_message();
+        self.dkim_signing = None;
+        self.pending_actions.forget_message();
         self.variables.retain(|name, _| !name.starts_with(MESSAGE_VARIABLE));
     }
 
     /// Returns the client's certificate if it was verified.
     pub fn verified_certificate(&self) -> Option<&ClientCertificate> {
-        self.certificate.as_ref().filter(|certificate| certificate.refused.is_none())
+        self.certificate.as_ref().filter(|certificate| certificate.verification_error.is_none())
     }
 }
 
@@ -185,7 +185,7 @@ pub struct ClientCertificate {
     /// The DNS names in the certificate. If there are none, its common name.
     pub names: Vec<String>,
     /// The reason why verification failed: an unknown CA, an expired certificate, or a wrong key.
-    pub refused: Option<String>,
+    pub verification_error: Option<String>,
 }
 
 /// Facts about the current message.
@@ -214,7 +214,7 @@ pub struct Transaction {
     /// The domain that `control="submission"` gives users whose names have none (`data` only).
     pub user_domain: Option<String>,
     /// Checks of the content (`data` only).
-    pub checks: Option<Arc<dyn Checks>>,
+    pub content_checks: Option<Arc<dyn Checks>>,
     /// Set if the rules run several times for this message (`data` only).
-    pub earlier: Option<Arc<super::repeated::EarlierRuns>>,
+    pub earlier_acl_runs: Option<Arc<super::repeated::EarlierRuns>>,
 }

@@ -49,7 +49,7 @@ pub struct Decision {
     /// Codes for a refusal.
     pub codes: Codes,
     /// Personal settings of the recipient (`rcpt` only).
-    pub settings: Settings,
+    pub recipient_settings: Settings,
     /// Time to wait before the reply.
     pub delay: Duration,
     /// Complete the header as for a submitted message.
@@ -63,7 +63,7 @@ pub struct Decision {
     /// Text of the rule that accepted the connection. It is added to the banner.
     pub banner: Option<String>,
     /// The counts that may be refunded if the recipient or the message is not accepted.
-    pub charges: Vec<Charge>,
+    pub rate_charges: Vec<Charge>,
     /// Lines for the log.
     pub log: Vec<String>,
     /// The reason for which the authenticated user, if there is one, must be locked.
@@ -194,14 +194,14 @@ impl Default for Decision {
             verdict: Verdict::Accept,
             rule: None,
             codes: Codes::default(),
-            settings: Settings::default(),
+            recipient_settings: Settings::default(),
             delay: Duration::ZERO,
             submission: None,
             rewriting: RuleSet::default(),
             enforce_sync_off: false,
             pipelining_off: false,
             banner: None,
-            charges: Vec::new(),
+            rate_charges: Vec::new(),
             log: Vec::new(),
             edits: Vec::new(),
             bad_mail: None,

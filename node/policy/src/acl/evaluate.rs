@@ -21,7 +21,7 @@ mod verify;
 mod waiver;
 mod why;
 
-pub(crate) use expect::expect_rates;
+pub(crate) use expect::prefetch_rates;
 pub use inspect::{ContentNeeds, PartReader};
 pub(crate) use inspect::{
     host_lists, inspects_content, knows_settings, reachable_rules, switches_dkim,
@@ -130,7 +130,7 @@ pub(super) struct Evaluation<'a> {
     depth: usize,
     check_state: calls::CheckState,
     /// Notes for an explanation, if one was requested.
-    notes: Option<Notes>,
+    explanation_notes: Option<Notes>,
 }
 
 pub(crate) async fn run(
@@ -174,14 +174,15 @@ async fn decide(
         Some(Body::Rules(_)) | None => return (default_refusal(), notes),
     };
     let is_personal = accounts::may_apply(acls, personality, stage, connection, transaction);
-    let owes_login =
-        connection.owes_login && stage == Stage::Mail && connection.authenticated.is_none();
-    let has_work = rules.is_some() || is_personal || owes_login;
-    if let Some(decision) = calls::without_rules(stage, has_work, &mut connection.pending) {
+    let must_still_authenticate = connection.must_still_authenticate
+        && stage == Stage::Mail
+        && connection.authenticated.is_none();
+    let has_work = rules.is_some() || is_personal || must_still_authenticate;
+    if let Some(decision) = calls::without_rules(stage, has_work, &mut connection.pending_actions) {
         return (decision, notes);
     }
     let mut evaluation = Evaluation {
-        notes,
+        explanation_notes: notes,
         ..Evaluation::new(acls, personality, stage, connection, transaction, context)
     };
     evaluation.resume_pending_actions();
@@ -190,7 +191,7 @@ async fn decide(
         evaluation.is_accepted_sender = Box::pin(evaluation.accepts_sender()).await;
     }
     let verdict = match rules {
-        _ if owes_login => Some(evaluation.defer_for_name()),
+        _ if must_still_authenticate => Some(evaluation.defer_for_client_name()),
         Some(rules) => evaluation.evaluate_rules(rules).await,
         None if stage == Stage::Rcpt => None,
         None => Some(Verdict::Accept),
@@ -202,14 +203,14 @@ async fn decide(
     let mut decision = evaluation.decision;
     decision.score = evaluation.score;
     decision.suspects_virus = evaluation.suspects_virus;
-    if let Some(earlier) = &transaction.earlier {
+    if let Some(earlier) = &transaction.earlier_acl_runs {
         decision.delay = earlier.remaining_delay(decision.delay);
     }
     if !matches!(verdict, Verdict::Accept | Verdict::Discard) {
         decision.codes = evaluation.codes;
     }
     decision.verdict = verdict;
-    (decision, evaluation.notes)
+    (decision, evaluation.explanation_notes)
 }
 
 fn default_refusal() -> Decision {
@@ -243,7 +244,7 @@ impl<'a> Evaluation<'a> {
             is_in_warn_rule: false,
             depth: 0,
             check_state: calls::CheckState::default(),
-            notes: None,
+            explanation_notes: None,
         }
     }
 }
@@ -256,7 +257,7 @@ impl Evaluation<'_> {
                 let noted = self.begin_note();
                 let was_in_warn_rule = self.is_in_warn_rule;
                 self.is_in_warn_rule |= rule.verb == Verb::Warn;
-                let verdict = if self.lacks_name() {
+                let verdict = if self.lacks_client_name() {
                     // Boxed, so that other clients do not pay for the size of this future.
                     Box::pin(self.rule_without_name(rule)).await
                 } else {
@@ -288,8 +289,8 @@ impl Evaluation<'_> {
                 // Fast path: needs no allocation. An explanation needs the slow one, which takes
                 // notes.
                 Step::Test(test)
-                    if self.notes.is_none()
-                        && !self.lacks_name()
+                    if self.explanation_notes.is_none()
+                        && !self.lacks_client_name()
                         && test.is_plain
                         && self.guessed_fact(test).is_none() =>
                 {
@@ -388,7 +389,7 @@ impl Evaluation<'_> {
                 self.add_edit(Edit::Redirect(address));
             }
             Step::Settings(text) => {
-                self.decision.settings = Settings::parse(&text.fill_reply(self));
+                self.decision.recipient_settings = Settings::parse(&text.fill_reply(self));
                 self.note_stored();
             }
             Step::Control(Control::AuthenticationResults) => {

@@ -9,11 +9,11 @@ use crate::language::list::{Item, List, Matcher};
 
 /// Returns the lists of hosts that an ACL admits, if they contain nothing but this machine. `None`
 /// if the ACL may accept a recipient from another host, or from nobody. `named`: the named lists.
-pub(crate) fn machine_only<'a>(acl: &'a Acl, named: &[List]) -> Option<Vec<&'a List>> {
+pub(crate) fn localhost_only_lists<'a>(acl: &'a Acl, named: &[List]) -> Option<Vec<&'a List>> {
     let Body::Stages(stages) = &acl.body else { return None };
     let mut admitted = Vec::new();
     for rule in stages.get(&Stage::Rcpt)? {
-        let machine_list = required_host_lists(rule).find(|list| has_only_machine(list, named));
+        let machine_list = required_host_lists(rule).find(|list| has_only_localhost(list, named));
         match (rule.verb, machine_list) {
             (Verb::Require, Some(list)) => {
                 admitted.push(list);
@@ -40,12 +40,12 @@ fn required_host_lists(rule: &Rule) -> impl Iterator<Item = &List> {
     })
 }
 
-fn has_only_machine(list: &List, named: &[List]) -> bool {
-    list.items.iter().all(|item| is_machine(item, named))
+fn has_only_localhost(list: &List, named: &[List]) -> bool {
+    list.items.iter().all(|item| is_localhost(item, named))
 }
 
 /// Whether an item matches no other host than this machine.
-fn is_machine(item: &Item, named: &[List]) -> bool {
+fn is_localhost(item: &Item, named: &[List]) -> bool {
     if item.negated {
         return false;
     }
@@ -54,7 +54,7 @@ fn is_machine(item: &Item, named: &[List]) -> bool {
         Matcher::Net(net) => net.network().is_loopback() && net.broadcast().is_loopback(),
         // The recursion ends: lists that contain themselves do not compile.
         Matcher::Named(index) => {
-            named.get(*index).is_some_and(|list| has_only_machine(list, named))
+            named.get(*index).is_some_and(|list| has_only_localhost(list, named))
         }
         _ => false,
     }

@@ -10,18 +10,18 @@ use crate::rate::{Outcome, Rate};
 /// The effects of the earlier runs for the same message.
 #[derive(Debug, Default)]
 pub struct EarlierRuns {
-    outcomes: Mutex<HashMap<(Rate, String), Outcome>>,
+    rate_outcomes: Mutex<HashMap<(Rate, String), Outcome>>,
     delay: Mutex<Duration>,
 }
 
 impl EarlierRuns {
     /// Returns whether a rate was exceeded, if the message has been counted for it.
     pub(crate) fn rate_outcome(&self, rate: Rate, key: &str) -> Option<Outcome> {
-        self.outcomes.locked().get(&(rate, key.to_owned())).copied()
+        self.rate_outcomes.locked().get(&(rate, key.to_owned())).copied()
     }
 
     pub(crate) fn note_rate(&self, rate: Rate, key: String, outcome: Outcome) {
-        self.outcomes.locked().insert((rate, key), outcome);
+        self.rate_outcomes.locked().insert((rate, key), outcome);
     }
 
     /// Returns the part of a delay that the client has not had yet.

@@ -335,7 +335,7 @@ fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_
             }
             rule.message = parsed;
             if let Some(text) = text {
-                doubt_codes(&setting, text, *verb, compiler);
+                warn_about_code_class(&setting, text, *verb, compiler);
             }
         } else if setting.name == "code" {
             if code.replace(setting.span).is_some() {
@@ -381,7 +381,12 @@ fn compile_codes(setting: &Setting<'_>, verb: Verb, compiler: &mut Compiler<'_>)
 
 /// Warns about a message that begins with codes of the wrong class. The server sends them as plain
 /// text, which is hardly intended, but existing policies with such messages must still load.
-fn doubt_codes(setting: &Setting<'_>, text: &str, verb: Verb, compiler: &mut Compiler<'_>) {
+fn warn_about_code_class(
+    setting: &Setting<'_>,
+    text: &str,
+    verb: Verb,
+    compiler: &mut Compiler<'_>,
+) {
     if matches!(verb, Verb::Accept | Verb::Discard | Verb::Warn) {
         return;
     }

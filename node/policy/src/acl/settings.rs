@@ -10,7 +10,7 @@ pub struct Settings {
     /// The values from the policy.
     pub(crate) by_name: BTreeMap<String, String>,
     /// The thresholds among the choices, which replace those values.
-    chosen: Vec<(&'static str, String)>,
+    user_thresholds: Vec<(&'static str, String)>,
     /// The choices on the recipient's own web page, if there are any.
     pub(crate) choices: Option<Arc<SpamChoices>>,
 }
@@ -37,7 +37,7 @@ impl Settings {
     pub(crate) fn choose(&mut self, choices: SpamChoices) {
         for (name, score) in choices.thresholds() {
             if let Some(score) = score {
-                self.chosen.push((name, score.to_string()));
+                self.user_thresholds.push((name, score.to_string()));
             }
         }
         self.choices = Some(Arc::new(choices));
@@ -54,7 +54,7 @@ impl Settings {
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        if let Some((_, value)) = self.chosen.iter().find(|(known, _)| *known == name) {
+        if let Some((_, value)) = self.user_thresholds.iter().find(|(known, _)| *known == name) {
             return Some(value);
         }
         self.by_name.get(name).map(String::as_str)

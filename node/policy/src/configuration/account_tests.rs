@@ -135,7 +135,7 @@ const PLAIN: Message = Message {
 impl Checks for Message {
     async fn finding(&self, check: Check) -> Finding {
         Finding {
-            words: if check == Check::Dmarc { self.dmarc } else { self.spf },
+            result_keywords: if check == Check::Dmarc { self.dmarc } else { self.spf },
             why: String::new(),
         }
     }
@@ -154,7 +154,11 @@ impl Checks for Message {
         if filter.name == "virus" {
             let verdict =
                 if self.has_virus { Verdict::Deny("virus".into()) } else { Verdict::Accept };
-            return FilterResult { verdict, malware: self.has_virus, ..FilterResult::default() };
+            return FilterResult {
+                verdict,
+                found_malware: self.has_virus,
+                ..FilterResult::default()
+            };
         }
         if filter.name == "trap" {
             let edits = vec![Edit::RemoveRecipient("anna@a.example".to_owned())];
@@ -163,7 +167,7 @@ impl Checks for Message {
         let mark = Edit::AddField { name: "X-Spam".into(), value: "Yes".into() };
         FilterResult {
             score: Some(self.points * 100),
-            spam: self.points > 5,
+            found_spam: self.points > 5,
             hints_at_virus: self.hints_at_virus,
             edits: Vec::from_iter((self.points > 5).then_some(mark)),
             ..FilterResult::default()
@@ -184,9 +188,9 @@ async fn fate(site: &Configuration, mut connection: Connection, message: Message
     if decision.verdict != Verdict::Accept {
         return "refused at once";
     }
-    transaction.settings = decision.settings;
+    transaction.settings = decision.recipient_settings;
     transaction.authors = Authors::of(format!("From: {}\r\n", message.author).as_bytes());
-    transaction.checks = Some(Arc::new(message));
+    transaction.content_checks = Some(Arc::new(message));
     let Decision { verdict, edits, .. } =
         site.check(Stage::Data, &mut connection, &transaction, &context).await;
     match edits.iter().rev().find(|edit| matches!(edit, Edit::Hold { .. })) {
@@ -274,7 +278,11 @@ async fn application_password_has_its_own_limits() {
     let application = site.application_password("Anna@a.example", b"secret").await.map(Arc::new);
     assert!(application.is_some());
     let authenticated = Some("anna".to_owned());
-    let mut printer = Connection { application, authenticated, ..connection(Service::Submission) };
+    let mut printer = Connection {
+        application_password: application,
+        authenticated,
+        ..connection(Service::Submission)
+    };
     let own = Message { sender: "anna@a.example", author: "anna+scan@a.example", ..PLAIN };
     for (message, expected) in [
         (own, "delivered"),
@@ -316,7 +324,7 @@ async fn application_password_ends_with_its_user() {
 fn names_of_a_user_share_a_rate() {
     let mut client = connection(Service::Submission);
     client.authenticated = Some("an".to_owned());
-    client.usual_login = Some("an@a.example".into());
+    client.primary_login = Some("an@a.example".into());
     assert_eq!(client.rate_key("plan an".to_owned()), "plan an@a.example");
     assert_eq!(client.rate_key("an.example".to_owned()), "an.example");
 }

@@ -65,7 +65,7 @@ impl Configuration {
         let is_disabled = self.password_entries(&account).iter().any(|hash| hash.starts_with('!'));
         let has_entry = self.has_password(&account);
         let is_valid = |it: &ApplicationPassword| !is_disabled && (has_entry || !it.needs_entry);
-        record.passwords.into_iter().filter(is_valid).collect()
+        record.application_passwords.into_iter().filter(is_valid).collect()
     }
 
     /// Returns the application password that a client has sent, if it is one.

@@ -9,7 +9,7 @@ use crate::{
             action::{Action, BadAction, Effect, item_names},
             header_action::HeaderAction,
             restriction::Restriction,
-            source::{Source, lone_code},
+            source::{Source, bare_code_warning},
         },
         condition::Condition,
         rule::{Acl, Body, Rule, Step, Test, Verb},
@@ -111,7 +111,7 @@ impl Configuration {
                                 records that are looked up in it; write DUNNO";
                     return Some(what.to_owned());
                 }
-                Ok(Action::Permit) => return lone_code(value),
+                Ok(Action::Permit) => return bare_code_warning(value),
                 Ok(Action::Restrictions(list)) => {
                     let is_known =
                         |name: &str| has_groups && name.contains('$') || self.is_class(name);

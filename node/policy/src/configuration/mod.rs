@@ -49,7 +49,7 @@ use crate::{
         decision::{Decision, Stage},
         evaluate::{self, Acls, ContentNeeds},
         explanation::Explanation,
-        reach::machine_only,
+        reach::localhost_only_lists,
         rule::Acl,
         stage_check,
     },
@@ -196,7 +196,7 @@ impl Configuration {
         personalities.named = server.addresses().collect();
         let return_paths = OnceLock::new();
         let local = acls.iter().find(|acl| acl.name == "local");
-        let local_is_private = local.and_then(|acl| machine_only(acl, &lists)).is_some();
+        let local_is_private = local.and_then(|acl| localhost_only_lists(acl, &lists)).is_some();
         let definitions = Definitions {
             tables,
             personalities: personalities.into(),
@@ -298,14 +298,14 @@ impl Configuration {
 
     /// Prepares the rates that rules may count for this client. Call it when something becomes known
     /// about the client, so that other nodes can lend their shares before messages arrive.
-    pub fn expect_rates(
+    pub fn prefetch_rates(
         &self,
         connection: &Connection,
         transaction: &Transaction,
         eval_context: &EvaluationContext,
     ) {
         let verifier = self.verifier(eval_context);
-        evaluate::expect_rates(
+        evaluate::prefetch_rates(
             self.acls(),
             connection,
             transaction,
@@ -348,7 +348,9 @@ impl Configuration {
     /// Whether the rules of this ACL need the results of SPF, DKIM or DMARC.
     #[must_use]
     pub fn authenticates_senders(&self, acl: &str) -> bool {
-        self.needs_of(acl).and_then(|needs| needs.content.as_ref()).is_some_and(|it| it.sender)
+        self.needs_of(acl)
+            .and_then(|needs| needs.content.as_ref())
+            .is_some_and(|it| it.sender_authentication)
     }
 
     /// Whether the recipients of this ACL may have personal settings.
@@ -507,7 +509,8 @@ impl Configuration {
         let list = &self.definitions.option_lists.plaintext_hosts;
         let name = connection.client_name.as_deref();
         let client = Subject::Host(connection.client.ip(), name, Some(connection.server.ip()));
-        connection.tls.is_some() || self.definitions.grants(list, client, connection.lacks_name())
+        connection.tls.is_some()
+            || self.definitions.grants(list, client, connection.lacks_client_name())
     }
 
     /// Whether the server requests a certificate from this client (`tls_try_verify_hosts`). `name`
@@ -522,7 +525,7 @@ impl Configuration {
         let list = &self.definitions.option_lists.server_certificate_hosts;
         let name = connection.client_name.as_deref();
         let client = Subject::Host(connection.client.ip().to_canonical(), name, None);
-        self.definitions.grants(list, client, connection.lacks_name())
+        self.definitions.grants(list, client, connection.lacks_client_name())
     }
 
     /// Whether any rule asks for this result of DMARC.

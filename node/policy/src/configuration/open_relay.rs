@@ -12,7 +12,7 @@ use super::{
 use crate::{
     acl::{
         condition::{Condition, ListSubject},
-        connection::{Connection, STRANGERS, unrelated_to},
+        connection::{Connection, STRANGERS, address_outside_network_of},
         context::{Request, Verification, Verifier as _},
         decision::Stage,
         relay::{self, Path, TableCache, candidates},
@@ -126,8 +126,8 @@ impl Configuration {
     }
 
     async fn open_by_rules(&self, personality: &str) -> Option<OpenRelay> {
-        let routes_abroad = self.routes_abroad(personality).await;
-        let (connection, mut open) = self.first_path(personality, routes_abroad)?;
+        let routes_foreign_domains = self.routes_foreign_domains(personality).await;
+        let (connection, mut open) = self.first_path(personality, routes_foreign_domains)?;
         let stranger = Connection {
             client_name: Some(open.client_name.as_deref().unwrap_or(NAME).to_owned())
                 .filter(|name| !name.is_empty()),
@@ -143,7 +143,7 @@ impl Configuration {
     fn first_path(
         &self,
         personality: &str,
-        routes_abroad: bool,
+        routes_foreign_domains: bool,
     ) -> Option<(Connection, OpenRelay)> {
         let eval_context = everybody_is_good(ROUTING_STRANGER);
         let verifier = self.simulated_verifier();
@@ -154,15 +154,20 @@ impl Configuration {
             let clients = [stranger, neighbour_of(stranger)].into_iter();
             let mut ways = clients.flat_map(|client| self.connections_to(personality, client));
             ways.find_map(|connection| {
-                let path =
-                    relay::find(self.acls(), context, &connection, routes_abroad, &mut memory)?;
+                let path = relay::find(
+                    self.acls(),
+                    context,
+                    &connection,
+                    routes_foreign_domains,
+                    &mut memory,
+                )?;
                 let open = describe(personality, &connection, path);
                 Some((connection, open))
             })
         };
         for stranger in STRANGERS {
             if let Some(found) = path_near(stranger)
-                && path_near(unrelated_to(stranger)).is_some()
+                && path_near(address_outside_network_of(stranger)).is_some()
             {
                 return Some(found);
             }
@@ -171,7 +176,7 @@ impl Configuration {
     }
 
     /// Whether some address in a foreign domain passes `verify="recipient"`.
-    async fn routes_abroad(&self, personality: &str) -> bool {
+    async fn routes_foreign_domains(&self, personality: &str) -> bool {
         let mut of_domains = Vec::new();
         let mut of_senders = Vec::new();
         for (condition, _) in self.routing.routers.iter().flat_map(|router| &router.conditions) {
@@ -207,7 +212,7 @@ impl Configuration {
         connection.client_name = Some(NAME.to_owned());
         // The first address may happen to be one of the site's own.
         let mut unrelated = connection.clone();
-        unrelated.client.set_ip(unrelated_to(client));
+        unrelated.client.set_ip(address_outside_network_of(client));
         if self.definitions.personality(unrelated.ends()).acl != personality {
             return None;
         }

@@ -147,7 +147,8 @@ impl Configuration {
             Some(given_back(self.history_of(old), &old.id))
         } else {
             let from = old.address.clone();
-            let rename = Rename { from, displaced: new.id.clone(), prior_use: prior_use.clone() };
+            let rename =
+                Rename { from, displaced_account_id: new.id.clone(), prior_use: prior_use.clone() };
             note_rename(&mut target, rename);
             self.vacated(old, moment).map(|history| with_move(history, old, new))
         };
@@ -213,11 +214,11 @@ impl Configuration {
             let presence = routes.standing(&mailbox);
             let period =
                 Period { since_ms: moment.now_ms, until_ms: 0, presence, ..earlier.clone() };
-            let period = Period { is_pending: false, is_firm: false, ..period };
+            let period = Period { is_pending: false, survives_rollback: false, ..period };
             history.begin_period(&address, Period { moved_to: None, rename: None, ..period });
         }
         if let Some(last) = history.periods.last_mut() {
-            last.is_firm = false;
+            last.survives_rollback = false;
             last.void_grants.retain(|grant| !earlier.held_grants.contains(grant));
         }
         entries.push(history.table_line(&address));
@@ -263,7 +264,7 @@ impl Configuration {
                 since_ms: moment.now_ms,
                 void_grants: self.grants_of(account),
                 presence: routes.standing(&mailbox),
-                is_firm: true,
+                survives_rollback: true,
                 ..Period::default()
             };
             last.held_grants.clone_from(&period.void_grants);
@@ -293,7 +294,8 @@ fn note_rename(history: &mut History, rename: Rename) {
     for period in &mut history.periods {
         period.rename = None;
     }
-    if let Some(first) = history.periods.iter_mut().find(|it| it.id == rename.displaced) {
+    if let Some(first) = history.periods.iter_mut().find(|it| it.id == rename.displaced_account_id)
+    {
         first.rename = Some(rename);
     }
 }
@@ -310,7 +312,7 @@ fn with_move(mut history: History, old: &Account, new: &Account) -> History {
 fn given_back(mut history: History, person: &str) -> History {
     let mut displaced = None;
     for period in history.periods.iter_mut().filter(|it| it.id == person) {
-        displaced = period.rename.take().map(|rename| rename.displaced).or(displaced);
+        displaced = period.rename.take().map(|rename| rename.displaced_account_id).or(displaced);
         if let Some(id) = &displaced {
             period.id.clone_from(id);
         }

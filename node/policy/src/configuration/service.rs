@@ -10,7 +10,7 @@ use super::Configuration;
 use crate::{
     acl::{
         connection::{Connection, Service},
-        reach::machine_only,
+        reach::localhost_only_lists,
     },
     language::{
         definitions::Definitions,
@@ -79,6 +79,6 @@ impl Configuration {
 
     /// The hosts that the ACL `local` admits, if that is only the machine itself.
     fn local_hosts(&self) -> Option<Vec<&List>> {
-        machine_only(self.acls().get(LOCAL)?, &self.definitions.lists)
+        localhost_only_lists(self.acls().get(LOCAL)?, &self.definitions.lists)
     }
 }

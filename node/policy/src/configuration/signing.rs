@@ -112,7 +112,7 @@ impl Configuration {
         if !domains().all(|domain| self.signs_for(&domain)) {
             return Signing::OtherDomain;
         }
-        match connection.dkim {
+        match connection.dkim_signing {
             Some(DkimSwitch::Off) => return Signing::SwitchedOff,
             Some(DkimSwitch::On | DkimSwitch::OnForNamedClient) => return Signing::SwitchedOn,
             None => {}

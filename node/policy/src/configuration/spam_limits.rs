@@ -66,7 +66,7 @@ impl Configuration {
         let world = everybody_is_good(connection.client.ip());
         let decision = self.simulate(Stage::Rcpt, &mut connection, SENDER, address, &world).await;
         for rule in evaluate::reachable_rules(self.acls(), acl, Stage::Data) {
-            if let Some(score) = threshold(rule, &decision.settings)
+            if let Some(score) = threshold(rule, &decision.recipient_settings)
                 && let Some(limit) = limits.set_by(rule)
             {
                 *limit = SiteLimit::Over(score).min(*limit);

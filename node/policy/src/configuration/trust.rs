@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     acl::{
-        connection::{Connection, DkimSwitch, STRANGERS, Transaction, unrelated_to},
+        connection::{Connection, DkimSwitch, STRANGERS, Transaction, address_outside_network_of},
         context::Context,
         decision::{Decision, Stage, Verdict},
         evaluate,
@@ -40,7 +40,7 @@ impl Configuration {
         connection.is_relay_host =
             connection.is_relay_host || self.is_relay_host(connection, sender, eval_context).await;
         let is_trusted = connection.is_relay_host
-            || connection.dkim == Some(DkimSwitch::OnForNamedClient)
+            || connection.dkim_signing == Some(DkimSwitch::OnForNamedClient)
             || self.is_admitted(connection, sender, recipient, eval_context).await;
         if is_trusted { SenderKind::RelayHost } else { SenderKind::Stranger }
     }
@@ -136,7 +136,7 @@ impl Configuration {
         let ends = connection.ends();
         let acl = |client| &self.definitions.personality(Endpoints { client, ..ends }).acl;
         let own = acl(ends.client);
-        STRANGERS.into_iter().all(|it| acl(it) != own || acl(unrelated_to(it)) != own)
+        STRANGERS.into_iter().all(|it| acl(it) != own || acl(address_outside_network_of(it)) != own)
     }
 
     /// Whether the rules refuse every unknown client that says the same as this one.
@@ -148,7 +148,7 @@ impl Configuration {
         eval_context: &EvaluationContext,
     ) -> bool {
         'clients: for first in STRANGERS {
-            for client in [first, unrelated_to(first)] {
+            for client in [first, address_outside_network_of(first)] {
                 let mut stranger = Connection {
                     client_name: Some(NAME.to_owned()),
                     helo: like.helo.clone(),

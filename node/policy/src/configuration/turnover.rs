@@ -208,7 +208,11 @@ impl Turnover<'_> {
             // Nothing shows that this was more than an alias.
             None => {
                 let at_ms = self.moment.now_ms;
-                history.hand_over(Handover { id: NOBODY.to_owned(), at_ms, is_to_newcomer: false });
+                history.hand_over(Handover {
+                    id: NOBODY.to_owned(),
+                    at_ms,
+                    goes_to_new_account: false,
+                });
                 return;
             }
         };
@@ -262,7 +266,7 @@ impl Turnover<'_> {
             void_grants,
             held_grants,
             presence: self.after.routes().standing(new),
-            is_firm: self.moment.cause == Cause::Change,
+            survives_rollback: self.moment.cause == Cause::Change,
             ..Period::default()
         }
     }
@@ -304,7 +308,7 @@ impl Turnover<'_> {
         }
         // After a change that no rollback undoes, the version means the person of that change.
         let mut periods = history.periods.iter();
-        let period = periods.rfind(|it| it.since_ms <= pushed_ms || it.is_firm)?;
+        let period = periods.rfind(|it| it.since_ms <= pushed_ms || it.survives_rollback)?;
         (pushed_ms < period.since_ms || period.contains(pushed_ms)).then(|| period.id.clone())
     }
 
@@ -354,11 +358,11 @@ impl Turnover<'_> {
         let is_deleted = may_be_login && before.is_routed(address) && !after.is_routed(address);
         let was_listed = |main: &str| before.own_mailbox(main).is_some_and(|it| it.is_listed());
         let is_hired = |new: &Mailbox| new.is_listed() && !was_listed(&new.address);
-        let is_to_newcomer =
+        let goes_to_new_account =
             may_be_login && new.is_some_and(|new| new.address != address && is_hired(&new));
-        if !is_same && (before.is_routed(address) || is_to_newcomer) || is_deleted {
+        if !is_same && (before.is_routed(address) || goes_to_new_account) || is_deleted {
             let id = old.and_then(|old| before.holder(&old)).unwrap_or_default();
-            history.hand_over(Handover { id, at_ms: self.moment.now_ms, is_to_newcomer });
+            history.hand_over(Handover { id, at_ms: self.moment.now_ms, goes_to_new_account });
         }
     }
 }

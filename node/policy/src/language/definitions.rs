@@ -104,8 +104,8 @@ impl Definitions {
 
     /// Whether a list that grants something contains the client. If its name is not available, that
     /// must not depend on the name.
-    pub(crate) fn grants(&self, list: &List, client: Subject<'_>, lacks_name: bool) -> bool {
-        if !lacks_name {
+    pub(crate) fn grants(&self, list: &List, client: Subject<'_>, lacks_client_name: bool) -> bool {
+        if !lacks_client_name {
             return self.holds(list, client);
         }
         list.holds_for_any_name(client, &self.world(&NoFacts(&self.tables))) == Some(true)

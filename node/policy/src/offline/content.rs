@@ -73,7 +73,10 @@ impl Checks for OfflineChecks {
         {
             return fault;
         }
-        Finding { words, why: "assumed, because nothing is verified offline".to_owned() }
+        Finding {
+            result_keywords: words,
+            why: "assumed, because nothing is verified offline".to_owned(),
+        }
     }
 
     fn fields(&self, name: &str) -> Vec<String> {
@@ -129,7 +132,8 @@ mod tests {
                 header,
                 &ContentNeeds::default(),
             ));
-            let transaction = Transaction { checks: Some(checks), ..Transaction::default() };
+            let transaction =
+                Transaction { content_checks: Some(checks), ..Transaction::default() };
             let address = "127.0.0.1:25".parse().unwrap();
             let mut connection = Connection::new(address, address, Service::Smtp);
             let world = example::eval_context(0);

@@ -216,7 +216,7 @@ impl Simulator {
         let certificate = client.certificate.as_ref().map(|name| ClientCertificate {
             subject: format!("CN={name}"),
             names: vec![name.to_ascii_lowercase()],
-            refused: None,
+            verification_error: None,
         });
         let given = self.dns.zone.records.names(client.address).await.unwrap_or_default();
         let mut connection = Connection::new(SocketAddr::new(client.address, 0), server, service);

@@ -153,7 +153,7 @@ impl Routes<'_> {
         let Some(handover) = last.filter(|it| it.at_ms > accepted.received_ms) else {
             return false;
         };
-        handover.is_to_newcomer || !self.is_alias(alias)
+        handover.goes_to_new_account || !self.is_alias(alias)
     }
 
     /// Whether an alias has exactly this name.

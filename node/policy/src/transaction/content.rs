@@ -113,10 +113,12 @@ impl MailTransaction {
             date: rfc5322_date(now),
         });
         let needs = policy.inspects_content(&dialogue.personality.acl);
-        let may_change = dialogue.connection.pending.has_edits() || self.groups.differ_by_choices();
+        let may_change =
+            dialogue.connection.pending_actions.has_edits() || self.groups.differ_by_choices();
         let needs = needs.or_else(|| may_change.then(Default::default));
         let spares_signed = self.kind == SenderKind::Stranger;
-        let keeps_author = spares_signed && needs.as_ref().is_some_and(|needs| needs.sender);
+        let keeps_author =
+            spares_signed && needs.as_ref().is_some_and(|needs| needs.sender_authentication);
         let policy = (!is_reinjection).then(|| (policy, self.rewriting.clone()));
         (HeaderEditor { policy, spares_signed, keeps_author, fix_up }, needs)
     }

@@ -79,14 +79,14 @@ impl MailTransaction {
             header.rewritten.iter().filter(|change| change.place == from).cloned().collect();
         self.facts.authors = std::mem::take(&mut header.facts.authors);
         self.facts.size = Some(size);
-        self.facts.checks = checks;
+        self.facts.content_checks = checks;
         let by_choices = self.groups.differ_by_choices();
         if by_choices {
             let authors = self.facts.authors.addresses().iter().take(AUTHORS_MAX);
             let senders: Vec<&str> =
                 authors.chain([&self.facts.sender]).map(String::as_str).collect();
             self.groups.join(&senders);
-            self.facts.earlier = Some(Arc::default());
+            self.facts.earlier_acl_runs = Some(Arc::default());
         }
         let mut unwanted = Vec::new();
         let may_repeat = self.groups.count() > 1 || filters.is_some();

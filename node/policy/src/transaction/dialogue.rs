@@ -156,8 +156,8 @@ impl Dialogue {
     pub fn forget_plaintext(&mut self) {
         self.connection.helo = None;
         self.connection.authenticated = None;
-        self.connection.usual_login = None;
-        self.connection.application = None;
+        self.connection.primary_login = None;
+        self.connection.application_password = None;
         self.connection.mechanism = None;
         self.connection.forget_message();
     }

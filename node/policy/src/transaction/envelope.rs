@@ -139,7 +139,7 @@ impl MailTransaction {
             self.discarded.push(Recipient { address, owner, ..Recipient::default() });
         } else {
             if refusal.is_none() {
-                self.check_fit(driver, &address, &decision.settings)?;
+                self.check_fit(driver, &address, &decision.recipient_settings)?;
             }
             let mut recipient = Recipient {
                 address,
@@ -156,7 +156,7 @@ impl MailTransaction {
                 return Err(Refusal::Policy(reply));
             }
             recipient.owner = driver.policy().owner(&recipient.address);
-            self.groups.add(decision.settings);
+            self.groups.add(decision.recipient_settings);
             self.recipients.push(recipient);
         }
         self.facts.recipients_accepted += 1;

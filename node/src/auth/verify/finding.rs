@@ -27,7 +27,7 @@ impl Outcome {
             AuthResult::TempError => &["temperror"],
             AuthResult::PermError => &["permerror"],
         };
-        Self { result, finding: Finding { words, why } }
+        Self { result, finding: Finding { result_keywords: words, why } }
     }
 }
 
@@ -81,10 +81,12 @@ pub(super) fn dmarc(strictest: Option<&Dmarc>, is_tested: &dyn Fn(&str) -> bool)
     let why = format!("DMARC of {}: {}{asks}", dmarc.domain, result.word());
     let mut outcome = Outcome::new(result, why);
     match dmarc.result {
-        DmarcResult::Fail(Policy::Reject) => outcome.finding.words = &["fail", "reject"],
-        DmarcResult::Fail(Policy::Quarantine) => outcome.finding.words = &["fail", "quarantine"],
+        DmarcResult::Fail(Policy::Reject) => outcome.finding.result_keywords = &["fail", "reject"],
+        DmarcResult::Fail(Policy::Quarantine) => {
+            outcome.finding.result_keywords = &["fail", "quarantine"]
+        }
         DmarcResult::TempError(at_worst) if !could_matter(at_worst, is_tested) => {
-            outcome.finding.words = &[];
+            outcome.finding.result_keywords = &[];
         }
         _ => {}
     }

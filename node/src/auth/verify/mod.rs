@@ -148,8 +148,9 @@ impl SenderCheck {
         .await;
         let spf = self.spf.result().await;
         let mut found = dmarc::check(&dns, &domains, &spf, &signatures).await;
-        let claimed =
-            || finding::dmarc(dmarc::strictest(&found), &*self.site.is_tested).finding.words;
+        let claimed = || {
+            finding::dmarc(dmarc::strictest(&found), &*self.site.is_tested).finding.result_keywords
+        };
         let fault = Finding::of_faulty_authors(&self.authors, spf.is_helo, claimed);
         let dmarc = match fault {
             Some(finding) => Outcome { result: AuthResult::PermError, finding },

@@ -68,7 +68,7 @@ async fn strictest_policy_of_all_claimed_domains_applies() {
         (&format!("{many}a@bank.example"), &["permerror", "fail", "reject"]),
     ] {
         let check = check(&format!("From: {from}\r\n"));
-        assert_eq!(check.finding(Check::Dmarc).await.words, words, "{from}");
+        assert_eq!(check.finding(Check::Dmarc).await.result_keywords, words, "{from}");
         let field = check.field().await;
         assert!(field.contains(&format!("dmarc={}", words[0])), "{field}");
     }
@@ -78,8 +78,8 @@ async fn strictest_policy_of_all_claimed_domains_applies() {
 async fn message_without_a_header_has_results() {
     let check = check("");
     assert_eq!(check.authentication(true), None);
-    assert_eq!(check.finding(Check::Dkim).await.words, ["none"]);
-    assert_eq!(check.finding(Check::Dmarc).await.words, ["none"]);
+    assert_eq!(check.finding(Check::Dkim).await.result_keywords, ["none"]);
+    assert_eq!(check.finding(Check::Dmarc).await.result_keywords, ["none"]);
     let field = check.field().await;
     assert!(field.starts_with("Authentication-Results: mx.example;"), "{field}");
     assert!(field.ends_with("dmarc=none\r\n"), "{field}");
@@ -91,7 +91,7 @@ async fn message_without_a_header_has_results() {
 async fn bounce_needs_no_address_in_from() {
     for (from, word) in [("MAILER-DAEMON", "none"), ("<>", "none"), ("<a@x.example", "permerror")] {
         let check = check_from("", &format!("From: {from}\r\n"));
-        assert_eq!(check.finding(Check::Dmarc).await.words, [word], "{from}");
+        assert_eq!(check.finding(Check::Dmarc).await.result_keywords, [word], "{from}");
     }
 }
 
@@ -108,7 +108,11 @@ async fn rules_see_a_dns_error_only_if_an_answer_could_matter_to_them() {
     ] {
         let check = check_for(tested, &format!("a@{domain}"), &format!("From: a@{domain}\r\n"));
         let expected: &[&str] = if matters { &["temperror"] } else { &[] };
-        assert_eq!(check.finding(Check::Dmarc).await.words, expected, "{domain} {tested}");
+        assert_eq!(
+            check.finding(Check::Dmarc).await.result_keywords,
+            expected,
+            "{domain} {tested}"
+        );
         let field = check.field().await;
         assert!(field.contains("dmarc=temperror"), "{field}");
         assert_eq!(field.contains("policy.dmarc"), domain != "broken.example", "{field}");

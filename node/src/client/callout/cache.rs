@@ -124,7 +124,12 @@ impl Cache {
     }
 
     /// Returns the answers about a domain or an address.
-    pub(super) fn recall(&self, name: &str, recall: Recall, now: UnixMs) -> Vec<pb::Remembered> {
+    pub(super) fn list_or_clear_hints(
+        &self,
+        name: &str,
+        recall: Recall,
+        now: UnixMs,
+    ) -> Vec<pb::Remembered> {
         let domain = AddrSpec::new(name).parts().map_or(name, |(_, domain)| domain);
         let mut found = Vec::new();
         for (key, entry) in &self.entries {

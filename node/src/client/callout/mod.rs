@@ -72,7 +72,7 @@ pub struct CalloutClient {
     connector: Arc<dyn Connector>,
     clock: Arc<dyn Clock>,
     /// Host name of this node, for EHLO.
-    name: String,
+    own_hostname: String,
     cache: Cache,
     permits: Permits,
     pool: SessionPool,
@@ -85,7 +85,7 @@ pub struct CalloutClient {
 
 impl std::fmt::Debug for CalloutClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Caller").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("Caller").field("name", &self.own_hostname).finish_non_exhaustive()
     }
 }
 
@@ -124,7 +124,7 @@ impl Callouts for CalloutClient {
             count_callout(&answer, true);
             return answer;
         }
-        let time = question.options.time;
+        let time = question.options.command_timeout;
         let maxwait = question.options.maxwait.unwrap_or(time * 4);
         // Boxed, so that answers from the cache do not pay for the size of this future.
         let reply = match timeout(maxwait, Box::pin(self.ask_hosts(&question))).await {
@@ -151,7 +151,7 @@ impl Callouts for CalloutClient {
 impl CalloutClient {
     pub fn new(connector: Arc<dyn Connector>, clock: Arc<dyn Clock>, name: String) -> Self {
         Self {
-            name,
+            own_hostname: name,
             cache: Cache::default(),
             permits: Permits::new(Arc::clone(&clock)),
             pool: SessionPool::new(Arc::clone(&clock)),
@@ -196,8 +196,8 @@ impl CalloutClient {
     }
 
     /// Returns the cached answers about a domain or an address.
-    pub(crate) fn recall(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
-        self.cache.recall(name, recall, self.clock.now())
+    pub(crate) fn list_or_clear_hints(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+        self.cache.list_or_clear_hints(name, recall, self.clock.now())
     }
 
     /// Ends idle sessions. Never returns.
@@ -216,7 +216,7 @@ impl CalloutClient {
         // The fetch of a policy must outlive a callout that gives up. Otherwise its result would
         // never be known, and a slow web server would make every callout time out.
         let secured = tokio::spawn(async move {
-            TlsPolicySources { dns: &*dns, sts: &sts }.secure_one(address, to).await
+            TlsPolicySources { dns: &*dns, sts: &sts }.apply_tls_policy(address, to).await
         });
         secured.await.map_err(|error| error.to_string())?
     }
@@ -286,7 +286,7 @@ impl CalloutClient {
         if !may_race {
             return (first, None, permit);
         }
-        let limit = question.options.connect.unwrap_or(question.options.time);
+        let limit = question.options.connect_timeout.unwrap_or(question.options.command_timeout);
         let ends = (None, first.address);
         let rival_ends = (None, rival.address);
         let raced = if self.pool.has_idle_session(rival.address) {
@@ -294,7 +294,7 @@ impl CalloutClient {
         } else {
             Some(race(&self.connector, ends, rival_ends, limit).await)
         };
-        if raced.as_ref().is_some_and(|raced| !raced.has_rival_won) {
+        if raced.as_ref().is_some_and(|raced| !raced.has_other_family_won) {
             return (first, raced, permit);
         }
         drop(permit);
@@ -313,7 +313,7 @@ impl CalloutClient {
             reverse_path: question.reverse_path,
             address: question.address,
             tries_random_address: question.options.random,
-            command_timeout: question.options.time,
+            command_timeout: question.options.command_timeout,
         };
         let destination = question.destination;
         let sender = question.reverse_path;
@@ -333,16 +333,16 @@ impl CalloutClient {
                 Err(CalloutError::Session(_) | CalloutError::Plaintext(_)) => {}
             }
         }
-        let connect = question.options.connect.unwrap_or(question.options.time);
+        let connect = question.options.connect_timeout.unwrap_or(question.options.command_timeout);
         let remote = RemoteServer {
             connection: &connection,
             name: &host.name,
             token: None,
             tracer: &self.tracer,
         };
-        let total_timeout = connect + question.options.time;
+        let total_timeout = connect + question.options.command_timeout;
         let limits = OpenLimits { connect, optional_tls: total_timeout / 2 };
-        let opening = open(connector, self.tokens.as_ref(), remote, &self.name, limits);
+        let opening = open(connector, self.tokens.as_ref(), remote, &self.own_hostname, limits);
         let opened = timeout(total_timeout, opening).await;
         match opened {
             Ok(Ok(session)) => {

@@ -35,9 +35,9 @@ pub(super) struct Permits {
 
 struct Host {
     semaphore: Arc<Semaphore>,
-    /// When `called_back` began to count.
+    /// When `sender_callouts` began to count.
     counting_since: Instant,
-    called_back: u32,
+    sender_callouts: u32,
 }
 
 impl Host {
@@ -94,17 +94,17 @@ impl Permits {
         let host = hosts.entry(host).or_insert_with(|| Host {
             semaphore: Arc::new(Semaphore::new(CALLOUTS_PER_HOST_MAX)),
             counting_since: now,
-            called_back: 0,
+            sender_callouts: 0,
         });
         if !host.is_within_window(now) {
             host.counting_since = now;
-            host.called_back = 0;
+            host.sender_callouts = 0;
         }
         if calls_back {
-            if host.called_back >= CALLBACKS_PER_HOST_MAX {
+            if host.sender_callouts >= CALLBACKS_PER_HOST_MAX {
                 return Err("its limit of callouts per minute has been reached");
             }
-            host.called_back += 1;
+            host.sender_callouts += 1;
         }
         Ok(Arc::clone(&host.semaphore))
     }

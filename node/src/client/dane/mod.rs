@@ -40,7 +40,7 @@ pub(crate) fn is_usable(record: &Tlsa) -> bool {
 }
 
 /// Whether a record names a CA, so that the names in the server's certificate count.
-pub(crate) fn names_authority(record: &Tlsa) -> bool {
+pub(crate) fn is_trust_anchor_record(record: &Tlsa) -> bool {
     record.usage == DANE_TA && is_usable(record)
 }
 
@@ -77,11 +77,11 @@ pub(crate) fn accepts(dane: &Dane, chain: &[CertificateDer<'_>], now: UnixTime) 
 
 /// Returns the record for the public key of a certificate, which RFC 7672 §3.1 recommends.
 pub(crate) fn record_for(certificate: &[u8]) -> Option<Tlsa> {
-    record_beside(certificate, &[])
+    record_with_published_digest(certificate, &[])
 }
 
 /// Like [`record_for`], with a digest that counts beside the `published` records.
-pub(crate) fn record_beside(certificate: &[u8], published: &[Tlsa]) -> Option<Tlsa> {
+pub(crate) fn record_with_published_digest(certificate: &[u8], published: &[Tlsa]) -> Option<Tlsa> {
     let key = signature::parse(certificate).ok()?.tbs_certificate.subject_pki.raw;
     let (matching, algorithm) =
         if has_sha512(published, DANE_EE, 1) { (2, &SHA512) } else { (1, &SHA256) };

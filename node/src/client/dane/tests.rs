@@ -134,7 +134,7 @@ fn only_the_strongest_digest_counts_for_our_own_certificates() {
     for (selector, matching) in [(1, 2), (1, 0), (0, 1)] {
         assert!(beside(record(DANE_EE, selector, matching, &new[0])));
     }
-    assert!(beside(record_beside(&new[0], std::slice::from_ref(&strong)).unwrap()));
+    assert!(beside(record_with_published_digest(&new[0], std::slice::from_ref(&strong)).unwrap()));
 }
 
 #[test]

@@ -59,7 +59,7 @@ impl HttpsFetcher {
         for route in &routes {
             attempts.push(async move {
                 let stream = self.open(url, route, connect_by).await?;
-                let connection = self.shake_hands(stream, name, tls, connect_by).await?;
+                let connection = self.tls_handshake(stream, name, tls, connect_by).await?;
                 work(connection).await
             });
         }
@@ -125,7 +125,7 @@ impl HttpsFetcher {
         })
     }
 
-    async fn shake_hands(
+    async fn tls_handshake(
         &self,
         stream: Box<dyn Stream>,
         name: &ServerName<'static>,

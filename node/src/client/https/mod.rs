@@ -235,12 +235,13 @@ impl HttpsFetcher {
         let mut url = source.url.as_url().clone();
         for _ in 0..=FETCH_REDIRECTIONS_MAX {
             let mut connection = self.connect(&url, &tls, deadline).await?;
-            let response =
-                self.send_request(&mut connection, request(&url, source, known)?, deadline).await?;
+            let response = self
+                .send_request(&mut connection, build_request(&url, source, known)?, deadline)
+                .await?;
             if !is_redirection(response.status()) {
                 return self.read(response, known, deadline).await;
             }
-            url = redirection(&url, response.headers())?;
+            url = redirect_target(&url, response.headers())?;
         }
         Err(FetchError::RedirectedTooOften(FETCH_REDIRECTIONS_MAX))
     }
@@ -269,10 +270,11 @@ impl HttpsFetcher {
         deadline: Instant,
     ) -> Result<Fetched, FetchError> {
         let url = source.url.as_url();
-        let response =
-            self.send_request(&mut connection, request(url, source, known)?, deadline).await?;
+        let response = self
+            .send_request(&mut connection, build_request(url, source, known)?, deadline)
+            .await?;
         if is_redirection(response.status()) {
-            redirection(url, response.headers())?;
+            redirect_target(url, response.headers())?;
             return Err(FetchError::RedirectedTooOften(0));
         }
         self.read(response, known, deadline).await
@@ -422,7 +424,7 @@ fn client_config(roots: RootCertStore) -> Result<Arc<ClientConfig>, rustls::Erro
     Ok(Arc::new(config))
 }
 
-fn path(url: &url::Url) -> &str {
+fn request_path(url: &url::Url) -> &str {
     &url[Position::BeforePath..Position::AfterQuery]
 }
 
@@ -435,12 +437,12 @@ fn add_common_headers(request: request::Builder, url: &url::Url) -> request::Bui
         .header(header::CONNECTION, "close")
 }
 
-fn request(
+fn build_request(
     url: &url::Url,
     source: &Source,
     known: Option<&Validators>,
 ) -> Result<Request<Full<Bytes>>, FetchError> {
-    let mut request = add_common_headers(Request::get(path(url)), url)
+    let mut request = add_common_headers(Request::get(request_path(url)), url)
         .header(header::ACCEPT, "text/plain, */*;q=0.5");
     if !source.user.is_empty() {
         let pair = Zeroizing::new(format!("{}:{}", source.user, source.password.expose()));
@@ -467,7 +469,7 @@ fn is_redirection(status: StatusCode) -> bool {
 }
 
 /// Returns the target of a redirection, if it may be followed.
-fn redirection(from: &url::Url, headers: &HeaderMap) -> Result<url::Url, FetchError> {
+fn redirect_target(from: &url::Url, headers: &HeaderMap) -> Result<url::Url, FetchError> {
     let location = headers.get(header::LOCATION).and_then(|location| location.to_str().ok());
     let Some(location) = location else {
         return Err(FetchError::Protocol("redirect without a Location header".to_owned()));

@@ -12,7 +12,7 @@ use ppsw_control::https::Url;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use super::{Connection, FetchError, Fetched, HttpsFetcher, add_common_headers, path};
+use super::{Connection, FetchError, Fetched, HttpsFetcher, add_common_headers, request_path};
 use crate::client::traits::{FormAnswer, SendForm};
 
 #[async_trait]
@@ -74,7 +74,7 @@ impl HttpsFetcher {
     ) -> Result<(Connection, Response<Incoming>), FetchError> {
         let tls = self.tls_config_for(ca_pem)?;
         let mut connection = self.connect(url.as_url(), &tls, deadline).await?;
-        let mut request = Request::builder().method(method).uri(path(url.as_url()));
+        let mut request = Request::builder().method(method).uri(request_path(url.as_url()));
         for (name, value) in fields {
             request = request.header(name, *value);
         }

@@ -15,7 +15,7 @@ use ppsw_policy::{
 use tokio::time::{Instant, timeout_at};
 
 use crate::client::{
-    dane::names_authority,
+    dane::is_trust_anchor_record,
     sts::{PublishedPolicy, StsPolicies, Unavailable},
     tls_failure::{PolicyFailure, TlsResultType},
 };
@@ -85,7 +85,7 @@ impl TlsPolicySources<'_> {
     }
 
     /// Like [`Self::apply_tls_policies`], but defers the addresses whose domains do not answer within `limit`.
-    pub(crate) async fn secure_within(
+    pub(crate) async fn apply_tls_policies_within(
         self,
         routed: &mut [Vec<Target>],
         required: bool,
@@ -122,7 +122,7 @@ impl TlsPolicySources<'_> {
     ///
     /// # Errors
     /// No host remains, for this reason.
-    pub(crate) async fn secure_one(
+    pub(crate) async fn apply_tls_policy(
         self,
         address: String,
         to: Destination,
@@ -148,7 +148,8 @@ impl TlsPolicySources<'_> {
     }
 
     async fn records(self, routed: &[Vec<Target>]) -> TlsaRecords {
-        let hosts = public_hosts(routed).map(|(_, host)| (host.name.clone(), host.port));
+        let hosts =
+            hosts_with_policy_domains(routed).map(|(_, host)| (host.name.clone(), host.port));
         let found = concurrently(hosts.collect::<BTreeSet<_>>(), AT_ONCE, |host| async move {
             let found = self.dns.tlsa(&host.0, host.1).await;
             (host, found)
@@ -163,9 +164,9 @@ impl TlsPolicySources<'_> {
         required: bool,
     ) -> BTreeMap<String, DomainTlsPolicy> {
         let mut domains = BTreeMap::new();
-        for (domain, host) in public_hosts(routed) {
+        for (domain, host) in hosts_with_policy_domains(routed) {
             let dane = records.get(&(host.name.clone(), host.port));
-            let has_names = matches!(dane, Some(Ok(dane)) if names_count(dane));
+            let has_names = matches!(dane, Some(Ok(dane)) if needs_name_check(dane));
             *domains.entry(domain.to_owned()).or_insert(required) |= has_names;
         }
         let known = concurrently(domains, AT_ONCE, |(domain, needs_signed)| async move {
@@ -264,7 +265,7 @@ impl TlsPolicyCheck {
             None => Dane::default(),
         };
         // Only then do domains differ here, so that others can share transactions and connections.
-        if names_count(&dane) {
+        if needs_name_check(&dane) {
             dane.domains = match &known.signed_mx {
                 _ if !host.mx => vec![domain.to_owned()],
                 Ok(Some(owner)) => vec![domain.to_owned(), owner.clone()],
@@ -307,12 +308,12 @@ fn tls_deferral(why: &str) -> RouteResult {
 }
 
 /// Whether the names in a server's certificate may decide (RFC 7672 §3.2.2).
-fn names_count(dane: &Dane) -> bool {
-    dane.records.iter().any(names_authority)
+fn needs_name_check(dane: &Dane) -> bool {
+    dane.records.iter().any(is_trust_anchor_record)
 }
 
 /// Returns the hosts that come from the DNS, each with the domain whose publications apply.
-fn public_hosts(routed: &[Vec<Target>]) -> impl Iterator<Item = (&str, &Host)> {
+fn hosts_with_policy_domains(routed: &[Vec<Target>]) -> impl Iterator<Item = (&str, &Host)> {
     let destinations = routed.iter().flatten().filter_map(|target| match &target.result {
         RouteResult::Deliver(to) => Some((AddrSpec::new(&target.address).domain(), &**to)),
         _ => None,

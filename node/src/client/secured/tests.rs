@@ -67,7 +67,8 @@ async fn secured(
     gateway: &str,
 ) -> (Vec<(String, Sts)>, Vec<(String, TlsResultType)>) {
     let (routed, failures) = routed(domain, gateway, false).await;
-    let hosts = public_hosts(&routed).map(|(_, host)| (host.name.clone(), host.demands.sts));
+    let hosts =
+        hosts_with_policy_domains(&routed).map(|(_, host)| (host.name.clone(), host.demands.sts));
     (hosts.collect(), failures.into_iter().map(|it| (it.domain, it.failure)).collect())
 }
 

@@ -202,15 +202,15 @@ impl StsPolicies {
         let cached = self.lock().get(domain).and_then(|known| known.policy.clone());
         let cached = cached.filter(|(_, file)| file.id == id && now.0 < file.expires_ms);
         if cached.is_none() {
-            self.keep_and_tell(domain, id.to_owned(), policy.clone(), text);
+            self.cache_and_announce(domain, id.to_owned(), policy.clone(), text);
         }
         let has_changed = cached.is_some_and(|(cached, _)| *cached != policy);
         Ok((policy, has_changed))
     }
 
     /// Whether a client that trusts other CAs than ours can fetch the policy too.
-    pub(crate) async fn is_served_to(&self, client: &dyn Fetch, domain: &str) -> bool {
-        let Ok(source) = self.source(domain) else { return false };
+    pub(crate) async fn is_fetchable_with_cas(&self, client: &dyn Fetch, domain: &str) -> bool {
+        let Ok(source) = self.policy_url_and_ca(domain) else { return false };
         client.fetch(&source, None).await.is_ok()
     }
 
@@ -246,7 +246,7 @@ impl StsPolicies {
         let id = id.to_owned();
         match self.fetch_file(domain).await {
             Ok((policy, text)) => {
-                self.keep_and_tell(domain, id, policy, text);
+                self.cache_and_announce(domain, id, policy, text);
                 Ok(())
             }
             Err((failure, why)) => {
@@ -262,7 +262,7 @@ impl StsPolicies {
         &self,
         domain: &str,
     ) -> Result<(Policy, String), (Option<TlsResultType>, String)> {
-        let source = self.source(domain).map_err(|why| (None, why))?;
+        let source = self.policy_url_and_ca(domain).map_err(|why| (None, why))?;
         let content = match self.0.fetcher.fetch(&source, None).await {
             Ok(Fetched::File { content, .. }) => content,
             Ok(Fetched::NotModified) => {
@@ -285,7 +285,7 @@ impl StsPolicies {
         Err((Some(TlsResultType::StsInvalid), "the file is not valid".to_owned()))
     }
 
-    fn source(&self, domain: &str) -> Result<Source, String> {
+    fn policy_url_and_ca(&self, domain: &str) -> Result<Source, String> {
         let ca_pem = match &self.0.ca_file {
             Some(file) => {
                 let pem = files::read(file, CA_BYTES_MAX).map_err(ca_file_error)?;
@@ -297,7 +297,7 @@ impl StsPolicies {
         Ok(Source { url, user: String::new(), password: Password::new(String::new()), ca_pem })
     }
 
-    fn keep_and_tell(&self, domain: &str, id: String, policy: Policy, text: String) {
+    fn cache_and_announce(&self, domain: &str, id: String, policy: Policy, text: String) {
         let expires_ms = self.now().plus(policy.max_age).0;
         self.store(policy, pb::StsPolicy { domain: domain.to_owned(), id, text, expires_ms });
         self.0.domains_to_announce.locked().push(domain.to_owned());

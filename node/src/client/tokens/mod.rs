@@ -63,7 +63,7 @@ pub(crate) struct Tokens {
     shared: Arc<dyn SharedGrants>,
     clock: Arc<dyn Clock>,
     /// Each is locked during a request, so that many connections need only one token.
-    files: Arc<Mutex<HashMap<PathBuf, Arc<tokio::sync::Mutex<CachedToken>>>>>,
+    by_grant_file: Arc<Mutex<HashMap<PathBuf, Arc<tokio::sync::Mutex<CachedToken>>>>>,
     /// The last refresh token that this node has received for each grant. It is needed while the
     /// cluster cannot store it. The lock also keeps two files with one grant from using it at once.
     latest_refresh_tokens: Arc<Mutex<HashMap<String, Arc<tokio::sync::Mutex<RefreshToken>>>>>,
@@ -94,7 +94,7 @@ impl Tokens {
             form_sender,
             shared,
             clock,
-            files: Arc::default(),
+            by_grant_file: Arc::default(),
             latest_refresh_tokens: Arc::default(),
         }
     }
@@ -142,7 +142,7 @@ impl Tokens {
     }
 
     fn cache_entry(&self, file: &Path) -> Arc<tokio::sync::Mutex<CachedToken>> {
-        Arc::clone(self.files.locked().entry(file.to_owned()).or_default())
+        Arc::clone(self.by_grant_file.locked().entry(file.to_owned()).or_default())
     }
 
     async fn renew(&self, grant: &Grant) -> Result<TokenResponse, TokenError> {

@@ -158,7 +158,7 @@ impl Containment {
     }
 
     /// Holds a message that was tried alone during two crashes. Returns false if that has failed.
-    pub(crate) async fn hold_convicted(
+    pub(crate) async fn hold_poison_message(
         &self,
         context: &DeliveryContext,
         replica: &Arc<Replica>,

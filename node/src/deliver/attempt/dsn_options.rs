@@ -27,7 +27,7 @@ pub(crate) struct SuccessRecipient {
 pub(crate) struct ReportedName<'a> {
     pub(crate) address: &'a str,
     /// `ORCPT`, as the client has given it.
-    pub(crate) original: &'a str,
+    pub(crate) orcpt: &'a str,
 }
 
 /// Returns the recipient that has led to this one: an address that the sender has used, or the member
@@ -47,7 +47,7 @@ pub(crate) fn reported_name(message: &QueuedMessage, mut number: u32) -> Reporte
     }
     ReportedName {
         address: recipient.map_or("", Recipient::as_given),
-        original: recipient.map_or("", |recipient| &recipient.original),
+        orcpt: recipient.map_or("", |recipient| &recipient.original),
     }
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn notify_of(message: &QueuedMessage, number: u32) -> &str {
 }
 
 /// Whether the sender has asked for anything that a forger must not get.
-pub(crate) fn has_requests(message: &QueuedMessage) -> bool {
+pub(crate) fn has_dsn_requests(message: &QueuedMessage) -> bool {
     message.envelope.ret == Some(ppsw_base::Ret::Full)
         || message
             .envelope
@@ -90,7 +90,11 @@ const fn is_unchanged(target: &Target) -> bool {
 }
 
 /// Whether the address by which reports name this recipient leads to more than one final address.
-pub(crate) fn is_one_of_several(message: &QueuedMessage, number: u32, targets: &[Target]) -> bool {
+pub(crate) fn has_sibling_addresses(
+    message: &QueuedMessage,
+    number: u32,
+    targets: &[Target],
+) -> bool {
     let mut visible = targets.iter().filter(|target| !target.is_blind).map(|it| &it.address);
     let first = visible.next();
     if visible.any(|address| Some(address) != first) {
@@ -134,7 +138,7 @@ pub(crate) struct NextHopDsn<'a> {
     pub(crate) routing: &'a dyn Routing,
     pub(crate) path: ReturnPath,
     pub(crate) recipient_index: u32,
-    /// See [`is_one_of_several`].
+    /// See [`has_sibling_addresses`].
     pub(crate) has_several: bool,
 }
 
@@ -153,7 +157,7 @@ impl NextHopDsn<'_> {
         }
         let named = reported_name(message, recipient_index);
         let is_changed = !AddrSpec::new(named.address).is_same(&address);
-        let original = match named.original {
+        let original = match named.orcpt {
             // An added recipient has borrowed the name of another, who may be a blind copy.
             "" if is_changed && !shares_given_address(message, recipient_index) => {
                 orcpt(named.address)

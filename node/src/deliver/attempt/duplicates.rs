@@ -16,13 +16,13 @@ pub(crate) fn unify_spellings(routed: &mut [Vec<Target>], done: &HashSet<String>
         return;
     }
     let mut first: HashMap<String, String> =
-        done.iter().map(|key| (meaning(key), key.clone())).collect();
+        done.iter().map(|key| (normalised_address(key), key.clone())).collect();
     for targets in routed {
         for target in targets.iter_mut() {
             if !matches!(target.result, RouteResult::Deliver(_)) || target.copy.is_some() {
                 continue;
             }
-            let known = first.entry(meaning(&target.address));
+            let known = first.entry(normalised_address(&target.address));
             target.address = known.or_insert_with(|| target.address.clone()).clone();
         }
         let mut keys = HashSet::new();
@@ -30,6 +30,6 @@ pub(crate) fn unify_spellings(routed: &mut [Vec<Target>], done: &HashSet<String>
     }
 }
 
-fn meaning(address: &str) -> String {
+fn normalised_address(address: &str) -> String {
     AddrSpec::new(address).meaning().into_owned()
 }

@@ -74,7 +74,10 @@ pub(crate) fn expiry_extension(expires_after: Duration) -> Duration {
 }
 
 /// Returns the wait for the next attempt of overdue mail, whose rule begins again when an outage ends.
-pub(crate) fn extra_wait(rule: &RetryRule, since_outage: Duration) -> Option<Duration> {
+pub(crate) fn extra_wait_after_outage(
+    rule: &RetryRule,
+    since_outage: Duration,
+) -> Option<Duration> {
     let extension = expiry_extension(rule.expires_after());
     let left = extension.saturating_sub(since_outage);
     if left.is_zero() {
@@ -92,7 +95,9 @@ mod tests {
         for (rule, expected) in [("F,5d,8h", vec![900; 4]), ("F,6s,1s", vec![1; 6])] {
             let rule: RetryRule = rule.parse().unwrap();
             let mut waits = Vec::new();
-            while let Some(wait) = extra_wait(&rule, Duration::from_secs(waits.iter().sum())) {
+            while let Some(wait) =
+                extra_wait_after_outage(&rule, Duration::from_secs(waits.iter().sum()))
+            {
                 waits.push(wait.as_secs());
             }
             assert_eq!(waits, expected);

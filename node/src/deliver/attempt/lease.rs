@@ -25,7 +25,7 @@ pub(crate) struct Lease<'a> {
     pub(crate) context: &'a DeliveryContext,
     pub(crate) message: MessageId,
     /// Authenticated user, empty if none.
-    pub(crate) user: &'a str,
+    pub(crate) authenticated_user: &'a str,
     /// Whether the attempt mark is in the log. All transactions of the attempt share it.
     pub(crate) is_marked: &'a OnceCell<bool>,
     /// Whether a transaction of the attempt has reached its final dot. Until then, a short gap in the
@@ -93,7 +93,7 @@ impl Fence for Lease<'_> {
         has_lease
             && !self.context.is_stopping.load(Ordering::Acquire)
             && !self.cancellation.is_cancelled()
-            && self.context.user_lock(self.user).is_none()
+            && self.context.user_lock(self.authenticated_user).is_none()
     }
 
     async fn begun(&self) -> bool {

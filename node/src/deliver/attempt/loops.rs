@@ -77,7 +77,7 @@ impl LoopGuard {
         let mut originals = numbers.map(|number| original_address(message, *number));
         let first = originals.next();
         let is_shared = originals.any(|other| Some(other) != first);
-        let seed = if is_shared { &of_shared_copy(&salt) } else { &salt };
+        let seed = if is_shared { &salt_for_shared_copy(&salt) } else { &salt };
         // One step of each recipient is enough to recognise it.
         let mut marks: BTreeSet<String> = BTreeSet::new();
         for (recipient, to) in steps {
@@ -121,7 +121,7 @@ impl LoopGuard {
             };
             let marks: BTreeSet<&str> = marks.split_whitespace().collect();
             let own_weight = if is_resent { 1 } else { PROOF };
-            for (seed, weight) in [(salt, own_weight), (&of_shared_copy(salt), 1)] {
+            for (seed, weight) in [(salt, own_weight), (&salt_for_shared_copy(salt), 1)] {
                 let mut repeated: BTreeSet<&str> = BTreeSet::new();
                 for (recipient, to) in all_redirections(message, plan) {
                     if marks.contains(&*self.loop_mark([seed, recipient, to])) {
@@ -173,7 +173,7 @@ fn is_looping(message: &QueuedMessage, address: &Address, looping: &BTreeSet<&st
 }
 
 /// The difference is inside the hash, so that it does not disclose other recipients.
-fn of_shared_copy(salt: &str) -> String {
+fn salt_for_shared_copy(salt: &str) -> String {
     format!("{salt} shared")
 }
 

@@ -83,9 +83,10 @@ pub(crate) async fn attempt(
         policy_version: context.deps.router.version(),
     };
     let routing = context.deps.router.current();
-    if incoming::is_expected(message, &*routing) {
+    if incoming::may_contain_new_report(message, &*routing) {
         // Boxed, so that the future of every attempt does not grow.
-        Box::pin(incoming::read(context, replica, message, &*routing)).await;
+        Box::pin(incoming::import_dmarc_and_tls_reports(context, replica, message, &*routing))
+            .await;
     }
     let is_marked = OnceCell::new();
     let has_sent_final_dot = AtomicBool::new(false);
@@ -93,20 +94,20 @@ pub(crate) async fn attempt(
         replica,
         context,
         message: message.id,
-        user: &message.envelope.origin.authenticated,
+        authenticated_user: &message.envelope.origin.authenticated,
         is_marked: &is_marked,
         has_sent_final_dot: &has_sent_final_dot,
         cancellation,
         addresses: &[],
     };
     tokio::select! {
-        ended = work(context, replica, message, &*routing, stamp, fence, saved_plan) => ended,
+        ended = plan_transmit_and_record(context, replica, message, &*routing, stamp, fence, saved_plan) => ended,
         () = fence.cancel_when_lost() => AttemptEnd::Done,
     }
 }
 
 /// Plans, transmits and records.
-async fn work(
+async fn plan_transmit_and_record(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,

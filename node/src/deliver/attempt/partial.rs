@@ -35,7 +35,7 @@ pub(crate) struct PartialOutcomes<'a> {
     pub(crate) routing: &'a dyn Routing,
     pub(crate) delivery: &'a Delivery,
     /// Indexes of addresses whose delivery is recorded.
-    pub(crate) recorded: Mutex<BTreeSet<usize>>,
+    pub(crate) recorded_addresses: Mutex<BTreeSet<usize>>,
 }
 
 impl PartialOutcomes<'_> {
@@ -46,7 +46,7 @@ impl PartialOutcomes<'_> {
         attempted: &AttemptContext<'_>,
         sent: &[DeliveryAnswer],
     ) -> Vec<(usize, AddressResult)> {
-        let recorded = self.recorded.locked();
+        let recorded = self.recorded_addresses.locked();
         let mut found = Vec::new();
         for (number, (address, sent)) in self.delivery.addresses.iter().zip(sent).enumerate() {
             if recorded.contains(&number) || !matches!(sent.answer, RecipientResult::Delivered(_)) {
@@ -99,7 +99,7 @@ impl Fence for PartialOutcomes<'_> {
     }
 
     fn is_open(&self) -> bool {
-        let recorded = self.recorded.locked();
+        let recorded = self.recorded_addresses.locked();
         self.lease.are_open(|number| !recorded.contains(&number))
     }
 
@@ -129,6 +129,6 @@ impl Fence for PartialOutcomes<'_> {
         self.context.log(&attempted, &results);
         let logged = results.into_iter().map(|result| (self.message.id, result.address.key));
         self.context.logged_deliveries.lock().extend(logged);
-        self.recorded.locked().extend(numbers);
+        self.recorded_addresses.locked().extend(numbers);
     }
 }

@@ -27,7 +27,7 @@ use tokio::task::coop::consume_budget;
 
 use super::{
     dsn_options::{
-        NextHopDsn, SuccessRecipient, has_requests, is_one_of_several, sender_for,
+        NextHopDsn, SuccessRecipient, has_dsn_requests, has_sibling_addresses, sender_for,
         target_for_success_report,
     },
     grace::ProtectedAddresses,
@@ -101,7 +101,7 @@ pub(crate) struct Address {
     /// The recipients for which its delivery is reported as a success.
     pub(crate) success_recipients: Vec<SuccessRecipient>,
     /// One of its recipients leads to other addresses too, so its failure says nothing about that recipient.
-    pub(crate) is_one_of_several: bool,
+    pub(crate) has_sibling_addresses: bool,
 }
 
 impl Address {
@@ -137,17 +137,17 @@ impl Plan {
         let delivered = other.deliveries.iter().flat_map(|delivery| &delivery.addresses);
         let decided = other.unsent.iter().map(|decided| &decided.address);
         // The plans may have chosen different spellings of an address.
-        let taken: HashSet<String> = delivered.chain(decided).map(key_meaning).collect();
+        let taken: HashSet<String> = delivered.chain(decided).map(normalised_key).collect();
         for delivery in &mut self.deliveries {
-            delivery.addresses.retain(|address| !taken.contains(&key_meaning(address)));
+            delivery.addresses.retain(|address| !taken.contains(&normalised_key(address)));
         }
         self.deliveries.retain(|delivery| !delivery.addresses.is_empty());
-        self.unsent.retain(|decided| !taken.contains(&key_meaning(&decided.address)));
+        self.unsent.retain(|decided| !taken.contains(&normalised_key(&decided.address)));
     }
 }
 
 /// Returns the key of an address in a form that is the same for all its spellings.
-fn key_meaning(address: &Address) -> String {
+fn normalised_key(address: &Address) -> String {
     let (spec, rest) = address.key.split_at(AddrSpec::leading(&address.key).len());
     [&*AddrSpec::new(spec).meaning(), rest].concat()
 }
@@ -167,7 +167,7 @@ pub(crate) fn due_recipients(message: &QueuedMessage, now: UnixMs) -> Vec<u32> {
 pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: UnixMs) -> Plan {
     let due = due_recipients(message, now);
     let routed = routing.route(message, &due).await;
-    assemble(message, routing, due, routed).await
+    plan_from_targets(message, routing, due, routed).await
 }
 
 /// Plans the deliveries whose lookups are answered within `limit`. This plan finishes no recipient,
@@ -179,13 +179,13 @@ pub(crate) async fn partial_plan(
     limit: Duration,
 ) -> Plan {
     let routed = routing.route_within(message, &due, limit).await;
-    let plan = assemble(message, routing, due, routed).await;
+    let plan = plan_from_targets(message, routing, due, routed).await;
     // Only the whole plan can tell what is really deferred.
     Plan { keys_by_recipient: BTreeMap::new(), unsent: Vec::new(), ..plan }
 }
 
 /// Makes a plan from the targets of the recipients with the numbers in `due`.
-async fn assemble(
+async fn plan_from_targets(
     message: &QueuedMessage,
     routing: &dyn Routing,
     due: Vec<u32>,
@@ -193,7 +193,7 @@ async fn assemble(
 ) -> Plan {
     let path = match provenance::return_path(&message.envelope) {
         Some(recorded) => recorded,
-        None if has_requests(message) => routing.return_path(&message.envelope).await,
+        None if has_dsn_requests(message) => routing.return_path(&message.envelope).await,
         None => ReturnPath::Plausible,
     };
     let mut plan = Plan { finished_keys: finished_keys(message), ..Plan::default() };
@@ -207,7 +207,7 @@ async fn assemble(
         // A long list must not keep other tasks waiting.
         consume_budget().await;
         plan.keys_by_recipient.insert(recipient_index, targets.iter().map(Target::key).collect());
-        let has_several = is_one_of_several(message, recipient_index, &targets);
+        let has_several = has_sibling_addresses(message, recipient_index, &targets);
         let onward = NextHopDsn { message, routing, path, recipient_index, has_several };
         let confirming = target_for_success_report(message, recipient_index, &targets);
         for (index, target) in targets.into_iter().enumerate() {
@@ -244,7 +244,7 @@ async fn assemble(
                 }
                 target => target,
             };
-            let (address, result) = address(onward, target, key, return_path, confirmed);
+            let (address, result) = planned_address(onward, target, key, return_path, confirmed);
             let (text, is_permanent) = match result {
                 _ if !is_sendable(&address.rcpt.address) || !is_sendable(&address.return_path) => {
                     let why = "the address cannot be written in SMTP";
@@ -320,13 +320,13 @@ struct DeliveryGrouper {
     /// By sender and destination: the index of the delivery.
     by_destination: BTreeMap<(String, Box<Destination>), usize>,
     /// By key: the index of the delivery, and the index of the address in it.
-    positions_by_key: HashMap<String, (usize, usize)>,
+    positions_by_address: HashMap<String, (usize, usize)>,
 }
 
 impl DeliveryGrouper {
     /// Adds an address. Two recipients that lead to the same address get one copy.
     fn add(&mut self, destination: Box<Destination>, address: Address) {
-        if let Some((delivery, at)) = self.positions_by_key.get(&address.key) {
+        if let Some((delivery, at)) = self.positions_by_address.get(&address.key) {
             let known = &mut self.list[*delivery][*at];
             known.recipients.extend(address.recipients);
             if !address.success_recipients.is_empty() && asks(&known.rcpt.notify, Event::Success) {
@@ -337,7 +337,7 @@ impl DeliveryGrouper {
                 known.rcpt.notify = if others.is_empty() { "NEVER".to_owned() } else { others };
             }
             known.success_recipients.extend(address.success_recipients);
-            known.is_one_of_several |= address.is_one_of_several;
+            known.has_sibling_addresses |= address.has_sibling_addresses;
             return;
         }
         let place = (address.sender().to_owned(), destination);
@@ -345,7 +345,8 @@ impl DeliveryGrouper {
         if delivery == self.list.len() {
             self.list.push(Vec::new());
         }
-        self.positions_by_key.insert(address.key.clone(), (delivery, self.list[delivery].len()));
+        self.positions_by_address
+            .insert(address.key.clone(), (delivery, self.list[delivery].len()));
         self.list[delivery].push(address);
     }
 
@@ -382,7 +383,7 @@ struct Expansions<'a> {
     /// Addresses that are recipients already.
     existing_addresses: HashSet<String>,
     /// Addresses that this attempt expands.
-    now: HashSet<String>,
+    newly_expanded: HashSet<String>,
     /// Number of recipients that the message will have.
     recipient_count: usize,
     /// Bytes of the recipients that come from expansions.
@@ -395,7 +396,13 @@ impl<'a> Expansions<'a> {
         let bytes = from_expansions.map(|a| a.recipient.address.len() + RECIPIENT_OVERHEAD).sum();
         let existing_addresses = HashSet::new();
         let now = HashSet::new();
-        Self { message, existing_addresses, now, recipient_count: message.recipients.len(), bytes }
+        Self {
+            message,
+            existing_addresses,
+            newly_expanded: now,
+            recipient_count: message.recipients.len(),
+            bytes,
+        }
     }
 
     /// Returns the entry to record, or `None` if another recipient leads to the same list. An error
@@ -407,7 +414,7 @@ impl<'a> Expansions<'a> {
         into: Vec<String>,
         confirms: bool,
     ) -> Result<Option<Expand>, (Expansion, String)> {
-        if self.now.contains(&from.address) {
+        if self.newly_expanded.contains(&from.address) {
             return Ok(None);
         }
         if self.existing_addresses.is_empty() {
@@ -471,7 +478,7 @@ impl<'a> Expansions<'a> {
         let first = u32::try_from(self.recipient_count).unwrap_or(u32::MAX);
         self.bytes = bytes;
         self.recipient_count = count;
-        self.now.insert(from.address.clone());
+        self.newly_expanded.insert(from.address.clone());
         Ok(Some(Expand {
             message: self.message.id,
             from,
@@ -514,7 +521,8 @@ fn tagged_sender(
     let sender = &message.envelope.sender;
     if message.size <= PERSONAL_BYTES_MAX
         && let Some(member) = message.recipients.get(number as usize)
-        && let Some(path) = routing.member_path(&address.return_path, &member.recipient.address)
+        && let Some(path) =
+            routing.verp_sender_for_member(&address.return_path, &member.recipient.address)
     {
         return Some(path);
     }
@@ -526,7 +534,7 @@ fn tagged_sender(
     routing.tagged_sender(sender, user, &address.rcpt.address, forwarded)
 }
 
-fn address(
+fn planned_address(
     onward: NextHopDsn<'_>,
     target: Target,
     key: String,
@@ -542,7 +550,7 @@ fn address(
         tagged_sender: None,
         is_blind: target.is_blind,
         success_recipients: Vec::from_iter(confirmed),
-        is_one_of_several: onward.has_several,
+        has_sibling_addresses: onward.has_several,
     };
     (address, target.result)
 }
@@ -578,7 +586,7 @@ mod tests {
                     tagged_sender: None,
                     is_blind: false,
                     success_recipients: Vec::new(),
-                    is_one_of_several: false,
+                    has_sibling_addresses: false,
                 };
                 deliveries.add(Box::new(destination.clone()), address);
             }

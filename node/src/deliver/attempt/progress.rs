@@ -62,11 +62,11 @@ const OUTCOME_GATHER_MAX: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(crate) struct Progress {
     /// Results that are not recorded yet.
-    results: Vec<AddressResult>,
+    unrecorded_results: Vec<AddressResult>,
     /// Indexes of deliveries that wait for their turn.
-    waiting: Vec<usize>,
+    waiting_deliveries: Vec<usize>,
     /// Number of deliveries in progress.
-    running: usize,
+    running_deliveries: usize,
     recorded_early: RecordedEarly,
 }
 
@@ -90,23 +90,31 @@ impl Progress {
         attempted: &AttemptContext<'_>,
         plan: &Plan,
     ) -> Option<Duration> {
-        if self.waiting.is_empty() {
+        if self.waiting_deliveries.is_empty() {
             return None;
         }
         let wait = context.destinations.wait_reason(attempted.message.id)?;
-        let waiting = self.waiting.iter().filter_map(|number| plan.deliveries.get(*number));
-        Some(waiting::add_warnings_and_expiries(attempted, waiting, &wait, &mut self.results))
+        let waiting =
+            self.waiting_deliveries.iter().filter_map(|number| plan.deliveries.get(*number));
+        Some(waiting::add_warnings_and_expiries(
+            attempted,
+            waiting,
+            &wait,
+            &mut self.unrecorded_results,
+        ))
     }
 
     /// Returns the results that are still to be recorded, and what was recorded before.
     pub(crate) fn into_results(self) -> (Vec<AddressResult>, RecordedEarly) {
-        (self.results, self.recorded_early)
+        (self.unrecorded_results, self.recorded_early)
     }
 
     /// Returns the keys of the addresses that were delivered or have failed.
     pub(crate) fn finished_keys(&self) -> impl Iterator<Item = &str> {
-        let finished =
-            self.results.iter().filter(|it| !matches!(it.verdict, Verdict::Deferred { .. }));
+        let finished = self
+            .unrecorded_results
+            .iter()
+            .filter(|it| !matches!(it.verdict, Verdict::Deferred { .. }));
         let keys = finished
             .map(|result| &result.address.key)
             .chain(self.recorded_early.finished_keys.values().flatten());
@@ -115,8 +123,9 @@ impl Progress {
 
     /// Adds the progress of another plan, whose deliveries are numbered from `first` on.
     pub(crate) fn merge(&mut self, other: Self, first: usize) {
-        self.results.extend(other.results);
-        self.waiting.extend(other.waiting.into_iter().map(|number| first + number));
+        self.unrecorded_results.extend(other.unrecorded_results);
+        self.waiting_deliveries
+            .extend(other.waiting_deliveries.into_iter().map(|number| first + number));
         for (recipient, keys) in other.recorded_early.finished_keys {
             self.recorded_early.finished_keys.entry(recipient).or_default().extend(keys);
         }
@@ -131,7 +140,7 @@ impl Progress {
         attempted: &AttemptContext<'_>,
         plan: &Plan,
     ) {
-        let results = self.take_early(attempted);
+        let results = self.take_early_results(attempted);
         if results.is_empty() {
             return;
         }
@@ -155,7 +164,7 @@ impl Progress {
                 context.log(attempted, &results);
                 self.recorded_early.add(outcome);
             }
-            None => self.results.extend(results),
+            None => self.unrecorded_results.extend(results),
         }
     }
 
@@ -166,25 +175,26 @@ impl Progress {
         number: usize,
         result: TransactionResult,
     ) {
-        self.running -= 1;
+        self.running_deliveries -= 1;
         match (result, plan.deliveries.get(number)) {
             (TransactionResult::Sent(sent), Some(delivery)) => {
-                sent_results(attempted, plan, delivery, sent, &mut self.results);
+                sent_results(attempted, plan, delivery, sent, &mut self.unrecorded_results);
             }
-            _ => self.waiting.push(number),
+            _ => self.waiting_deliveries.push(number),
         }
     }
 
     /// Whether there are results for a partial outcome: only deliveries that need no report.
     /// Failures wait for each other, so that one bounce reports them all.
-    fn has_early(&self, attempted: &AttemptContext<'_>) -> bool {
-        self.running > 0 && self.results.iter().any(|result| is_early(attempted, result))
+    fn has_early_results(&self, attempted: &AttemptContext<'_>) -> bool {
+        self.running_deliveries > 0
+            && self.unrecorded_results.iter().any(|result| is_early(attempted, result))
     }
 
-    fn take_early(&mut self, attempted: &AttemptContext<'_>) -> Vec<AddressResult> {
-        let results = std::mem::take(&mut self.results);
+    fn take_early_results(&mut self, attempted: &AttemptContext<'_>) -> Vec<AddressResult> {
+        let results = std::mem::take(&mut self.unrecorded_results);
         let (early, rest) = results.into_iter().partition(|result| is_early(attempted, result));
-        self.results = rest;
+        self.unrecorded_results = rest;
         early
     }
 }
@@ -214,7 +224,11 @@ pub(crate) async fn transmit(
 ) -> Progress {
     let decided = decided_results(&context.attempt_context(message, routing), plan);
     let running = plan.deliveries.len();
-    let mut progress = Progress { results: decided, running, ..Progress::default() };
+    let mut progress = Progress {
+        unrecorded_results: decided,
+        running_deliveries: running,
+        ..Progress::default()
+    };
     let signatures = Signatures::new(ShortDomains::of(&message.envelope, plan, routing));
     let wait_budget = WaitBudget::new(context, running);
     let start = |(number, position): (usize, Position)| {
@@ -258,16 +272,16 @@ pub(crate) async fn transmit(
                 turns.note_end(number);
                 steps.extend(std::iter::from_fn(|| turns.next_with_position()).map(start));
                 let attempted = context.attempt_context(message, routing);
-                let before = progress.results.len();
+                let before = progress.unrecorded_results.len();
                 progress.note_transaction_end(&attempted, plan, number, result);
-                context.trace(message, &progress.results[before..]);
+                context.trace(message, &progress.unrecorded_results[before..]);
             }
             Some(ProgressEvent::Gathered) => {
                 gather = None;
                 let attempted = context.attempt_context(message, routing);
-                if progress.has_early(&attempted) {
+                if progress.has_early_results(&attempted) {
                     recording = Some(context.deps.clock.instant());
-                    let results = progress.take_early(&attempted);
+                    let results = progress.take_early_results(&attempted);
                     let outcome = attempted.outcome(plan, &results, &progress.recorded_early);
                     steps.push(Box::pin(async move {
                         let outcome = record_early(context, replica, outcome).await;
@@ -290,7 +304,7 @@ pub(crate) async fn transmit(
         }
         if gather.is_none() && recording.is_none() {
             let attempted = context.attempt_context(message, routing);
-            if progress.has_early(&attempted) {
+            if progress.has_early_results(&attempted) {
                 gather = Some(Box::pin(sleep(pause)));
             }
         }
@@ -391,7 +405,7 @@ fn sent_results(
             shares_transaction: delivered && further,
             success_report,
             encryption: sent.encryption,
-            output: sent.output,
+            program_output: sent.program_output,
             other_host_replies: sent.other_host_replies,
             ..AddressResult::from_decision(address.clone(), judgement)
         });

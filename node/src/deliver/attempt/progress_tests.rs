@@ -111,21 +111,26 @@ async fn reported(
         outage_end: UnixMs(0),
         active_rules: &Arc::default,
         stands_in_for: &|_| false,
-        name: "us.example",
+        own_hostname: "us.example",
     };
     let mut results = decided_results(&attempted, &plan);
     if let (Some(answer), Some(delivery)) = (answer, plan.deliveries.first()) {
         let duration = Duration::ZERO;
         let encryption = <_>::default();
         let output = String::new();
-        let sent = DeliveryAnswer { duration, encryption, output, ..DeliveryAnswer::new(answer) };
+        let sent = DeliveryAnswer {
+            duration,
+            encryption,
+            program_output: output,
+            ..DeliveryAnswer::new(answer)
+        };
         sent_results(&attempted, &plan, delivery, vec![sent], &mut results);
     }
     assert_eq!(results.len(), 1);
     let mut outcome = attempted.outcome(&plan, &results, &RecordedEarly::default());
     let wanted = attempted.reports(&results);
     let original =
-        ReturnedMessage { beginning: Vec::new(), is_whole: true, path: ReturnPath::Plausible };
+        ReturnedMessage { first_bytes: Vec::new(), is_whole: true, path: ReturnPath::Plausible };
     attempted.attach_reports(&mut outcome, wanted, &original, &|| Some(message.id)).unwrap();
     let Some(report) = outcome.creates.pop() else { return Default::default() };
     let text = String::from_utf8(report.content().unwrap().to_vec()).unwrap();
@@ -234,7 +239,7 @@ fn expiry_follows_the_rules_of_the_policy() {
             outage_end: UnixMs(0),
             active_rules: &Arc::default,
             stands_in_for: &|_| false,
-            name: "us.example",
+            own_hostname: "us.example",
         }
         .expiry()
     };

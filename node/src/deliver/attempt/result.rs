@@ -19,7 +19,7 @@ use ppsw_policy::{
 use ppsw_spool::queue::{Delivered, Outcome, QueuedMessage, Verdict};
 
 use super::{
-    grace::{expiry_extension, extra_wait},
+    grace::{expiry_extension, extra_wait_after_outage},
     plan::{Address, Plan},
 };
 use crate::{
@@ -66,7 +66,7 @@ pub(crate) struct AddressResult {
     /// How the connection to the host was encrypted.
     pub(crate) encryption: Encryption,
     /// Output of a program that goes into the bounce.
-    pub(crate) output: String,
+    pub(crate) program_output: String,
     /// The answers of the other hosts that were asked.
     pub(crate) other_host_replies: Vec<(HostAddress, String)>,
 }
@@ -90,7 +90,7 @@ impl AddressResult {
             shares_transaction: false,
             success_report: None,
             encryption: Encryption::default(),
-            output: String::new(),
+            program_output: String::new(),
             other_host_replies: Vec::new(),
         }
     }
@@ -133,7 +133,7 @@ pub(crate) struct AttemptContext<'a> {
     /// See [`ppsw_control::Plane::stands_in_for`].
     pub(crate) stands_in_for: &'a (dyn Fn(PartitionId) -> bool + Send + Sync),
     /// Host name of this node.
-    pub(crate) name: &'a str,
+    pub(crate) own_hostname: &'a str,
 }
 
 /// Results that partial outcomes of an attempt have recorded.
@@ -161,7 +161,7 @@ impl AttemptContext<'_> {
 
     /// Whether this node has the message only because the node that accepted it stands aside. Its address and its resolver are
     /// then a borrowed path, on which no refusal is permanent.
-    fn is_borrowed(&self) -> bool {
+    fn is_standing_in(&self) -> bool {
         (self.stands_in_for)(PartitionId::from(self.message.id.node))
     }
 
@@ -187,7 +187,7 @@ impl AttemptContext<'_> {
         let rule = self.routing.retry(address, error);
         let mut by_rule = rule.next(self.known_age());
         if by_rule.is_none() {
-            by_rule = extra_wait(&rule, self.now.since(self.outage_end));
+            by_rule = extra_wait_after_outage(&rule, self.now.since(self.outage_end));
         }
         match (by_rule, self.throttled_wait(error.cause)) {
             (Some(by_rule), Some(throttled)) => Some(by_rule.min(throttled)),
@@ -200,7 +200,7 @@ impl AttemptContext<'_> {
     }
 
     /// Turns a failure into a deferral with a temporary status code.
-    fn soften(&self, failure: RetryDecision, wait: Duration) -> RetryDecision {
+    fn defer_instead_of_failing(&self, failure: RetryDecision, wait: Duration) -> RetryDecision {
         RetryDecision {
             verdict: self.retry_after(wait),
             status: failure.status.in_class(4),
@@ -271,12 +271,12 @@ impl AttemptContext<'_> {
         }
         if self.soft_bounce_until().is_some() {
             let wait = self.retry_wait(address, &error).unwrap_or_default();
-            return Some(self.soften(judged, wait.max(SOFTENED_RETRY)));
+            return Some(self.defer_instead_of_failing(judged, wait.max(SOFTENED_RETRY)));
         }
         if let Some(wait) = self.retry_wait(address, &error)
-            && self.is_borrowed()
+            && self.is_standing_in()
         {
-            return Some(self.soften(judged, wait));
+            return Some(self.defer_instead_of_failing(judged, wait));
         }
         let ignored_until = self.routing.options().ignore_bounce_errors_after;
         if self.is_bounce() && self.known_age() < ignored_until {

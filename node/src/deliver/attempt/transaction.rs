@@ -96,8 +96,9 @@ pub(crate) async fn run(
     if destination.client.is_content_filter {
         let recipients =
             delivery.addresses.iter().map(|it| recipient_after_filter(message, it)).collect();
-        ticket = context.deps.tickets.issue(Original::new(&message.envelope, recipients));
-        head.fields = ticket.field(&context.deps.name).into();
+        ticket =
+            context.deps.reinjection_tickets.issue(Original::new(&message.envelope, recipients));
+        head.fields = ticket.field(&context.deps.own_hostname).into();
     }
     let mut sent = match &destination.program {
         Some(program) => {
@@ -110,8 +111,15 @@ pub(crate) async fn run(
         None => {
             let recorded = Mutex::default();
             let lease = fence;
-            let fence =
-                PartialOutcomes { lease, context, replica, message, routing, delivery, recorded };
+            let fence = PartialOutcomes {
+                lease,
+                context,
+                replica,
+                message,
+                routing,
+                delivery,
+                recorded_addresses: recorded,
+            };
             send_to_hosts(context, &fence, (&permit, is_own), &head).await
         }
     };
@@ -179,9 +187,9 @@ async fn send_to_hosts(
         destination: &delivery.destination,
         is_own,
         message: Some((replica.id(), message.id)),
-        connections: &|| permit.connections(),
+        connection_counter: &|| permit.connection_counter(),
         personality: &envelope.origin.personality,
-        retry: &retry,
+        retry_rule: &retry,
         mail: &mail,
         recipients: &recipients,
         body: &|| Box::new(SignedMessage::new(head, replica, message)),

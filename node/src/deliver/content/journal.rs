@@ -10,17 +10,17 @@ pub(crate) fn envelope_fields(envelope: &Envelope) -> Bytes {
         if let Some(previous) = recipients.last_mut() {
             previous.push(',');
         }
-        recipients.push(path(&recipient.address));
+        recipients.push(format_envelope_path(&recipient.address));
     }
     let recipients: Vec<&str> = recipients.iter().map(String::as_str).collect();
     HeaderBuilder::default()
-        .field("X-Envelope-From", &path(&envelope.sender))
+        .field("X-Envelope-From", &format_envelope_path(&envelope.sender))
         .items("X-Envelope-To", &recipients)
         .finish()
         .into()
 }
 
-fn path(address: &str) -> String {
+fn format_envelope_path(address: &str) -> String {
     format!("<{}>", escaped_address(address))
 }
 

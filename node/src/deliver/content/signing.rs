@@ -42,7 +42,7 @@ pub(crate) struct Signatures {
     /// The seals of `srs_domain`. Those that a transport asks for are made for each delivery.
     by_forwarder: [OnceCell<Bytes>; Form::COUNT],
     /// For the signatures that differ between deliveries, such as those for the members of a list.
-    hash: SharedHash,
+    body_hash: SharedHash,
     short_domains: ShortDomains,
 }
 
@@ -69,7 +69,8 @@ impl Signatures {
             Some(editor) => Box::pin(editor.rewrite_header(replica, message)).await?,
             None => NewHeader::default(),
         };
-        let fields = self.fields(context, replica, message, routing, delivery, &header).await?;
+        let fields =
+            self.signature_fields(context, replica, message, routing, delivery, &header).await?;
         let head = header.head.with_fields_before(fields);
         if delivery.destination.client.names_envelope {
             return Ok(head.with_fields_before(journal::envelope_fields(&message.envelope)));
@@ -78,7 +79,7 @@ impl Signatures {
     }
 
     /// Returns the signature fields for a delivery. Empty if the message is not signed.
-    async fn fields(
+    async fn signature_fields(
         &self,
         context: &DeliveryContext,
         replica: &Arc<Replica>,
@@ -94,10 +95,10 @@ impl Signatures {
         };
         let more = &routing.options().dkim_sign_headers;
         if kind_of(&message.envelope) == SenderKind::ListPost {
-            let copy = (&header.head, form, &self.hash);
-            return for_member(context, replica, message, delivery, more, copy).await;
+            let copy = (&header.head, form, &self.body_hash);
+            return fields_for_list_member(context, replica, message, delivery, more, copy).await;
         }
-        let ring = context.deps.keys.current().await;
+        let ring = context.deps.dkim_keys.current().await;
         if ring.is_empty() {
             return Ok(Bytes::new());
         }
@@ -113,12 +114,12 @@ impl Signatures {
         let unshared = OnceCell::new();
         let make = async |signer: Signer<'_>| {
             let mut body = SignedMessage::new(&header.head, replica, message);
-            sign(&ring, signer, &mut body, form, &self.hash, context.deps.clock.now()).await
+            sign(&ring, signer, &mut body, form, &self.body_hash, context.deps.clock.now()).await
         };
         let slot = form.index();
         let author_domain = signing_domain(&provenance).map(canonical);
         if let Some(domain) = author_domain.as_deref()
-            && routing.signs_for(domain)
+            && routing.dkim_signs_for(domain)
             && !ring.of(domain).is_empty()
         {
             let cell = if is_changed { &unshared } else { &self.by_author[slot] };
@@ -163,7 +164,7 @@ fn is_redirected(message: &QueuedMessage, address: &Address) -> bool {
 }
 
 /// Returns the fields before a post: how this member leaves, and the signature of the list's domain.
-async fn for_member(
+async fn fields_for_list_member(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &QueuedMessage,
@@ -179,11 +180,11 @@ async fn for_member(
     {
         member = Some(attempt.recipient.address.as_str());
     }
-    let fields = Bytes::from(context.deps.lists.member_fields(&first.return_path, member));
+    let fields = Bytes::from(context.deps.list_processor.member_fields(&first.return_path, member));
     // The list has addressed the post to itself. The return path may still be the poster's.
     let list = message.envelope.recipients.first().map_or("", |list| list.address.as_str());
     let domain = AddrSpec::new(list).canonical_domain();
-    let ring = context.deps.keys.current().await;
+    let ring = context.deps.dkim_keys.current().await;
     let now = context.deps.clock.now();
     let mut body =
         SignedMessage::new(&head.clone().with_fields_before(fields.clone()), replica, message);

@@ -13,7 +13,7 @@ use crate::{
     client::{commands::is_sendable, envelope::Rcpt},
     deliver::{
         attempt::{
-            dsn_options::{is_one_of_several, sender_for},
+            dsn_options::{has_sibling_addresses, sender_for},
             plan::Address,
             result::{AddressResult, RecordedEarly},
         },
@@ -107,7 +107,7 @@ pub(crate) async fn give_up(
     }
     let routing = context.deps.router.current();
     let attempted = context.attempt_context(message, &*routing);
-    match context.deps.lists.notice(replica, message, &wanted.verb).await? {
+    match context.deps.list_processor.notice(replica, message, &wanted.verb).await? {
         Some(notices) => outcome.creates.extend(notices),
         None if notifies_sender => {
             let added = context.add_reports(replica, &attempted, &results, &mut outcome).await;
@@ -192,7 +192,7 @@ fn operator_result(message: &QueuedMessage, number: u32, text: &str) -> AddressR
         tagged_sender: None,
         is_blind: false,
         success_recipients: Vec::new(),
-        is_one_of_several: is_one_of_several(message, number, &[]),
+        has_sibling_addresses: has_sibling_addresses(message, number, &[]),
     };
     AddressResult::without_host(address, Verdict::Failed, text.to_owned())
 }

@@ -114,10 +114,11 @@ impl Deliverer {
     }
 
     /// Returns the hosts that are down and the slowdowns that concern a name, or all if it is empty.
-    pub(crate) fn recall(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
-        let mut found = self.dispatcher.context.transmitter.down_hosts().recall(name, recall);
-        found.extend(self.dispatcher.context.transmitter.recall_detours(name, recall));
-        found.extend(self.destinations().recall(name, recall));
+    pub(crate) fn list_or_clear_hints(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+        let mut found =
+            self.dispatcher.context.transmitter.down_hosts().list_or_clear_hints(name, recall);
+        found.extend(self.dispatcher.context.transmitter.list_or_clear_detours(name, recall));
+        found.extend(self.destinations().list_or_clear_hints(name, recall));
         found
     }
 

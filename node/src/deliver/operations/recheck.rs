@@ -78,7 +78,7 @@ impl Rechecker {
 
     /// Returns false if a filter is not available.
     async fn recheck(&self, partition: &Partition, message: &QueuedMessage) -> bool {
-        let check = pin!(self.check(partition, message));
+        let check = pin!(self.scan_message(partition, message));
         let Some(checked) = self.deliverer.contain(partition, message.id, check).await else {
             return true;
         };
@@ -112,11 +112,11 @@ impl Rechecker {
         true
     }
 
-    async fn check(&self, partition: &Partition, message: &QueuedMessage) -> RecheckResult {
+    async fn scan_message(&self, partition: &Partition, message: &QueuedMessage) -> RecheckResult {
         let configuration = Arc::clone(&self.configuration.borrow());
         let needs = configuration.inspects_content(&message.envelope.origin.personality);
         let filters = needs.unwrap_or_default().filters;
-        let facts = Arc::new(self.facts(message));
+        let facts = Arc::new(self.facts_for_filters(message));
         let mut results = Vec::new();
         for name in pending_filters(message) {
             let Some(filter) = filters.iter().find(|filter| filter.name == *name) else {
@@ -133,7 +133,7 @@ impl Rechecker {
                 return RecheckResult::Later;
             }
             let held = filter_result.edits.iter().any(|edit| matches!(edit, Edit::Hold { .. }));
-            if filter_result.verdict != Verdict::Accept || filter_result.spam || held {
+            if filter_result.verdict != Verdict::Accept || filter_result.found_spam || held {
                 let reason = filter_result.why;
                 let score = filter_result.score;
                 return RecheckResult::Suspicious(Quarantine {
@@ -171,7 +171,7 @@ impl Rechecker {
         Some(scan.filter_result().await)
     }
 
-    fn facts(&self, message: &QueuedMessage) -> Facts {
+    fn facts_for_filters(&self, message: &QueuedMessage) -> Facts {
         let envelope = &message.envelope;
         let Origin { client, client_name, helo, server, authenticated, tls, .. } = &envelope.origin;
         Facts {

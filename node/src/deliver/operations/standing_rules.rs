@@ -224,7 +224,7 @@ impl DelayCause {
             Self::Lock(user) => canonical_user(&message.envelope.origin.authenticated) == *user,
             Self::Clock(routing) => {
                 let age = now.since(message.envelope.received);
-                open.any(|attempt| is_too_late(attempt, &**routing, age, now))
+                open.any(|attempt| is_retry_time_implausible(attempt, &**routing, age, now))
             }
             Self::SuspensionExcept(known) => open.any(
                 |attempt| matches!(attempt.reason, Reason::Suspended { rule } if !known.contains(&rule)),
@@ -237,7 +237,12 @@ impl DelayCause {
 }
 
 /// Whether the next attempt for a recipient is further away than a right clock would have planned it.
-fn is_too_late(attempt: &Attempt, routing: &dyn Routing, age: Duration, now: UnixMs) -> bool {
+fn is_retry_time_implausible(
+    attempt: &Attempt,
+    routing: &dyn Routing,
+    age: Duration,
+    now: UnixMs,
+) -> bool {
     let wait = attempt.next_due.since(now).saturating_sub(CLOCK_TOLERANCE);
     if wait.is_zero() {
         return false;

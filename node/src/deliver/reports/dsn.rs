@@ -42,7 +42,7 @@ pub(crate) struct RequestedReport {
 #[derive(Debug)]
 pub(crate) struct ReturnedMessage {
     /// Its beginning, with the whole header unless that is too long.
-    pub(crate) beginning: Vec<u8>,
+    pub(crate) first_bytes: Vec<u8>,
     pub(crate) is_whole: bool,
     pub(crate) path: ReturnPath,
 }
@@ -76,7 +76,7 @@ impl ReportCollector {
         number: u32,
         result: &AddressResult,
     ) {
-        let identity = format!("{} {}", named.address, named.original);
+        let identity = format!("{} {}", named.address, named.orcpt);
         if !self.reported_aliases.insert((kind, to.to_owned(), identity)) {
             return;
         }
@@ -95,13 +95,13 @@ impl ReportCollector {
 fn describe_recipient(kind: Kind, named: ReportedName<'_>, result: &AddressResult) -> Reported {
     let reported = Reported {
         recipient: named.address.to_owned(),
-        original: named.original.to_owned(),
+        original: named.orcpt.to_owned(),
         forwarding: Forwarding::No,
         text: result.text.clone(),
         status: result.status,
         remote: result.host.as_ref().map(|host| host.name.clone()),
         reply: result.reply.as_ref().map(|reply| printable(&reply.to_string())),
-        output: result.output.clone(),
+        output: result.program_output.clone(),
     };
     let address = &result.address;
     if kind != Kind::Expanded && AddrSpec::new(named.address).is_same(&address.rcpt.address) {
@@ -117,7 +117,7 @@ fn describe_recipient(kind: Kind, named: ReportedName<'_>, result: &AddressResul
     let private = address.parents.iter().chain([&address.rcpt.address]).map(String::as_str);
     let reported = reported.concealing(private);
     // A loop is a fault of the alias as a whole.
-    if !address.is_one_of_several || result.status == Status::LOOP {
+    if !address.has_sibling_addresses || result.status == Status::LOOP {
         return reported;
     }
     // A program that reads "user unknown" here would stop writing to an address that works.
@@ -167,7 +167,7 @@ impl AttemptContext<'_> {
                     (reported_name(message, number), notify_of(message, number))
                 } else {
                     // The owner of an alias has to know which of its members has failed.
-                    (ReportedName { address: &address.rcpt.address, original: "" }, "")
+                    (ReportedName { address: &address.rcpt.address, orcpt: "" }, "")
                 };
                 if asks(notify, kind.event()) {
                     collected.add(kind, to, named, number, result);
@@ -204,15 +204,19 @@ impl AttemptContext<'_> {
             if kind.event() == Event::Delay {
                 // Also if the sender gets no warning: this is decided once.
                 outcome.warned = true;
-                if !wants_warning(&original.beginning) {
+                if !wants_warning(&original.first_bytes) {
                     continue;
                 }
             }
             // Any other address comes from our own policy.
             let path = if to == envelope.sender { original.path } else { ReturnPath::Plausible };
             let Some(extent) = entitlement(kind.event(), envelope, path) else { continue };
-            let mut returned =
-                Returned::of(&original.beginning, original.is_whole, extent, return_limit(options));
+            let mut returned = Returned::of(
+                &original.first_bytes,
+                original.is_whole,
+                extent,
+                return_limit(options),
+            );
             // Mail that we have sent may have come back, and nobody else would remove our tag.
             let untagged = self.routing.configuration().and_then(|it| it.untagged(&to));
             let to = untagged.unwrap_or(to);
@@ -223,7 +227,7 @@ impl AttemptContext<'_> {
                     kind,
                     id,
                     to: &to,
-                    reporter: self.name,
+                    reporter: self.own_hostname,
                     domain: &options.qualify_domain,
                     reply_to: options.errors_reply_to.as_deref(),
                     about: self.message.id,

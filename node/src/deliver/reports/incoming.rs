@@ -38,7 +38,7 @@ const SOURCES_MAX: usize = 100;
 const TEXT_CHARS_MAX: usize = 100;
 
 /// Whether this is the first attempt of a message that may contain a report.
-pub(crate) fn is_expected(message: &QueuedMessage, routing: &dyn Routing) -> bool {
+pub(crate) fn may_contain_new_report(message: &QueuedMessage, routing: &dyn Routing) -> bool {
     let names = &routing.options().report_recipients;
     for attempt in &message.recipients {
         if attempt.attempts == 0
@@ -60,7 +60,7 @@ fn matches_name(local: &str, name: &str) -> bool {
 }
 
 /// Shows the reports in a message to the managers of their domains.
-pub(crate) async fn read(
+pub(crate) async fn import_dmarc_and_tls_reports(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &QueuedMessage,

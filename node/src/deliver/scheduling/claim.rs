@@ -27,8 +27,8 @@ const BACKOFF: Duration = Duration::from_secs(60);
 pub(crate) struct Claims {
     context: Arc<DeliveryContext>,
     scheduler: Mutex<Scheduler>,
-    /// Stops the attempt of each running message. Changed only while `scheduler` is locked.
-    stops: Mutex<HashMap<MessageKey, CancellationToken>>,
+    /// Cancels the attempt of each running message. Changed only while `scheduler` is locked.
+    cancellations: Mutex<HashMap<MessageKey, CancellationToken>>,
     /// Wakes the deliverer: a message may be ready, or delivery must stop.
     pub(crate) wakeup: Notify,
 }
@@ -40,7 +40,7 @@ pub(crate) struct Claim {
     pub(crate) id: MessageId,
     pub(crate) ended: AttemptEnd,
     /// Once this is cancelled, the attempt sends no further final dot.
-    pub(crate) stop: CancellationToken,
+    pub(crate) cancellation: CancellationToken,
     /// The plan of the last attempt, if that has only waited for a slot.
     pub(crate) saved_plan: Option<Box<SavedPlan>>,
     /// The value of [`DeliveryContext::route_generation`] at the start.
@@ -56,7 +56,12 @@ pub(crate) struct OperatorLock<'a> {
 impl Claims {
     pub(crate) fn new(context: Arc<DeliveryContext>) -> Arc<Self> {
         let scheduler = Mutex::default();
-        Arc::new(Self { context, scheduler, stops: Mutex::default(), wakeup: Notify::new() })
+        Arc::new(Self {
+            context,
+            scheduler,
+            cancellations: Mutex::default(),
+            wakeup: Notify::new(),
+        })
     }
 
     pub(crate) fn scheduler(&self) -> MutexGuard<'_, Scheduler> {
@@ -95,13 +100,13 @@ impl Claims {
             return None;
         }
         let stop = CancellationToken::new();
-        self.stops.locked().insert(key, stop.clone());
+        self.cancellations.locked().insert(key, stop.clone());
         Some(Claim {
             claims: Arc::clone(self),
             replica: Arc::clone(replica),
             id,
             ended: AttemptEnd::Done,
-            stop,
+            cancellation: stop,
             saved_plan: scheduler.take_plan(key),
             route_generation: self.context.route_generation(),
         })
@@ -115,7 +120,7 @@ impl Claims {
     ) -> OperatorLock<'_> {
         let mut scheduler = self.scheduler();
         scheduler.begin_command(key);
-        if stops_attempt && let Some(stop) = self.stops.locked().get(&key) {
+        if stops_attempt && let Some(stop) = self.cancellations.locked().get(&key) {
             stop.cancel();
         }
         OperatorLock { claims: self, key }
@@ -174,7 +179,7 @@ impl Drop for Claim {
     fn drop(&mut self) {
         let key = (self.replica.id(), self.id);
         let mut scheduler = self.claims.scheduler();
-        self.claims.stops.locked().remove(&key);
+        self.claims.cancellations.locked().remove(&key);
         match self.next_event() {
             Some(event) => {
                 let turn = self.replica.renew_loan(self.id).unwrap_or(Turn::First);

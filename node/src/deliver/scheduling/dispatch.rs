@@ -69,13 +69,13 @@ impl Dispatcher {
         let mut watchers = Watchers::new();
         while !self.context.is_stopping.load(Ordering::Acquire) {
             let replicas = self.context.deps.queues.partitions();
-            watchers.retain(|id, _| find(&replicas, *id).is_some());
+            watchers.retain(|id, _| replica_of_partition(&replicas, *id).is_some());
             for replica in &replicas {
                 // Before the queue is read, so that no change is missed.
                 watchers.entry(replica.id()).or_insert_with(|| replica.watch()).mark_unchanged();
             }
-            let pending = self.round(&replicas);
-            self.begin(pending).await;
+            let pending = self.claim_startable_messages(&replicas);
+            self.journal_and_spawn(pending).await;
             self.wait_for_work(&replicas, &mut watchers).await;
             sleep(ROUND_PAUSE).await;
             self.close_idle_connections();
@@ -86,17 +86,21 @@ impl Dispatcher {
     }
 
     /// Claims all messages that may start now. Those that were not tried yet come first.
-    fn round(self: &Arc<Self>, replicas: &[Arc<Replica>]) -> Vec<PendingAttempt> {
+    fn claim_startable_messages(
+        self: &Arc<Self>,
+        replicas: &[Arc<Replica>],
+    ) -> Vec<PendingAttempt> {
         let clock = &*self.context.deps.clock;
         let mut led = replicas.to_vec();
         led.retain(|replica| self.context.may_deliver(replica));
         for replica in &led {
             self.containment.suspects.inherit(replica.take_inherited(), clock);
         }
-        self.hold_convicted(&led);
-        let turns = self.turns_within_load();
+        self.hold_poison_messages(&led);
+        let turns = self.turns_allowed_by_load();
 
-        let mut round = Round { dispatcher: self, replicas, led: &led, pending: Vec::new() };
+        let mut round =
+            Round { dispatcher: self, replicas, led_replicas: &led, pending: Vec::new() };
         let mut scheduler = self.claims.scheduler();
         for replica in &led {
             for id in replica.take_changed_loans() {
@@ -122,7 +126,7 @@ impl Dispatcher {
     }
 
     /// Holds the messages that have caused crashes, whether they are due or not.
-    fn hold_convicted(self: &Arc<Self>, led: &[Arc<Replica>]) {
+    fn hold_poison_messages(self: &Arc<Self>, led: &[Arc<Replica>]) {
         for id in self.containment.suspects.convicted() {
             let Some(replica) = led.iter().find(|replica| replica.get(id).is_some()) else {
                 continue;
@@ -137,7 +141,7 @@ impl Dispatcher {
             let dispatcher = Arc::clone(self);
             self.attempts.spawn(async move {
                 let Self { containment, context, .. } = &*dispatcher;
-                if !containment.hold_convicted(context, &claim.replica, id).await {
+                if !containment.hold_poison_message(context, &claim.replica, id).await {
                     claim.ended = AttemptEnd::Postponed;
                 }
                 drop(claim);
@@ -147,7 +151,7 @@ impl Dispatcher {
 
     /// Returns the turns that may start at the current load of the machine (`queue_only_load`,
     /// `deliver_queue_load_max`).
-    fn turns_within_load(&self) -> Vec<Turn> {
+    fn turns_allowed_by_load(&self) -> Vec<Turn> {
         let routing = self.context.deps.router.current();
         let options = routing.options();
         let mut turns = Vec::new();
@@ -162,9 +166,9 @@ impl Dispatcher {
 
     fn is_load_within(&self, limit: Option<u32>) -> bool {
         let Some(limit) = limit else { return true };
-        let parts = &self.context.deps;
+        let deps = &self.context.deps;
         // An unknown load is below every limit.
-        parts.load.hundredths(parts.clock.instant()).is_none_or(|load| load <= limit)
+        deps.load.hundredths(deps.clock.instant()).is_none_or(|load| load <= limit)
     }
 
     /// Starts the messages for which a destination keeps a slot. They need not wait for room, nor for the
@@ -177,7 +181,7 @@ impl Dispatcher {
         if keys.is_empty() || self.context.is_stopping.load(Ordering::Acquire) {
             return;
         }
-        let turns = self.turns_within_load();
+        let turns = self.turns_allowed_by_load();
         let mut pending = Vec::new();
         for key in keys {
             self.claims.scheduler().slot_is_free(key);
@@ -186,7 +190,7 @@ impl Dispatcher {
                 None => self.claims.wakeup.notify_one(),
             }
         }
-        self.begin(pending).await;
+        self.journal_and_spawn(pending).await;
     }
 
     fn claim_with_slot(
@@ -195,7 +199,7 @@ impl Dispatcher {
         (partition, id): MessageKey,
         turns: &[Turn],
     ) -> Option<PendingAttempt> {
-        let replica = find(led, partition);
+        let replica = replica_of_partition(led, partition);
         let Some(message) = replica.and_then(|replica| replica.get(id)) else {
             self.context.destinations.end_attempt(id, false);
             return None;
@@ -210,17 +214,17 @@ impl Dispatcher {
         Some(PendingAttempt { claim, work })
     }
 
-    async fn begin(self: &Arc<Self>, pending: Vec<PendingAttempt>) {
+    async fn journal_and_spawn(self: &Arc<Self>, pending: Vec<PendingAttempt>) {
         if pending.is_empty() {
             return;
         }
         self.containment.suspects.write_journal().await;
         for attempt in pending {
-            self.spawn(attempt);
+            self.spawn_attempt(attempt);
         }
     }
 
-    fn spawn(self: &Arc<Self>, PendingAttempt { mut claim, work }: PendingAttempt) {
+    fn spawn_attempt(self: &Arc<Self>, PendingAttempt { mut claim, work }: PendingAttempt) {
         // Only now can no other attempt or command change the message.
         let Some(message) = claim.replica.get(claim.id) else { return };
         let now = self.context.deps.clock.now();
@@ -232,7 +236,7 @@ impl Dispatcher {
         let dispatcher = Arc::clone(self);
         self.attempts.spawn(async move {
             let Self { containment, context, .. } = &*dispatcher;
-            let Claim { replica, stop, saved_plan, ended, .. } = &mut claim;
+            let Claim { replica, cancellation: stop, saved_plan, ended, .. } = &mut claim;
             *ended = containment.attempt(context, replica, &message, work, stop, saved_plan).await;
             // The claim ends when the outcome is recorded, not before.
             drop(claim);
@@ -273,7 +277,7 @@ struct Round<'a> {
     dispatcher: &'a Dispatcher,
     replicas: &'a [Arc<Replica>],
     /// The replicas whose mail this node may deliver.
-    led: &'a [Arc<Replica>],
+    led_replicas: &'a [Arc<Replica>],
     pending: Vec<PendingAttempt>,
 }
 
@@ -322,9 +326,9 @@ impl Round<'_> {
     fn start(&mut self, scheduler: &mut Scheduler, key: MessageKey, turn: Turn) {
         let Dispatcher { context, containment, claims, .. } = self.dispatcher;
         let (partition, id) = key;
-        let Some(replica) = find(self.led, partition) else {
+        let Some(replica) = replica_of_partition(self.led_replicas, partition) else {
             scheduler.remove(key);
-            if let Some(replica) = find(self.replicas, partition) {
+            if let Some(replica) = replica_of_partition(self.replicas, partition) {
                 replica.give_back(id);
             }
             return;
@@ -339,7 +343,10 @@ impl Round<'_> {
     }
 }
 
-fn find(replicas: &[Arc<Replica>], partition: PartitionId) -> Option<&Arc<Replica>> {
+fn replica_of_partition(
+    replicas: &[Arc<Replica>],
+    partition: PartitionId,
+) -> Option<&Arc<Replica>> {
     replicas.iter().find(|replica| replica.id() == partition)
 }
 

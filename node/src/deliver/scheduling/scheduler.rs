@@ -65,12 +65,12 @@ pub(crate) struct Scheduler {
     /// The ready messages of each turn, in order. A key counts only while its message is ready.
     ready: [VecDeque<MessageKey>; 2],
     /// The same for the messages that wait for a trial.
-    suspects: Vec<MessageKey>,
+    crash_suspects: Vec<MessageKey>,
     /// The number of running messages in each partition, and of those among all that are retries.
-    running: BTreeMap<PartitionId, usize>,
-    retries: usize,
+    running_by_partition: BTreeMap<PartitionId, usize>,
+    running_retries: usize,
     /// The number of commands that operators are applying to a message.
-    commands: HashMap<MessageKey, usize>,
+    operator_command_counts: HashMap<MessageKey, usize>,
     /// The plans of messages that have been routed, and have not had their slot yet.
     plans: HashMap<MessageKey, Box<SavedPlan>>,
     saved_addresses: usize,
@@ -83,24 +83,24 @@ impl Scheduler {
     }
 
     pub(crate) fn running_in(&self, partition: PartitionId) -> usize {
-        self.running.get(&partition).copied().unwrap_or(0)
+        self.running_by_partition.get(&partition).copied().unwrap_or(0)
     }
 
     pub(crate) fn has_suspects(&self) -> bool {
-        !self.suspects.is_empty()
+        !self.crash_suspects.is_empty()
     }
 
     pub(crate) fn has_command(&self, key: MessageKey) -> bool {
-        self.commands.contains_key(&key)
+        self.operator_command_counts.contains_key(&key)
     }
 
     /// Returns how many more attempts of a turn may start.
     pub(crate) fn room(&self, turn: Turn) -> usize {
-        let running: usize = self.running.values().sum();
+        let running: usize = self.running_by_partition.values().sum();
         let room = MESSAGES_TAKEN_MAX.saturating_sub(running);
         match turn {
             Turn::First => room,
-            Turn::Again => room.min(RETRIES_RUNNING_MAX.saturating_sub(self.retries)),
+            Turn::Again => room.min(RETRIES_RUNNING_MAX.saturating_sub(self.running_retries)),
         }
     }
 
@@ -113,7 +113,7 @@ impl Scheduler {
     /// Adds a due message. After a change of leader, the spool lends messages again, which keep their state.
     pub(crate) fn add(&mut self, key: MessageKey, turn: Turn) {
         if !self.messages.contains_key(&key) {
-            self.enter(key, State::Ready, turn);
+            self.set_state(key, State::Ready, turn);
         }
     }
 
@@ -135,7 +135,7 @@ impl Scheduler {
     /// Returns the messages that wait for a trial, with the same duty as [`Self::next_ready`].
     pub(crate) fn take_suspects(&mut self) -> Vec<(MessageKey, Turn)> {
         let mut found = Vec::new();
-        for key in std::mem::take(&mut self.suspects) {
+        for key in std::mem::take(&mut self.crash_suspects) {
             let Some(&Entry { state, turn }) = self.messages.get(&key) else { continue };
             if state != State::Waiting(Event::Trial) {
                 continue;
@@ -156,12 +156,12 @@ impl Scheduler {
         if self.state(key) == Some(State::Running) {
             return false;
         }
-        self.enter(key, State::Running, turn);
+        self.set_state(key, State::Running, turn);
         true
     }
 
     pub(crate) fn wait(&mut self, key: MessageKey, turn: Turn, event: Event) {
-        self.enter(key, State::Waiting(event), turn);
+        self.set_state(key, State::Waiting(event), turn);
     }
 
     /// Forgets a message. The caller must give it back to the spool.
@@ -241,16 +241,16 @@ impl Scheduler {
     pub(crate) fn begin_command(&mut self, key: MessageKey) {
         // An operator who asks for a retry expects new lookups.
         self.take_plan(key);
-        *self.commands.entry(key).or_default() += 1;
+        *self.operator_command_counts.entry(key).or_default() += 1;
     }
 
     pub(crate) fn end_command(&mut self, key: MessageKey) {
-        let Some(count) = self.commands.get_mut(&key) else { return };
+        let Some(count) = self.operator_command_counts.get_mut(&key) else { return };
         *count -= 1;
         if *count > 0 {
             return;
         }
-        self.commands.remove(&key);
+        self.operator_command_counts.remove(&key);
         if self.state(key) == Some(State::Waiting(Event::Operator)) {
             self.make_ready(key);
         }
@@ -258,12 +258,12 @@ impl Scheduler {
 
     fn make_ready(&mut self, key: MessageKey) {
         if let Some(&Entry { turn, .. }) = self.messages.get(&key) {
-            self.enter(key, State::Ready, turn);
+            self.set_state(key, State::Ready, turn);
         }
     }
 
     /// Gives a message its next state, and keeps the lists and counts in step.
-    fn enter(&mut self, key: MessageKey, state: State, turn: Turn) {
+    fn set_state(&mut self, key: MessageKey, state: State, turn: Turn) {
         if let Some(old) = self.messages.insert(key, Entry { state, turn })
             && old.state == State::Running
         {
@@ -272,20 +272,20 @@ impl Scheduler {
         match state {
             State::Ready => self.ready[turn as usize].push_back(key),
             State::Running => {
-                *self.running.entry(key.0).or_default() += 1;
+                *self.running_by_partition.entry(key.0).or_default() += 1;
                 if turn == Turn::Again {
-                    self.retries += 1;
+                    self.running_retries += 1;
                 }
             }
-            State::Waiting(Event::Trial) => self.suspects.push(key),
+            State::Waiting(Event::Trial) => self.crash_suspects.push(key),
             State::Waiting(_) => {}
         }
     }
 
     fn count_end(&mut self, partition: PartitionId, turn: Turn) {
-        *self.running.entry(partition).or_default() -= 1;
+        *self.running_by_partition.entry(partition).or_default() -= 1;
         if turn == Turn::Again {
-            self.retries -= 1;
+            self.running_retries -= 1;
         }
     }
 }

@@ -52,14 +52,14 @@ async fn start_granted_messages(
 ) {
     let context = &dispatcher.context;
     let mut known = None;
-    let parts = &context.deps;
+    let deps = &context.deps;
     loop {
         let Wakeups { granted, early_retries } = context.destinations.next_wakeups().await;
-        let mut led = parts.queues.partitions();
+        let mut led = deps.queues.partitions();
         led.retain(|replica| context.may_deliver(replica));
         let partitions: Vec<_> = led.iter().map(|replica| replica.id()).collect();
-        let suspending = (parts.active_rules)().suspending(parts.clock.now());
-        let current = (partitions, parts.router.version(), suspending);
+        let suspending = (deps.active_rules)().suspending(deps.clock.now());
+        let current = (partitions, deps.router.version(), suspending);
         if known.as_ref() != Some(&current) {
             context.destinations.keep_partitions(&current.0);
             dispatcher.claims.review_all();

@@ -169,7 +169,7 @@ async fn mail_leaves_through_another_node_until_the_direct_path_works() {
     {
         let node = Node::new(own, ACCEPTS).await;
         assert_eq!(node.send(&["a@y"]).await, [2]);
-        assert_eq!(node.transmitter.faults(), []);
+        assert_eq!(node.transmitter.unreachable_host_faults(), []);
         for _ in 0..2 {
             assert_eq!(node.send(&["a@y"]).await, [2]);
         }
@@ -177,7 +177,7 @@ async fn mail_leaves_through_another_node_until_the_direct_path_works() {
         assert!(node.network.other.commands().contains("EHLO other.example"));
         node.wait(10).await;
         assert_eq!(
-            node.transmitter.faults()[0].text,
+            node.transmitter.unreachable_host_faults()[0].text,
             format!("{fault} mx.y; that mail leaves through node 2")
         );
 
@@ -186,7 +186,7 @@ async fn mail_leaves_through_another_node_until_the_direct_path_works() {
         let [own, other] = node.connections();
         assert_eq!(node.send(&["a@y"]).await, [2]);
         assert_eq!(node.connections(), [own + 1, other]);
-        assert_eq!(node.transmitter.faults(), []);
+        assert_eq!(node.transmitter.unreachable_host_faults(), []);
     }
 }
 
@@ -268,7 +268,7 @@ async fn short_failure_is_no_fault_of_the_node() {
     let node = Node::new(UNREACHABLE, ACCEPTS).await;
     assert_eq!(node.send(&["a@y"]).await, [2]);
     node.wait(3).await;
-    assert_eq!(node.transmitter.faults(), []);
+    assert_eq!(node.transmitter.unreachable_host_faults(), []);
     node.network.own.set(ACCEPTS).await;
     node.wait(1).await;
     assert_eq!(node.transmitter.detours(), []);

@@ -225,11 +225,11 @@ impl Setting {
         let given = Arc::clone(&active_rules);
         let cluster = Arc::new(ClusterFacts::default());
         let parts = DeliveryDeps {
-            name: "us.example".into(),
+            own_hostname: "us.example".into(),
             queues: Arc::new(Node { queue: Arc::clone(&queue), next: AtomicU64::new(1_000) }),
             router,
             connector,
-            sources,
+            source_addresses: sources,
             load: Arc::new(Load::new(load)),
             confirmed_clock: {
                 let cluster = Arc::clone(&cluster);
@@ -244,9 +244,9 @@ impl Setting {
                 Arc::new(move |_| cluster.stands_in.load(Ordering::SeqCst))
             },
             active_rules: Arc::new(move || Arc::clone(&given.lock().unwrap())),
-            tickets: <_>::default(),
+            reinjection_tickets: <_>::default(),
             loops: LoopGuard::new("cluster"),
-            keys: Keys::default(),
+            dkim_keys: Keys::default(),
             forward: Arc::clone(&forwarded) as _,
             clock: time,
             log,
@@ -258,13 +258,13 @@ impl Setting {
             },
             received_reports: Default::default(),
             tls_sessions: crate::deliver::reports::tls::TlsSessions::default(),
-            tokens: Tokens::new(
+            oauth_tokens: Tokens::new(
                 Arc::new(Web),
                 Arc::new(Memory::default()),
                 Arc::new(ppsw_base::SystemClock),
             ),
             tracer: Tracer::default(),
-            lists: Arc::new(crate::lists::Lists::default()),
+            list_processor: Arc::new(crate::lists::Lists::default()),
         };
         let deliverer = Deliverer::new(parts, crate::sys::contain::Suspects::default());
         let running = deliverer.clone();

@@ -47,7 +47,7 @@ pub(crate) async fn deliver_to_list(
         return vec![DeliveryAnswer::new(RecipientResult::Fenced)];
     }
     let ListResult { answer, new_messages } =
-        context.deps.lists.process(replica, message, &address.rcpt.address).await;
+        context.deps.list_processor.process(replica, message, &address.rcpt.address).await;
     let duration = clock.instant().saturating_duration_since(begin);
     let text = match answer {
         RecipientResult::Delivered(what) if !new_messages.is_empty() => what.text,
@@ -120,7 +120,7 @@ impl DeliveryAnswer {
             duration: Duration::ZERO,
             sends_dsn: false,
             encryption: Encryption::default(),
-            output: String::new(),
+            program_output: String::new(),
             other_host_replies: Vec::new(),
         }
     }

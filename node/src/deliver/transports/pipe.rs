@@ -76,7 +76,7 @@ pub(crate) async fn deliver_to_program(
         }
     };
     let duration = clock.instant().saturating_duration_since(begin);
-    let sent = DeliveryAnswer { duration, output, ..DeliveryAnswer::new(answer) };
+    let sent = DeliveryAnswer { duration, program_output: output, ..DeliveryAnswer::new(answer) };
     vec![sent; delivery.addresses.len()]
 }
 
@@ -136,7 +136,7 @@ fn program_request(message: &QueuedMessage, program: &Program) -> ProgramRequest
     environment.insert("SENDER".to_owned(), message.envelope.sender.clone());
     environment.insert("MESSAGE_ID".to_owned(), message.id.to_string());
     ProgramRequest {
-        words: program.words.clone(),
+        argv: program.words.clone(),
         user: program.user.clone(),
         timeout: program.timeout,
         max_output: program.max_output,

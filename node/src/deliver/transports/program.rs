@@ -41,7 +41,7 @@ const PATH: &str = "/bin:/usr/bin";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ProgramRequest {
     /// The program and its arguments.
-    pub(crate) words: Vec<String>,
+    pub(crate) argv: Vec<String>,
     pub(crate) user: Option<String>,
     pub(crate) timeout: Duration,
     pub(crate) max_output: u64,
@@ -67,7 +67,7 @@ pub(crate) struct ProgramResult {
 impl ProgramRequest {
     pub(crate) fn to_proto(&self) -> pb::ProgramOrder {
         pb::ProgramOrder {
-            words: self.words.clone(),
+            words: self.argv.clone(),
             user: self.user.clone().unwrap_or_default(),
             timeout_ms: u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX),
             max_output: self.max_output,
@@ -77,7 +77,7 @@ impl ProgramRequest {
 
     fn from_proto(order: pb::ProgramOrder) -> Self {
         Self {
-            words: order.words,
+            argv: order.words,
             user: if order.user.is_empty() { None } else { Some(order.user) },
             timeout: Duration::from_millis(order.timeout_ms),
             max_output: order.max_output,
@@ -124,7 +124,7 @@ impl Programs {
             environment.insert("PPSW_SMTP".to_owned(), smtp.to_string());
         }
         let purpose = Purpose::Pipe { user: order.user.clone() };
-        Launch { words: order.words.clone(), environment, purpose }.prepare().await
+        Launch { words: order.argv.clone(), environment, purpose }.prepare().await
     }
 
     /// Runs a program with this input, and waits for its end.
@@ -139,7 +139,7 @@ impl Programs {
         match start_and_wait(program, input, order).await {
             Ok(result) => Ok(result),
             Err(error) => {
-                let name = order.words.first().map_or("", String::as_str);
+                let name = order.argv.first().map_or("", String::as_str);
                 Err(format!("cannot run {name}: {error}"))
             }
         }

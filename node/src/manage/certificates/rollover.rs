@@ -144,7 +144,8 @@ fn judge(
     if others.is_empty() {
         Verdict::After(Duration::ZERO)
     } else if fitting.is_empty() {
-        let record = new.first().and_then(|own| dane::record_beside(own, &published));
+        let record =
+            new.first().and_then(|own| dane::record_with_published_digest(own, &published));
         let content = record.map(|it| it.to_string()).unwrap_or_default();
         Verdict::Needs(format!("the record _25._tcp.{host}. IN TLSA {content}"))
     } else if is_protected {

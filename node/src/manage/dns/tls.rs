@@ -72,7 +72,7 @@ pub(super) async fn mta_sts(
     let web_server = format!("mta-sts.{domain}");
     let addresses = or_none(dns.addresses(&web_server).await)?;
     findings.extend(unreachable(site, &web_server, &addresses));
-    if ca_file.is_none() && !sts.is_served_to(public_web, domain).await {
+    if ca_file.is_none() && !sts.is_fetchable_with_cas(public_web, domain).await {
         findings.push(Finding::warning(format!(
             "The policy could not be fetched with only the public CAs, which senders trust. \
              Check the certificate of {web_server}."

@@ -172,9 +172,10 @@ pub(super) fn mta_sts(domain: &str) -> String {
 /// Returns a record of `host` for each key that a node has for our name `name`, to add to the `published` ones.
 pub(super) fn tlsa(site: &Site, host: &str, name: &str, published: &[Tlsa]) -> String {
     let shown = site.shown(host, name).into_iter();
-    let records = BTreeSet::from_iter(
-        shown.filter_map(|shown| dane::record_beside(shown.chain.first()?, published)),
-    );
+    let records =
+        BTreeSet::from_iter(shown.filter_map(|shown| {
+            dane::record_with_published_digest(shown.chain.first()?, published)
+        }));
     lines(records.iter().map(|record| format!("_25._tcp.{host}. IN TLSA {record}")))
 }
 

@@ -412,7 +412,7 @@ fn arrival_of(arrival: &ArrivalEvent<'_>) -> Arrival {
         peer: Client::of(envelope),
         mechanism: arrival.mechanism.unwrap_or_default().to_owned(),
         certificate: arrival.certificate.map(|own| own.subject.clone()),
-        certificate_verified: arrival.certificate.map(|own| own.refused.is_none()),
+        certificate_verified: arrival.certificate.map(|own| own.verification_error.is_none()),
         message_id: envelope.message_id_field.clone(),
         about: arrival.about.map(|id| id.to_string()),
         former_id: None,

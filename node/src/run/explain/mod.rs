@@ -132,7 +132,7 @@ fn connection(open: &pb::SessionOpen) -> Result<Connection, String> {
     let certificate = (!open.certificate.is_empty()).then(|| ClientCertificate {
         subject: format!("CN={}", open.certificate),
         names: vec![open.certificate.to_ascii_lowercase()],
-        refused: None,
+        verification_error: None,
     });
     let client = address("client", &open.client, 0)?;
     let port = match u16::try_from(open.port) {

@@ -120,7 +120,7 @@ impl Session {
         if let Some(authors) = changes.authors.take() {
             transaction.authors = authors;
         }
-        let kind = match (receiving.mail.kind, self.dialogue.connection.dkim) {
+        let kind = match (receiving.mail.kind, self.dialogue.connection.dkim_signing) {
             _ if self.dialogue.personality.is_reinjection => SenderKind::Stranger,
             (SenderKind::Stranger, Some(DkimSwitch::OnForNamedClient)) => SenderKind::RelayHost,
             (kind, _) => kind,

@@ -102,7 +102,7 @@ impl Driver for Session {
         // The client should not send a message that cannot be stored (RFC 1870 §6.1).
         let size = facts.size_declared.unwrap_or(0);
         self.front.intake.check(size).map_err(|error| Failure::from(error).reply())?;
-        self.expect_rates(facts);
+        self.prefetch_rates(facts);
         Ok(())
     }
 

@@ -40,7 +40,7 @@ impl Session {
     pub(super) async fn greet(&mut self) -> Result<State, Lost> {
         let front = self.front.clone();
         let client = self.dialogue.connection.client.ip();
-        self.expect_rates(&Transaction::default());
+        self.prefetch_rates(&Transaction::default());
         let name = verified_name(&*front.eval_context.dns, client).await;
         self.dialogue.connection.is_name_unavailable = name.is_err();
         self.dialogue.connection.client_name = name.unwrap_or(None);
@@ -114,7 +114,7 @@ impl Session {
         if has_greeted {
             self.end_greeting_of_milters().await;
         }
-        self.expect_rates(&Transaction::default());
+        self.prefetch_rates(&Transaction::default());
         let name = self.dialogue.connection.helo.as_deref().unwrap_or_default();
         let text = std::fmt::from_fn(|out| {
             write!(
@@ -261,20 +261,20 @@ impl Session {
     ) -> Result<State, Lost> {
         if let Proof::Application(password) = &proof {
             self.front.activity.password_uses.note(password.id(), self.front.clock.now());
-            self.dialogue.connection.application = Some(Arc::clone(password));
+            self.dialogue.connection.application_password = Some(Arc::clone(password));
         }
         let synonym = match proof {
             Proof::Password(_) => None,
             _ => self.policy().synonyms(&user).into_iter().next(),
         };
         let usual = login_key(synonym.as_ref().unwrap_or(&user));
-        self.dialogue.connection.usual_login = (usual != user).then(|| usual.into());
+        self.dialogue.connection.primary_login = (usual != user).then(|| usual.into());
         let (login, revoked) = Login::new(&self.front, user.clone(), proof);
         self.login = Some(login);
         self.wire.hear_until(Some(revoked));
         self.dialogue.connection.authenticated = Some(user);
         self.dialogue.connection.mechanism = Some(mechanism);
-        self.expect_rates(&Transaction::default());
+        self.prefetch_rates(&Transaction::default());
         let reply = Reply::new(235, reply::AUTH_OK, "Authentication succeeded");
         self.say(reply, State::Ready).await
     }

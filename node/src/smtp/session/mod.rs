@@ -431,7 +431,7 @@ impl Session {
         });
         self.pipelining_off |= decision.pipelining_off;
         self.sync_off |= decision.enforce_sync_off;
-        self.charges.extend_from_slice(&decision.charges);
+        self.charges.extend_from_slice(&decision.rate_charges);
         for line in &decision.log {
             self.front.events.note(&self.peer(), line);
         }
@@ -450,8 +450,8 @@ impl Session {
     }
 
     /// Prepares the rates that rules may count for this client.
-    fn expect_rates(&self, transaction: &Transaction) {
-        self.policy().expect_rates(
+    fn prefetch_rates(&self, transaction: &Transaction) {
+        self.policy().prefetch_rates(
             &self.dialogue.connection,
             transaction,
             &self.front.eval_context,

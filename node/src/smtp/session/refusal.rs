@@ -13,7 +13,7 @@ use crate::smtp::events::{RefusedMail, Rejection};
 
 /// Describes a transaction for an offline evaluation.
 fn envelope_of(connection: &Connection, sender: &str, recipient: Option<&str>) -> Envelope {
-    let certificate = connection.certificate.as_ref().filter(|it| it.refused.is_none());
+    let certificate = connection.certificate.as_ref().filter(|it| it.verification_error.is_none());
     let client = Client {
         name: connection.client_name.clone(),
         server: Some(connection.server.ip()),

@@ -188,7 +188,7 @@ impl Attempt<'_> {
         let sent = transaction::send(&mut session, &client, &mail, &recipients, &mut body, &fence);
         let outcome =
             timeout_at(fence.0 + self.last_reply, sent).await.map_err(|_| Failure::Silent)?;
-        if outcome.after == SessionState::Reusable {
+        if outcome.session_state == SessionState::Reusable {
             // The answers count even if the node says nothing more.
             _ = timeout(Duration::from_secs(1), session.quit()).await;
         }

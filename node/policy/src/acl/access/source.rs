@@ -293,7 +293,7 @@ fn check_action<'a>(entry: &'a KdlEntry, compiler: &mut Compiler<'_>) -> Option<
             }
         }
         Ok(Action::Permit) => {
-            if let Some(what) = lone_code(written) {
+            if let Some(what) = bare_code_warning(written) {
                 compiler.errors.at(entry.span(), what);
             }
         }
@@ -304,7 +304,7 @@ fn check_action<'a>(entry: &'a KdlEntry, compiler: &mut Compiler<'_>) -> Option<
 }
 
 /// Explains that a reply code without a text accepts, as any other number does.
-pub(crate) fn lone_code(action: &str) -> Option<String> {
+pub(crate) fn bare_code_warning(action: &str) -> Option<String> {
     let code = action.trim().parse::<u16>().ok().filter(|code| (400..600).contains(code))?;
     Some(format!("a number alone means OK; to refuse, add a text, as in \"{code} Not accepted\""))
 }

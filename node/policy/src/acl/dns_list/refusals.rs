@@ -45,11 +45,11 @@ pub(super) fn report_refusal(list: &str, answer: Ipv4Addr) {
 impl LastReports {
     /// Whether a refusal of this list must be reported now.
     fn is_due(&mut self, list: &str, now: Instant) -> bool {
-        if self.0.get(list).is_some_and(|reported| is_recent(*reported, now)) {
+        if self.0.get(list).is_some_and(|reported| was_reported_recently(*reported, now)) {
             return false;
         }
         if self.0.len() >= LISTS_MAX {
-            self.0.retain(|_, reported| is_recent(*reported, now));
+            self.0.retain(|_, reported| was_reported_recently(*reported, now));
         }
         let has_room = self.0.len() < LISTS_MAX;
         if has_room {
@@ -59,7 +59,7 @@ impl LastReports {
     }
 }
 
-fn is_recent(reported: Instant, now: Instant) -> bool {
+fn was_reported_recently(reported: Instant, now: Instant) -> bool {
     now.saturating_duration_since(reported) < PERIOD
 }
 

@@ -24,18 +24,18 @@ use crate::{
 /// Stands for the name of a client that has none.
 pub(super) const UNKNOWN: &str = "unknown";
 
-/// Returns the entry for the first key that has one. `lacks_name`: the keys are those of a client
+/// Returns the entry for the first key that has one. `lacks_client_name`: the keys are those of a client
 /// whose name is not available.
 fn find_entry<'t>(
     tables: &'t Tables,
     search: &'t Search,
     keys: &[String],
-    lacks_name: bool,
+    lacks_client_name: bool,
 ) -> Option<Hit<'t>> {
     for key in keys {
         let Some(hit) = tables.search(search, key) else { continue };
         // An entry for clients without a name must not admit one whose name was not checked.
-        if lacks_name
+        if lacks_client_name
             && key == UNKNOWN
             && matches!(Action::parse(&hit.found.value), Ok(Action::Permit))
         {
@@ -50,7 +50,7 @@ impl Evaluation<'_> {
     /// Returns the verdict of a `check` rule whose conditions hold.
     pub(super) async fn evaluate_check_rule(&mut self, rule: &Rule) -> Option<Verdict> {
         let check = rule.check.as_deref()?;
-        if check.accepts_names && self.lacks_name() {
+        if check.accepts_names && self.lacks_client_name() {
             self.assume_no_name();
         }
         let outer_warns_only = self.check_state.warns_only;
@@ -91,14 +91,14 @@ impl Evaluation<'_> {
         }
         let keys = self.lookup_keys(key).await;
         let tables = &self.acls.definitions.tables;
-        let lacks_name = key == Key::Client && self.lacks_name();
-        let Some(hit) = find_entry(tables, search, &keys, lacks_name) else {
+        let lacks_client_name = key == Key::Client && self.lacks_client_name();
+        let Some(hit) = find_entry(tables, search, &keys, lacks_client_name) else {
             self.explain_effect(|| format!("no entry for {}", keys.join(" or ")));
             return None;
         };
         let table = hit.table;
         let found = &hit.found;
-        if lacks_name && found.key == UNKNOWN {
+        if lacks_client_name && found.key == UNKNOWN {
             // With its name, the client would not have matched, so no refusal may be permanent.
             self.assume_no_name();
         }

@@ -50,8 +50,12 @@ pub(super) fn may_apply(
     transaction: &Transaction,
 ) -> bool {
     match stage {
-        Stage::Rcpt => connection.application.is_some() || has_spam_page(acls, personality),
-        Stage::Data => connection.application.is_some() || transaction.settings.choices.is_some(),
+        Stage::Rcpt => {
+            connection.application_password.is_some() || has_spam_page(acls, personality)
+        }
+        Stage::Data => {
+            connection.application_password.is_some() || transaction.settings.choices.is_some()
+        }
         _ => false,
     }
 }
@@ -62,7 +66,7 @@ fn has_spam_page(acls: Acls<'_>, personality: &Personality) -> bool {
     personality.role == Role::Mx && acls.definitions.options.user_pages.contains(&UserPage::Spam)
 }
 
-fn is_mark(edit: &Edit) -> bool {
+fn is_spam_mark(edit: &Edit) -> bool {
     matches!(edit, Edit::AddField { name, .. } if name.eq_ignore_ascii_case(MARK))
 }
 
@@ -83,7 +87,7 @@ fn sender_refusal(address: &str) -> Verdict {
 impl Evaluation<'_> {
     /// Returns the verdict on a recipient or a message that the rules have accepted.
     pub(super) async fn personal_verdict(&mut self) -> Verdict {
-        if let Some(password) = self.connection.application.clone()
+        if let Some(password) = self.connection.application_password.clone()
             && let Some(verdict) = self.check_password_rate(&password).await
         {
             return self.override_verdict(BY_PASSWORD, verdict);
@@ -166,7 +170,7 @@ impl Evaluation<'_> {
             return Some(NOT_FROM_SENDER);
         }
         if choices != SpamChoices::default() {
-            self.decision.settings.choose(choices);
+            self.decision.recipient_settings.choose(choices);
         }
         None
     }
@@ -190,7 +194,7 @@ impl Evaluation<'_> {
             let reason = format!("it looks like spam ({} points)", f64::from(score) / 100.0);
             let is_spam = !self.suspects_virus;
             self.add_edit(Edit::Hold { reason, score: Some(score), recheck: None, is_spam });
-        } else if !self.decision.edits.iter().any(is_mark) {
+        } else if !self.decision.edits.iter().any(is_spam_mark) {
             self.add_edit(Edit::AddField { name: MARK.to_owned(), value: "Yes".to_owned() });
         }
         None
@@ -198,7 +202,7 @@ impl Evaluation<'_> {
 
     fn override_verdict(&mut self, rule: &'static str, verdict: Verdict) -> Verdict {
         let place = Place { line: 0, text: rule.into() };
-        if let Some(notes) = &mut self.notes {
+        if let Some(notes) = &mut self.explanation_notes {
             let place = place.clone();
             let verdict = Some(verdict.name());
             notes.rules.push(TriedRule { place, conditions: vec![], effects: vec![], verdict });
@@ -211,34 +215,35 @@ impl Evaluation<'_> {
 
     /// Whether the recipient always accepts the sender, and nothing shows the message to be forged.
     pub(super) async fn accepts_sender(&self) -> bool {
-        let Transaction { sender, authors, settings, checks, .. } = self.transaction;
+        let Transaction { sender, authors, settings, content_checks: checks, .. } =
+            self.transaction;
         let (Some(choices), Some(checks)) = (&settings.choices, checks) else { return false };
         let by_author = authors.form() == FromForm::Valid
             && authors.addresses().iter().all(|author| choices.accepts(author));
         if !by_author && !choices.accepts(sender) {
             return false;
         }
-        let dmarc = checks.finding(Check::Dmarc).await.words;
+        let dmarc = checks.finding(Check::Dmarc).await.result_keywords;
         if dmarc.contains(&"pass") && by_author {
             return true;
         }
-        let spf = checks.finding(Check::Spf).await.words;
+        let spf = checks.finding(Check::Spf).await.result_keywords;
         (dmarc.contains(&"pass") || dmarc.contains(&"none"))
             && (spf.contains(&"pass") || spf.contains(&"none") || spf.contains(&"neutral"))
     }
 
     /// Softens the opinion of a spam filter as far as the recipient wants that.
     pub(super) fn apply_choices(&mut self, result: &mut FilterResult) {
-        self.suspects_virus |= result.malware || result.hints_at_virus;
+        self.suspects_virus |= result.found_malware || result.hints_at_virus;
         let (Some(choices), Some(score)) = (&self.transaction.settings.choices, result.score)
         else {
             return;
         };
-        if result.malware || result.hints_at_virus {
+        if result.found_malware || result.hints_at_virus {
             return;
         }
         if self.is_accepted_sender {
-            if result.spam {
+            if result.found_spam {
                 result.verdict = Verdict::Accept;
                 result.codes = Codes::default();
             }
@@ -247,8 +252,8 @@ impl Evaluation<'_> {
         } else if choices.junk.is_none_or(|max| score_exceeds(score, max)) {
             return;
         }
-        result.spam &= result.verdict != Verdict::Accept;
-        result.edits.retain(|edit| !is_mark(edit));
+        result.found_spam &= result.verdict != Verdict::Accept;
+        result.edits.retain(|edit| !is_spam_mark(edit));
     }
 
     /// Whether a rule looks at the spam score of a message, and at nothing else in it.

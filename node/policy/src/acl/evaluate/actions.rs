@@ -104,7 +104,7 @@ impl Evaluation<'_> {
     pub(super) fn apply_effect(&mut self, effect: Effect<'_>, cause: &str) -> Option<Verdict> {
         if matches!(effect, Effect::Discard(_) | Effect::Redirect(_)) && self.must_withhold_action()
         {
-            return Some(self.defer_for_name());
+            return Some(self.defer_for_client_name());
         }
         match effect {
             Effect::Log(text) => self.log(&cause_with_text(cause, text)),
@@ -130,7 +130,9 @@ impl Evaluation<'_> {
             Effect::Discard(text) => {
                 self.log(&format!("discarding because of {}", cause_with_text(cause, text)));
                 if self.stage < Stage::Data {
-                    self.connection.pending.record(self.stage, |actions| actions.discards = true);
+                    self.connection
+                        .pending_actions
+                        .record(self.stage, |actions| actions.discards = true);
                 }
                 self.end_with_discard();
                 return Some(Verdict::Discard);
@@ -144,7 +146,9 @@ impl Evaluation<'_> {
         if self.stage == Stage::Data {
             add_edit(&mut self.decision.edits, edit);
         } else {
-            self.connection.pending.record(self.stage, |later| add_edit(&mut later.edits, edit));
+            self.connection
+                .pending_actions
+                .record(self.stage, |later| add_edit(&mut later.edits, edit));
         }
     }
 
@@ -198,7 +202,7 @@ impl Evaluation<'_> {
 
     /// Adds a line to the explanation of the current rule, if one was requested.
     pub(super) fn explain_effect(&mut self, text: impl FnOnce() -> String) {
-        if let Some(notes) = &mut self.notes {
+        if let Some(notes) = &mut self.explanation_notes {
             notes.effects.push(bounded(&text()));
         }
     }

@@ -63,8 +63,8 @@ impl Evaluation<'_> {
         let mut before = rule.steps.iter().take_while(|other| !std::ptr::eq(*other, step));
         let is_named =
             before.any(|step| matches!(step, Step::Test(test) if self.names_client(test)));
-        let was_named = self.connection.dkim == Some(DkimSwitch::OnForNamedClient);
-        self.connection.dkim = if !on {
+        let was_named = self.connection.dkim_signing == Some(DkimSwitch::OnForNamedClient);
+        self.connection.dkim_signing = if !on {
             Some(DkimSwitch::Off)
         } else if is_named || was_named {
             Some(DkimSwitch::OnForNamedClient)

@@ -78,7 +78,7 @@ impl Evaluation<'_> {
         if self.connection.has_speculative_state {
             self.begin_speculation();
         }
-        let Some(actions) = self.connection.pending.current() else { return };
+        let Some(actions) = self.connection.pending_actions.current() else { return };
         match self.stage {
             Stage::Rcpt => {
                 self.check_state.defer_if_permit = actions.deferral.clone().map(Box::new)
@@ -91,7 +91,7 @@ impl Evaluation<'_> {
     /// Returns the verdict of the stage, given that of its rules.
     pub(super) fn stage_verdict(&mut self, verdict: Option<Verdict>) -> Verdict {
         match self.end_rules(verdict) {
-            _ if self.check_state.is_withheld => self.defer_for_name(),
+            _ if self.check_state.is_withheld => self.defer_for_client_name(),
             Verdict::Deny(text) if self.check_state.hangs_up => Verdict::Drop(text),
             verdict @ (Verdict::Accept | Verdict::Discard) => {
                 let Some(deferral) = self.check_state.defer_if_permit.take() else {
@@ -102,7 +102,7 @@ impl Evaluation<'_> {
                     return self.verdict_of_refusal(*deferral);
                 }
                 // The rules for recipients may still refuse for good.
-                self.connection.pending.record(self.stage, |actions| {
+                self.connection.pending_actions.record(self.stage, |actions| {
                     actions.deferral.get_or_insert_with(|| (*deferral).clone());
                 });
                 verdict
@@ -124,7 +124,7 @@ impl Evaluation<'_> {
             (Verdict::Deny(_) | Verdict::Drop(_) | Verdict::Discard, _)
                 if self.check_state.needs_name =>
             {
-                self.defer_for_name()
+                self.defer_for_client_name()
             }
             (Verdict::Deny(_) | Verdict::Drop(_), Some(deferral)) => {
                 self.verdict_of_refusal(*deferral)
@@ -200,9 +200,9 @@ impl Evaluation<'_> {
         // These stages have no message yet, so the verdict has to wait for one.
         if self.stage < Stage::Mail {
             if self.must_withhold_action() {
-                return self.defer_for_name();
+                return self.defer_for_client_name();
             }
-            self.connection.pending.record(self.stage, |actions| actions.discards = true);
+            self.connection.pending_actions.record(self.stage, |actions| actions.discards = true);
         }
         Verdict::Discard
     }
@@ -234,10 +234,10 @@ impl Evaluation<'_> {
                 Some(verdict) => ("yes", format!("its verdict is {}", verdict.name())),
                 None => ("no", "no rule decides".to_owned()),
             };
-            let rules = self.notes.take().unwrap_or_default().rules;
+            let rules = self.explanation_notes.take().unwrap_or_default().rules;
             let text = format!("acl {name:?}").into();
             outer.conditions.push(AskedCondition { text, answer, why, conditions: vec![], rules });
-            self.notes = Some(outer);
+            self.explanation_notes = Some(outer);
         }
         match verdict {
             Some(Verdict::Deny(text) | Verdict::Defer(text) | Verdict::Drop(text))

@@ -33,13 +33,13 @@ fn is_harmless(step: &Step) -> bool {
 
 impl Evaluation<'_> {
     /// Whether the client may have a name that is not known.
-    pub(super) const fn lacks_name(&self) -> bool {
-        self.connection.lacks_name()
+    pub(super) const fn lacks_client_name(&self) -> bool {
+        self.connection.lacks_client_name()
     }
 
     /// Whether a list contains the client. `None`: that depends on a name that is not known.
-    pub(super) fn has_client(&self, list: &List) -> Option<bool> {
-        if self.lacks_name() {
+    pub(super) fn list_contains_client(&self, list: &List) -> Option<bool> {
+        if self.lacks_client_name() {
             list.holds_for_any_name(self.client_subject(), &self.template_context())
         } else {
             Some(self.is_in_list(list, self.client_subject()))
@@ -48,12 +48,12 @@ impl Evaluation<'_> {
 
     /// Evaluates the condition `hosts` without the name.
     pub(super) async fn hosts_without_name(&mut self, list: &List) -> Truth {
-        if let Some(truth) = self.has_client(list) {
+        if let Some(truth) = self.list_contains_client(list) {
             return Truth::of(truth);
         }
-        if !self.awaits_name() {
+        if !self.awaits_client_name() {
             self.assume_no_name();
-        } else if !self.waives_name().await {
+        } else if !self.waives_client_name().await {
             return Truth::NeedsName;
         }
         Truth::of(self.is_in_list(list, self.client_subject()))
@@ -63,8 +63,8 @@ impl Evaluation<'_> {
     /// name is empty there, which must not make a rule accept.
     pub(super) async fn text_without_name(&mut self, condition: &Condition) -> Truth {
         if self.check_state.waiver.is_in_accept_rule
-            && self.awaits_name()
-            && !self.waives_name().await
+            && self.awaits_client_name()
+            && !self.waives_client_name().await
         {
             return Truth::NeedsName;
         }
@@ -73,7 +73,7 @@ impl Evaluation<'_> {
 
     /// Notes that the current rule goes on as if the client had no name.
     pub(super) const fn assume_no_name(&mut self) {
-        if self.awaits_name() {
+        if self.awaits_client_name() {
             self.begin_speculation();
         } else {
             self.check_state.warns_without_name = true;
@@ -82,7 +82,7 @@ impl Evaluation<'_> {
 
     /// Whether the client may have a name that is not available, and the current rule has to allow
     /// for it.
-    pub(super) const fn awaits_name(&self) -> bool {
+    pub(super) const fn awaits_client_name(&self) -> bool {
         self.connection.is_name_unavailable && !self.is_in_warn_rule
     }
 
@@ -104,7 +104,7 @@ impl Evaluation<'_> {
             }
         }
         // Only the outermost `warn` rule ends the assumption.
-        if self.awaits_name() {
+        if self.awaits_client_name() {
             self.check_state.warns_without_name = false;
             if self.connection.has_speculative_state {
                 self.begin_speculation();
@@ -117,8 +117,9 @@ impl Evaluation<'_> {
         self.begin_speculation();
         // A later rule may accept the client too, and then its name does not matter.
         let is_skipped = rule.verb == Verb::Accept
-            && (rule.steps.iter().all(is_harmless) || !is_strict(rule) && self.is_excused().await);
-        if is_skipped { None } else { Some(self.defer_for_name()) }
+            && (rule.steps.iter().all(is_harmless)
+                || !is_strict(rule) && self.is_tolerated().await);
+        if is_skipped { None } else { Some(self.defer_for_client_name()) }
     }
 
     /// Notes that the rules from here on depend on the name.
@@ -146,7 +147,7 @@ impl Evaluation<'_> {
             || self.connection.has_speculative_state
     }
 
-    pub(super) fn defer_for_name(&mut self) -> Verdict {
+    pub(super) fn defer_for_client_name(&mut self) -> Verdict {
         self.reason = Some(NAME_UNAVAILABLE.to_owned());
         self.codes = Codes::of(DIRECTORY);
         Verdict::Defer(self.refusal_text(None, Class::Later))

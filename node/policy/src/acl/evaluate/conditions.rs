@@ -30,16 +30,17 @@ impl Evaluation<'_> {
                 Truth::Yes
             }
             Condition::QueueOver(_) if self.context.is_simulation => Truth::No,
-            Condition::InList(ListSubject::Client, list) if self.lacks_name() => {
+            Condition::InList(ListSubject::Client, list) if self.lacks_client_name() => {
                 Box::pin(self.hosts_without_name(list)).await
             }
             Condition::Lookup(text) | Condition::HasLines(text) | Condition::Matches(text, _)
-                if self.lacks_name() && text.uses(Placeholder::ClientName) =>
+                if self.lacks_client_name() && text.uses(Placeholder::ClientName) =>
             {
                 Box::pin(self.text_without_name(condition)).await
             }
             Condition::Variable { name, .. }
-                if self.lacks_name() && self.connection.variables_without_name.contains(name) =>
+                if self.lacks_client_name()
+                    && self.connection.variables_without_name.contains(name) =>
             {
                 Box::pin(self.text_without_name(condition)).await
             }
@@ -78,7 +79,7 @@ impl Evaluation<'_> {
             Condition::Content(content) => self.content_matches(content),
             Condition::Passes(filters) => self.passes_filters(filters).await,
             Condition::Malware(filters) => {
-                self.any_filter_has(filters, |filter_result| filter_result.malware).await
+                self.any_filter_has(filters, |filter_result| filter_result.found_malware).await
             }
             Condition::ScoreOver(score, filters) => {
                 let Some(score) = self.score_limit(score) else { return Truth::No };
@@ -324,7 +325,7 @@ impl Evaluation<'_> {
                     text.to_owned()
                 }
             };
-            places.push(self.place_in(list, subject, &shown));
+            places.push(self.describe_matching_item(list, subject, &shown));
             false
         });
         if member == ListSubject::Certificate && places.is_empty() {
@@ -334,7 +335,7 @@ impl Evaluation<'_> {
     }
 
     /// Describes the item of a list that matched.
-    fn place_in(&self, list: &List, subject: Subject<'_>, shown: &str) -> String {
+    fn describe_matching_item(&self, list: &List, subject: Subject<'_>, shown: &str) -> String {
         match list.decider(subject, &self.template_context()) {
             Some(item) => format!("{shown}: {item}"),
             None => format!("{shown} matches no item"),
@@ -346,7 +347,7 @@ impl Evaluation<'_> {
         let client = connection.client.ip();
         let name = connection.client_name.as_deref();
         match &connection.certificate {
-            Some(certificate) => match &certificate.refused {
+            Some(certificate) => match &certificate.verification_error {
                 Some(why) => format!("{}: {why}", certificate.subject),
                 None => certificate.subject.clone(),
             },

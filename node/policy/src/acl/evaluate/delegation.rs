@@ -15,7 +15,7 @@ impl Evaluation<'_> {
         let answer = if self.context.is_simulation {
             ServiceAnswer::NotAsked
         } else {
-            let instance = self.connection.pending.instance();
+            let instance = self.connection.pending_actions.instance();
             let reverse_name = self.reverse_name().await.unwrap_or_else(|_| UNKNOWN.to_owned());
             let request = self.attributes(service, instance, &reverse_name);
             self.context.verifier.ask_service(service, &request).await

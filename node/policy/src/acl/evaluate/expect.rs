@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Prepares all rates of the personality whose keys are known already.
-pub(crate) fn expect_rates(
+pub(crate) fn prefetch_rates(
     acls: Acls<'_>,
     connection: &Connection,
     transaction: &Transaction,

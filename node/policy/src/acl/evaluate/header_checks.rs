@@ -49,7 +49,7 @@ impl Evaluation<'_> {
         tables: &ContentTables,
     ) -> Option<Verdict> {
         // An auxiliary ACL may run in a stage without a message.
-        let checks = self.transaction.checks.clone()?;
+        let checks = self.transaction.content_checks.clone()?;
         let (trace, header) = checks.raw_header();
         let mut changes = HashMap::new();
         let mut ended = None;

@@ -28,15 +28,15 @@ const REASON_CHARS_MAX: usize = 200;
 impl Evaluation<'_> {
     pub(super) async fn evaluate_check(&mut self, check: Check, words: &[&'static str]) -> Truth {
         // An auxiliary ACL may run in a stage without a message.
-        let Some(checks) = self.transaction.checks.clone() else { return Truth::No };
+        let Some(checks) = self.transaction.content_checks.clone() else { return Truth::No };
         let finding = checks.finding(check).await;
         self.reason = if finding.why.is_empty() { None } else { Some(finding.why) };
-        Truth::of(words.iter().any(|word| finding.words.contains(word)))
+        Truth::of(words.iter().any(|word| finding.result_keywords.contains(word)))
     }
 
     /// Whether a condition on the header or the parts holds. The reason says what was found.
     pub(super) fn content_matches(&mut self, content: &Content) -> Truth {
-        let Some(checks) = self.transaction.checks.clone() else { return Truth::No };
+        let Some(checks) = self.transaction.content_checks.clone() else { return Truth::No };
         let found = match content {
             Content::Header { name, text, single } => {
                 let fields = checks.fields(name);
@@ -131,7 +131,7 @@ impl Evaluation<'_> {
     /// Returns what a filter thinks. `None` if there is no message in this stage, which an auxiliary
     /// ACL cannot know.
     async fn filter_result(&mut self, filter: &Arc<Filter>) -> Option<FilterResult> {
-        let checks = self.transaction.checks.clone();
+        let checks = self.transaction.content_checks.clone();
         let Some(checks) = checks else {
             self.reason = Some(format!("{} has no message to check in this stage", filter.name));
             return None;
@@ -140,9 +140,9 @@ impl Evaluation<'_> {
         self.apply_choices(&mut filter_result);
         self.score = self.score.max(filter_result.score);
         self.decision.filtered |= filter_result.checked;
-        if filter_result.malware {
+        if filter_result.found_malware {
             self.decision.bad_mail = Some(ClientEvent::Infected);
-        } else if filter_result.spam {
+        } else if filter_result.found_spam {
             self.decision.bad_mail.get_or_insert(ClientEvent::Spam);
         }
         let separator = if self.filter_results.is_empty() { "" } else { "; " };
@@ -173,7 +173,7 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
             | Step::Redirect(_) => wanted.content = true,
             Step::Control(Control::AuthenticationResults) => {
                 wanted.content = true;
-                wanted.needs.sender = true;
+                wanted.needs.sender_authentication = true;
             }
             Step::Test(test) => wanted.add(test),
             _ => {}
@@ -189,7 +189,7 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
         }
     }
     // An accepted sender counts only if the message is not forged.
-    wanted.needs.sender |= acls.definitions.offers_spam_page(acl)
+    wanted.needs.sender_authentication |= acls.definitions.offers_spam_page(acl)
         && wanted.needs.filters.iter().any(|filter| gives_scores(filter));
     if wanted.content { Some(wanted.needs) } else { None }
 }
@@ -270,7 +270,7 @@ pub struct ContentNeeds {
     /// The first lines of the body of each part.
     pub body: bool,
     /// The results of SPF, DKIM or DMARC.
-    pub sender: bool,
+    pub sender_authentication: bool,
 }
 
 /// Begins to read the parts of the message that has this header.
@@ -305,7 +305,7 @@ impl NeedsCollector {
         match &test.condition {
             Condition::Checked(..) => {
                 self.content = true;
-                self.needs.sender = true;
+                self.needs.sender_authentication = true;
             }
             Condition::Content(content) => {
                 self.content = true;

@@ -83,7 +83,9 @@ impl Evaluation<'_> {
     /// Returns the result of a test if it cannot change before the end of the next message.
     fn constant_result(&self, test: &Test) -> Option<bool> {
         let is_known = match &test.condition {
-            Condition::InList(ListSubject::Client, list) => self.has_client(list).is_some(),
+            Condition::InList(ListSubject::Client, list) => {
+                self.list_contains_client(list).is_some()
+            }
             condition => {
                 let declaration = condition.declaration(&self.acls.definitions.lists);
                 let reads = declaration.direct_facts;

@@ -46,14 +46,14 @@ impl Evaluation<'_> {
         let is_quota = self.reason.is_none() && self.decision.bad_mail.is_none();
         let is_refundable = is_quota && (Stage::Mail..=Stage::Data).contains(&self.stage);
         if outcome == Outcome::Within && is_refundable {
-            self.decision.charges.push(charge);
+            self.decision.rate_charges.push(charge);
         }
         outcome
     }
 
     /// Counts an event, unless an earlier run for the same message has done so.
     async fn charge_once(&mut self, rate: Rate, key: String) -> Outcome {
-        let earlier = self.transaction.earlier.as_deref();
+        let earlier = self.transaction.earlier_acl_runs.as_deref();
         if let Some(outcome) = earlier.and_then(|it| it.rate_outcome(rate, &key)) {
             return outcome;
         }

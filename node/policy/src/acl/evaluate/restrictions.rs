@@ -159,7 +159,7 @@ impl Evaluation<'_> {
         match truth {
             Truth::Yes => None,
             Truth::No => self.reject(rule, refusal.with(rule.codes)),
-            Truth::Later if !is_strict(rule) && Box::pin(self.is_excused()).await => None,
+            Truth::Later if !is_strict(rule) && Box::pin(self.is_tolerated()).await => None,
             Truth::Later | Truth::NeedsName => self.reject(rule, refusal),
         }
     }

@@ -42,7 +42,7 @@ impl Evaluation<'_> {
             Verify::Recipient => Truth::Later,
             Verify::Helo => self.verify_helo().await,
             Verify::ReverseHost => match self.verify_reverse_host().await {
-                Truth::Later if Box::pin(self.waives_name()).await => Truth::Yes,
+                Truth::Later if Box::pin(self.waives_client_name()).await => Truth::Yes,
                 truth => truth,
             },
             Verify::Certificate => {
@@ -169,7 +169,7 @@ impl Evaluation<'_> {
             return Truth::No;
         }
         // The text costs a query for each listed client, and lists limit or charge for queries.
-        let texts = if self.acls.definitions.uses_dns_text || self.notes.is_some() {
+        let texts = if self.acls.definitions.uses_dns_text || self.explanation_notes.is_some() {
             dns.texts(&name).await.unwrap_or_default()
         } else {
             Vec::new()
@@ -189,7 +189,7 @@ impl Evaluation<'_> {
     ) -> Option<String> {
         let zone = &list.zone;
         match &list.subject {
-            Subject::Client => Some(format!("{}.{zone}", reversed_address(client))),
+            Subject::Client => Some(format!("{}.{zone}", reversed_ip_for_dnsbl(client))),
             Subject::ReverseName => reverse_name.map(|name| format!("{name}.{zone}")),
             Subject::Text(template) => {
                 let subject = template.fill(self)?;
@@ -204,7 +204,7 @@ impl Evaluation<'_> {
 
 /// Reverses an address for a DNS list: `2.66.200.127`, or the 32 digits of an IPv6 address (RFC
 /// 5782 §2.1, §2.4).
-fn reversed_address(address: IpAddr) -> String {
+fn reversed_ip_for_dnsbl(address: IpAddr) -> String {
     match address.to_canonical() {
         IpAddr::V4(v4) => {
             let [a, b, c, d] = v4.octets();
@@ -238,9 +238,9 @@ mod tests {
 
     #[test]
     fn addresses_are_reversed() {
-        assert_eq!(reversed_address("127.200.66.1".parse().unwrap()), "1.66.200.127");
-        assert_eq!(reversed_address("::ffff:192.0.2.1".parse().unwrap()), "1.2.0.192");
-        let six = reversed_address("2001:db8::f1".parse().unwrap());
+        assert_eq!(reversed_ip_for_dnsbl("127.200.66.1".parse().unwrap()), "1.66.200.127");
+        assert_eq!(reversed_ip_for_dnsbl("::ffff:192.0.2.1".parse().unwrap()), "1.2.0.192");
+        let six = reversed_ip_for_dnsbl("2001:db8::f1".parse().unwrap());
         assert!(six.starts_with("1.f.0.0.") && six.ends_with(".8.b.d.0.1.0.0.2"), "{six}");
         assert_eq!(six.len(), 63);
     }

@@ -53,21 +53,22 @@ impl Evaluation<'_> {
             }
             Some(_) => {
                 self.begin_speculation();
-                Some(self.defer_for_name())
+                Some(self.defer_for_client_name())
             }
         }
     }
 
     /// Whether the current rule goes on without the name.
-    pub(super) async fn waives_name(&mut self) -> bool {
-        let waives =
-            self.check_state.waiver.is_possible && self.awaits_name() && self.is_excused().await;
+    pub(super) async fn waives_client_name(&mut self) -> bool {
+        let waives = self.check_state.waiver.is_possible
+            && self.awaits_client_name()
+            && self.is_tolerated().await;
         self.check_state.waiver.is_used |= waives;
         waives
     }
 
     /// Whether the client gets the allowance. Ask only if it makes a difference.
-    pub(super) async fn is_excused(&mut self) -> bool {
+    pub(super) async fn is_tolerated(&mut self) -> bool {
         if !self.connection.strictness.allows(Tolerance::Dns) {
             return false;
         }
@@ -78,7 +79,7 @@ impl Evaluation<'_> {
         let is_for_users =
             self.personality.role == Role::Submission || self.connection.service != Service::Smtp;
         let may_log_in = is_for_users && self.stage < Stage::Mail;
-        self.connection.owes_login |= may_log_in;
+        self.connection.must_still_authenticate |= may_log_in;
         may_log_in
     }
 

@@ -13,7 +13,7 @@ impl Evaluation<'_> {
     /// Begins notes for the next rule or condition. Returns the notes of the enclosing one, which
     /// the caller passes to `note_rule` or `note_condition`.
     pub(super) fn begin_note(&mut self) -> Option<Notes> {
-        self.notes.as_mut().map(std::mem::take)
+        self.explanation_notes.as_mut().map(std::mem::take)
     }
 
     pub(super) fn note_rule(
@@ -23,19 +23,19 @@ impl Evaluation<'_> {
         verdict: Option<&Verdict>,
     ) {
         let Some(mut outer_notes) = outer_notes else { return };
-        let inner = self.notes.take().unwrap_or_default();
+        let inner = self.explanation_notes.take().unwrap_or_default();
         outer_notes.rules.push(TriedRule {
             place: rule.place.clone(),
             conditions: inner.conditions,
             effects: inner.effects,
             verdict: verdict.map(Verdict::name),
         });
-        self.notes = Some(outer_notes);
+        self.explanation_notes = Some(outer_notes);
     }
 
     pub(super) fn note_condition(&mut self, outer_notes: Option<Notes>, test: &Test, truth: Truth) {
         let Some(mut outer_notes) = outer_notes else { return };
-        let inner = self.notes.take().unwrap_or_default();
+        let inner = self.explanation_notes.take().unwrap_or_default();
         let answer = match truth {
             Truth::Yes => "yes",
             Truth::No => "no",
@@ -48,11 +48,11 @@ impl Evaluation<'_> {
             conditions: inner.conditions,
             rules: inner.rules,
         });
-        self.notes = Some(outer_notes);
+        self.explanation_notes = Some(outer_notes);
     }
 
     pub(super) fn note_effect(&mut self, step: &Step) {
-        if self.notes.is_none() {
+        if self.explanation_notes.is_none() {
             return;
         }
         let effect = match step {
@@ -81,7 +81,7 @@ impl Evaluation<'_> {
             Step::Control(Control::PipeliningOff) => "control pipelining off".to_owned(),
             Step::Control(Control::Submission { .. }) => "control submission".to_owned(),
         };
-        if let Some(notes) = &mut self.notes {
+        if let Some(notes) = &mut self.explanation_notes {
             notes.effects.push(effect);
         }
     }

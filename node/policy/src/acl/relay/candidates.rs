@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use ppsw_mail::AddrSpec;
 
-use super::question::{AccessRuling, Question, Stranger, TextSlot, Topic};
+use super::question::{AccessRuling, ClientInputId, Question, QuestionSubject, UntrustedClient};
 use crate::{
     acl::{
         condition::{Condition, ListSubject},
@@ -48,7 +48,7 @@ const FRAGMENTS_MAX: usize = 32;
 
 /// The part of a fact that a question compares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
+enum AddressPart {
     Whole,
     Local,
     Domain,
@@ -65,7 +65,7 @@ pub(super) enum Coverage {
 }
 
 /// Returns the texts that a stranger can give without knowing the policy.
-pub(super) fn default_texts(fact: Fact, stranger: &Stranger<'_>) -> Vec<Example> {
+pub(super) fn default_texts(fact: Fact, stranger: &UntrustedClient<'_>) -> Vec<Example> {
     let client = stranger.connection.client.ip();
     let tag = if client.is_ipv6() { "IPv6:" } else { "" };
     let names = DOMAINS[..DOMAINS.len() - 1].iter().map(|domain| format!("client.{domain}"));
@@ -99,34 +99,36 @@ fn default_addresses(fact: Fact) -> Vec<String> {
 /// Passes the candidates for a question to `visit` until that returns false.
 pub(super) fn visit(
     question: &Question<'_>,
-    slot: TextSlot,
-    stranger: &Stranger<'_>,
+    slot: ClientInputId,
+    stranger: &UntrustedClient<'_>,
     visit: &mut dyn FnMut(&Example) -> bool,
 ) -> Coverage {
-    let mut visitor = Visitor::new(slot, &stranger.acls.definitions.tables, visit);
+    let mut visitor = CandidateVisitor::new(slot, &stranger.acls.definitions.tables, visit);
     visitor.qualify_domain = &stranger.acls.definitions.options.qualify_domain;
     for example in default_texts(slot.fact, stranger) {
         visitor.pass_to_visitor(&example);
     }
     match question.topic {
-        Topic::Item(member, matcher) => {
+        QuestionSubject::Item(member, matcher) => {
             visitor.part = part_of_member(member);
             visitor.visit_matcher(matcher);
             visitor.is_complete &=
                 question.templates.iter().all(|text| is_known(text, question.stage));
             visitor.visit_templates(question, stranger);
         }
-        Topic::Entry(_, search, ruling) => {
+        QuestionSubject::Entry(_, search, ruling) => {
             for table in &search.tables {
                 visitor.visit_table(table, ruling);
             }
         }
-        Topic::Condition(condition) => visitor.visit_condition(condition, question, stranger),
-        Topic::OtherHostsName => visitor.is_complete = false,
+        QuestionSubject::Condition(condition) => {
+            visitor.visit_condition(condition, question, stranger)
+        }
+        QuestionSubject::OtherHostsName => visitor.is_complete = false,
     }
     match visitor {
-        Visitor { is_uncombined: true, .. } => Coverage::Uncombined,
-        Visitor { is_complete: true, has_stopped: false, .. } => Coverage::Complete,
+        CandidateVisitor { is_uncombined: true, .. } => Coverage::Uncombined,
+        CandidateVisitor { is_complete: true, has_stopped: false, .. } => Coverage::Complete,
         _ => Coverage::Partial,
     }
 }
@@ -149,7 +151,8 @@ pub(crate) fn addresses(
         }
         found.len() < max
     };
-    let mut visitor = Visitor::new(TextSlot { fact, number: 0, is_foreign }, tables, &mut visit);
+    let mut visitor =
+        CandidateVisitor::new(ClientInputId { fact, number: 0, is_foreign }, tables, &mut visit);
     visitor.part = part_of_member(member);
     for item in items {
         visitor.visit_matcher(&item.matcher);
@@ -162,25 +165,25 @@ fn is_known(text: &Template, stage: Stage) -> bool {
     text.facts().chosen_in(stage).is_empty()
 }
 
-const fn part_of_member(member: ListSubject) -> Part {
+const fn part_of_member(member: ListSubject) -> AddressPart {
     match member {
-        ListSubject::Domain | ListSubject::SenderDomain => Part::Domain,
-        ListSubject::LocalPart => Part::Local,
-        _ => Part::Whole,
+        ListSubject::Domain | ListSubject::SenderDomain => AddressPart::Domain,
+        ListSubject::LocalPart => AddressPart::Local,
+        _ => AddressPart::Whole,
     }
 }
 
-const fn part_of_placeholder(placeholder: Placeholder) -> Part {
+const fn part_of_placeholder(placeholder: Placeholder) -> AddressPart {
     match placeholder {
-        Placeholder::Domain | Placeholder::SenderDomain => Part::Domain,
-        Placeholder::LocalPart | Placeholder::SenderLocalPart => Part::Local,
-        _ => Part::Whole,
+        Placeholder::Domain | Placeholder::SenderDomain => AddressPart::Domain,
+        Placeholder::LocalPart | Placeholder::SenderLocalPart => AddressPart::Local,
+        _ => AddressPart::Whole,
     }
 }
 
-struct Visitor<'v> {
-    slot: TextSlot,
-    part: Part,
+struct CandidateVisitor<'v> {
+    slot: ClientInputId,
+    part: AddressPart,
     tables: &'v Tables,
     qualify_domain: &'v str,
     /// The literal parts of the templates, which surround the stranger's text in a key.
@@ -204,11 +207,15 @@ struct Origin<'v> {
     has_matched: bool,
 }
 
-impl<'v> Visitor<'v> {
-    fn new(slot: TextSlot, tables: &'v Tables, visit: &'v mut dyn FnMut(&Example) -> bool) -> Self {
+impl<'v> CandidateVisitor<'v> {
+    fn new(
+        slot: ClientInputId,
+        tables: &'v Tables,
+        visit: &'v mut dyn FnMut(&Example) -> bool,
+    ) -> Self {
         Self {
             slot,
-            part: Part::Whole,
+            part: AddressPart::Whole,
             tables,
             qualify_domain: "",
             separators: Vec::new(),
@@ -225,7 +232,7 @@ impl<'v> Visitor<'v> {
         &mut self,
         condition: &Condition,
         question: &'v Question<'_>,
-        stranger: &Stranger<'_>,
+        stranger: &UntrustedClient<'_>,
     ) {
         let mut parts = Vec::new();
         for piece in question.templates.iter().flat_map(Template::all_pieces) {
@@ -263,7 +270,7 @@ impl<'v> Visitor<'v> {
     }
 
     /// Visits the texts with which templates could compare the fact, or in which they look it up.
-    fn visit_templates(&mut self, question: &Question<'_>, stranger: &Stranger<'_>) {
+    fn visit_templates(&mut self, question: &Question<'_>, stranger: &UntrustedClient<'_>) {
         for text in &question.templates {
             if is_known(text, question.stage) {
                 let value = stranger.fill(question.stage, text).unwrap_or_default();
@@ -362,7 +369,7 @@ impl<'v> Visitor<'v> {
 
     /// Quickly rules out the keys that name the site's own domains, of which there may be millions.
     fn may_fit(&self, key: &str) -> bool {
-        if !self.slot.is_foreign || self.part == Part::Local || !self.separators.is_empty() {
+        if !self.slot.is_foreign || self.part == AddressPart::Local || !self.separators.is_empty() {
             return true;
         }
         if key.contains('@') {
@@ -379,7 +386,7 @@ impl<'v> Visitor<'v> {
         }
         let name = key.trim_start_matches(['*', '.']);
         self.visit_with_fragments(&Example::fixed(name), !self.slot.is_foreign);
-        if self.part != Part::Local && !name.contains('@') {
+        if self.part != AddressPart::Local && !name.contains('@') {
             for below in Example::of_glob(&format!("*.{name}")) {
                 self.visit_with_fragments(&below, false);
             }
@@ -418,7 +425,7 @@ impl<'v> Visitor<'v> {
         let mut fragments = vec![example.clone()];
         for separator in &self.separators {
             let pieces: Vec<Example> =
-                fragments.iter().flat_map(|it| split(it, separator)).collect();
+                fragments.iter().flat_map(|it| split_at_separator(it, separator)).collect();
             fragments.extend(pieces);
             fragments.truncate(FRAGMENTS_MAX);
         }
@@ -435,17 +442,19 @@ impl<'v> Visitor<'v> {
         let length = example.text().len();
         let at_sign = AddrSpec::new(example.text()).parts().map(|(local, _)| local.len());
         match (self.part, at_sign) {
-            (Part::Local, _) => self.with_domains(example),
-            (Part::Domain, _) => self.with_local_parts(example),
-            (Part::Whole, Some(at)) if at + 1 == length => self.with_domains(&example.slice(0..at)),
-            (Part::Whole, Some(0)) => self.with_local_parts(&example.slice(1..length)),
-            (Part::Whole, Some(at)) => {
+            (AddressPart::Local, _) => self.with_domains(example),
+            (AddressPart::Domain, _) => self.with_local_parts(example),
+            (AddressPart::Whole, Some(at)) if at + 1 == length => {
+                self.with_domains(&example.slice(0..at))
+            }
+            (AddressPart::Whole, Some(0)) => self.with_local_parts(&example.slice(1..length)),
+            (AddressPart::Whole, Some(at)) => {
                 self.visit_spellings(example);
                 // A search also finds an address with a suffix.
                 let tagged = example.slice(0..at).then(&Example::chosen("+x7"));
                 self.pass_to_visitor(&tagged.then(&example.slice(at..length)));
             }
-            (Part::Whole, None) => {
+            (AddressPart::Whole, None) => {
                 self.with_local_parts(example);
                 if may_be_local_part {
                     self.with_domains(example);
@@ -491,9 +500,9 @@ impl<'v> Visitor<'v> {
         let Some(origin) = &mut self.origin else { return true };
         let address = AddrSpec::new(example.text());
         let key = match self.part {
-            Part::Whole => example.text(),
-            Part::Local => address.local(),
-            Part::Domain => address.domain(),
+            AddressPart::Whole => example.text(),
+            AddressPart::Local => address.local(),
+            AddressPart::Domain => address.domain(),
         };
         if self.is_direct && !origin.expression.is_match(key) {
             return false;
@@ -515,7 +524,7 @@ impl<'v> Visitor<'v> {
 }
 
 /// Returns the texts around the occurrences of a separator, or nothing if it does not occur.
-fn split(example: &Example, separator: &str) -> Vec<Example> {
+fn split_at_separator(example: &Example, separator: &str) -> Vec<Example> {
     let mut pieces = Vec::new();
     let mut start = 0;
     for (at, _) in example.text().match_indices(separator) {

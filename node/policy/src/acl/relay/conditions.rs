@@ -4,9 +4,9 @@ use ppsw_base::Glob;
 
 use super::{
     candidates::{self, Coverage},
-    question::{Question, TextSlot, Topic},
+    question::{ClientInputId, Question, QuestionSubject},
     sets::SessionSet,
-    walk::{RelaySearch, Split, Verdicts},
+    walk::{RelaySearch, SessionsByResult, Verdicts},
 };
 use crate::{
     acl::{
@@ -22,15 +22,23 @@ use crate::{
 };
 
 impl<'a> RelaySearch<'_, 'a> {
-    pub(super) fn split_by_test(&mut self, test: &'a Test, sessions: SessionSet) -> Split {
+    pub(super) fn split_by_test(
+        &mut self,
+        test: &'a Test,
+        sessions: SessionSet,
+    ) -> SessionsByResult {
         if sessions == SessionSet::NONE {
-            return Split::default();
+            return SessionsByResult::default();
         }
         let split = self.split_by_condition(&test.condition, sessions);
         if test.negated { split.negated() } else { split }
     }
 
-    fn split_by_condition(&mut self, condition: &'a Condition, sessions: SessionSet) -> Split {
+    fn split_by_condition(
+        &mut self,
+        condition: &'a Condition,
+        sessions: SessionSet,
+    ) -> SessionsByResult {
         let declaration = condition.declaration(&self.stranger.acls.definitions.lists);
         let has_facts = declaration.direct_facts.iter().all(|fact| fact.is_known_in(self.stage));
         match condition {
@@ -38,31 +46,31 @@ impl<'a> RelaySearch<'_, 'a> {
             Condition::Any(tests) => self.split_by_group(tests, true, sessions),
             Condition::Acl(index) => self.split_by_subroutine(*index, sessions),
             Condition::InList(ListSubject::User | ListSubject::Certificate, _) => {
-                Split::of(false, sessions)
+                SessionsByResult::of(false, sessions)
             }
             Condition::InList(member, list) if has_facts => {
                 self.split_by_list(*member, list, sessions)
             }
             Condition::Encrypted => self.split_by_tls(sessions),
-            Condition::DeferralPending => Split {
-                yes: self.sets.and(sessions, self.deferral),
-                no: self.sets.minus(sessions, self.deferral),
+            Condition::DeferralPending => SessionsByResult {
+                yes: self.sets.and(sessions, self.defer_if_permit_sessions),
+                no: self.sets.minus(sessions, self.defer_if_permit_sessions),
                 deferred: SessionSet::NONE,
             },
             Condition::Verify(Verify::Recipient, _)
-                if self.said.is_relaying && !self.routes_abroad =>
+                if self.latest_inputs.is_relaying && !self.routes_foreign_domains =>
             {
                 self.never_true(sessions)
             }
             Condition::Verify(Verify::Helo, _) if has_facts => {
                 let other_hosts = self.split_by_topic(
-                    Topic::OtherHostsName,
+                    QuestionSubject::OtherHostsName,
                     declaration.direct_facts,
                     &[],
                     sessions,
                 );
                 let own = self.split_by_free_choice(other_hosts.no);
-                Split { no: self.sets.or(own.no, other_hosts.yes), ..own }
+                SessionsByResult { no: self.sets.or(own.no, other_hosts.yes), ..own }
             }
             _ => self.split_by_declaration(condition, &declaration, sessions),
         }
@@ -73,13 +81,16 @@ impl<'a> RelaySearch<'_, 'a> {
         condition: &'a Condition,
         declaration: &Declaration<'a>,
         sessions: SessionSet,
-    ) -> Split {
+    ) -> SessionsByResult {
         let Declaration { direct_facts, templates, nature } = declaration;
         match nature {
-            ResultSource::Plain => {
-                self.split_by_topic(Topic::Condition(condition), *direct_facts, templates, sessions)
-            }
-            ResultSource::NeedsLogin => Split::of(false, sessions),
+            ResultSource::Plain => self.split_by_topic(
+                QuestionSubject::Condition(condition),
+                *direct_facts,
+                templates,
+                sessions,
+            ),
+            ResultSource::NeedsLogin => SessionsByResult::of(false, sessions),
             ResultSource::Asks
                 if direct_facts.has(Fact::Content) && !Fact::Content.is_known_in(self.stage) =>
             {
@@ -88,7 +99,11 @@ impl<'a> RelaySearch<'_, 'a> {
             ResultSource::Asks => {
                 let is_open = direct_facts.iter().any(Fact::is_chosen)
                     || templates.iter().any(|text| self.is_chosen_freely(text));
-                if is_open { self.any_result(sessions) } else { Split::of(false, sessions) }
+                if is_open {
+                    self.any_result(sessions)
+                } else {
+                    SessionsByResult::of(false, sessions)
+                }
             }
             ResultSource::Combines => self.any_result(sessions),
         }
@@ -98,7 +113,7 @@ impl<'a> RelaySearch<'_, 'a> {
     fn is_chosen_freely(&self, text: &Template) -> bool {
         for fact in text.facts().chosen_in(self.stage).iter() {
             // A list that names a foreign domain makes it one of the site's partners.
-            if self.said.slot(fact).is_none_or(|slot| !slot.is_foreign) {
+            if self.latest_inputs.slot(fact).is_none_or(|slot| !slot.is_foreign) {
                 return true;
             }
         }
@@ -106,8 +121,13 @@ impl<'a> RelaySearch<'_, 'a> {
     }
 
     /// Evaluates conditions until one has the result `decisive`.
-    fn split_by_group(&mut self, tests: &'a [Test], decisive: bool, sessions: SessionSet) -> Split {
-        let mut result = Split::of(false, sessions);
+    fn split_by_group(
+        &mut self,
+        tests: &'a [Test],
+        decisive: bool,
+        sessions: SessionSet,
+    ) -> SessionsByResult {
+        let mut result = SessionsByResult::of(false, sessions);
         for test in tests {
             let split = self.split_by_test(test, result.no);
             let split = if decisive { split } else { split.negated() };
@@ -118,12 +138,16 @@ impl<'a> RelaySearch<'_, 'a> {
         if decisive { result } else { result.negated() }
     }
 
-    fn split_by_subroutine(&mut self, index: usize, sessions: SessionSet) -> Split {
+    fn split_by_subroutine(&mut self, index: usize, sessions: SessionSet) -> SessionsByResult {
         let mut verdicts = Verdicts::default();
         let undecided =
             self.run_subroutine(&self.stranger.acls.list[index].body, sessions, &mut verdicts);
-        let no = self.sets.or(verdicts.refused, undecided);
-        Split { yes: verdicts.accepted, no, deferred: verdicts.deferred }
+        let no = self.sets.or(verdicts.refused_sessions, undecided);
+        SessionsByResult {
+            yes: verdicts.accepted_sessions,
+            no,
+            deferred: verdicts.deferred_sessions,
+        }
     }
 
     fn split_by_list(
@@ -131,12 +155,16 @@ impl<'a> RelaySearch<'_, 'a> {
         member: ListSubject,
         list: &'a List,
         sessions: SessionSet,
-    ) -> Split {
-        let mut result = Split::default();
+    ) -> SessionsByResult {
+        let mut result = SessionsByResult::default();
         let mut unmatched = sessions;
         for item in &list.items {
             if self.is_exhausted() {
-                return Split { yes: sessions, no: sessions, deferred: SessionSet::NONE };
+                return SessionsByResult {
+                    yes: sessions,
+                    no: sessions,
+                    deferred: SessionSet::NONE,
+                };
             }
             let split = self.split_by_item(member, &item.matcher, unmatched);
             self.sets.add(if item.negated { &mut result.no } else { &mut result.yes }, split.yes);
@@ -152,13 +180,15 @@ impl<'a> RelaySearch<'_, 'a> {
         member: ListSubject,
         matcher: &'a Matcher,
         sessions: SessionSet,
-    ) -> Split {
+    ) -> SessionsByResult {
         let facts = match (member, matcher) {
             (_, Matcher::Named(index)) => {
                 let lists = &self.stranger.acls.definitions.lists;
                 return self.split_by_list(member, &lists[*index], sessions);
             }
-            (ListSubject::Client, Matcher::Placeholder(_)) => return Split::of(false, sessions),
+            (ListSubject::Client, Matcher::Placeholder(_)) => {
+                return SessionsByResult::of(false, sessions);
+            }
             (ListSubject::Client, Matcher::Net(_) | Matcher::Own | Matcher::Table { .. }) => {
                 FactSet::of(&[Fact::Client])
             }
@@ -167,16 +197,16 @@ impl<'a> RelaySearch<'_, 'a> {
             }
             // The value of a table entry is a domain that the site has named.
             (ListSubject::Domain, Matcher::Placeholder(text))
-                if self.said.is_relaying
+                if self.latest_inputs.is_relaying
                     && matches!(text.pieces(), [Piece::Table { .. }])
                     && !self.uses_patterns(text) =>
             {
-                return Split::of(false, sessions);
+                return SessionsByResult::of(false, sessions);
             }
             _ => member.facts(),
         };
         let texts = Vec::from_iter(matcher.template());
-        self.split_by_topic(Topic::Item(member, matcher), facts, &texts, sessions)
+        self.split_by_topic(QuestionSubject::Item(member, matcher), facts, &texts, sessions)
     }
 
     fn uses_patterns(&self, text: &Template) -> bool {
@@ -187,12 +217,12 @@ impl<'a> RelaySearch<'_, 'a> {
     /// Splits by a topic that reads some facts and templates, once for each value of its variables.
     pub(super) fn split_by_topic(
         &mut self,
-        topic: Topic<'a>,
+        topic: QuestionSubject<'a>,
         reads: FactSet,
         texts: &[&'a Template],
         sessions: SessionSet,
-    ) -> Split {
-        let mut result = Split::default();
+    ) -> SessionsByResult {
+        let mut result = SessionsByResult::default();
         for case in self.cases(texts, sessions) {
             let split = match case.values {
                 Some(values) => self.ask_with(topic, reads, texts, &values, case.sessions),
@@ -206,12 +236,12 @@ impl<'a> RelaySearch<'_, 'a> {
 
     fn ask_with(
         &mut self,
-        topic: Topic<'a>,
+        topic: QuestionSubject<'a>,
         reads: FactSet,
         texts: &[&'a Template],
         values: &[(&'a str, usize)],
         sessions: SessionSet,
-    ) -> Split {
+    ) -> SessionsByResult {
         let variables = self.variables.templates(values);
         let templates: Vec<Template> =
             texts.iter().map(|text| text.with_variables(&variables)).collect();
@@ -223,16 +253,19 @@ impl<'a> RelaySearch<'_, 'a> {
         let question = Question { topic, stage: self.stage, variables, templates, cost };
         let chosen: Vec<Fact> = facts.chosen_in(self.stage).iter().collect();
         if chosen.is_empty() {
-            return Split::of(self.stranger.answer(&question, None), sessions);
+            return SessionsByResult::of(self.stranger.answer(&question, None), sessions);
         }
-        let needs_entries = !matches!(topic, Topic::Condition(Condition::Variable { .. }));
+        let needs_entries =
+            !matches!(topic, QuestionSubject::Condition(Condition::Variable { .. }));
         if needs_entries && !question.templates.iter().all(|text| self.may_be_filled(text)) {
-            return Split::of(false, sessions);
+            return SessionsByResult::of(false, sessions);
         }
         let [fact] = chosen[..] else { return self.split_by_free_choice(sessions) };
-        let Some(slot) = self.said.slot(fact) else { return self.split_by_free_choice(sessions) };
+        let Some(slot) = self.latest_inputs.slot(fact) else {
+            return self.split_by_free_choice(sessions);
+        };
         if slot.is_foreign && !self.may_hold(&question, slot, facts) {
-            return Split::of(false, sessions);
+            return SessionsByResult::of(false, sessions);
         }
         let key = (topic.id(), slot, values.iter().map(|(_, value)| *value).collect());
         if let Some(&number) = self.question_numbers.get(&key) {
@@ -246,7 +279,7 @@ impl<'a> RelaySearch<'_, 'a> {
         self.split_by_question(number, sessions)
     }
 
-    fn cost(&self, topic: Topic<'a>, texts: &[Template]) -> usize {
+    fn cost(&self, topic: QuestionSubject<'a>, texts: &[Template]) -> usize {
         /// The number of patterns that take as long to try as the rest of an answer.
         const PATTERNS_IN_STEP: usize = 16;
         let tables = &self.stranger.acls.definitions.tables;
@@ -262,10 +295,10 @@ impl<'a> RelaySearch<'_, 'a> {
     }
 
     /// Whether the answer is yes for some name that a stranger can own.
-    fn may_hold(&mut self, question: &Question<'a>, slot: TextSlot, facts: FactSet) -> bool {
+    fn may_hold(&mut self, question: &Question<'a>, slot: ClientInputId, facts: FactSet) -> bool {
         let is_general = question.variables.is_empty() && facts.iter().all(|it| it == slot.fact);
         let key = question.topic.id();
-        if is_general && let Some(holds) = self.memory.holds_abroad.get(&key) {
+        if is_general && let Some(holds) = self.table_cache.holds_for_foreign_domains.get(&key) {
             return *holds;
         }
         let mut holds = false;
@@ -275,7 +308,7 @@ impl<'a> RelaySearch<'_, 'a> {
         });
         holds |= coverage == Coverage::Uncombined;
         if is_general {
-            self.memory.holds_abroad.insert(key, holds);
+            self.table_cache.holds_for_foreign_domains.insert(key, holds);
         }
         holds
     }
@@ -313,7 +346,7 @@ impl<'a> RelaySearch<'_, 'a> {
             let alone = Template::of_piece(piece.clone());
             match piece {
                 Piece::Placeholder(Placeholder::Domain | Placeholder::Address)
-                    if self.said.is_relaying =>
+                    if self.latest_inputs.is_relaying =>
                 {
                     return None;
                 }
@@ -327,46 +360,50 @@ impl<'a> RelaySearch<'_, 'a> {
         Some(Glob::new(&pattern))
     }
 
-    fn split_by_tls(&mut self, sessions: SessionSet) -> Split {
-        if let Some(&number) = self.tls_questions.get(&self.said.helo) {
+    fn split_by_tls(&mut self, sessions: SessionSet) -> SessionsByResult {
+        if let Some(&number) = self.tls_questions.get(&self.latest_inputs.helo) {
             return self.split_by_question(Some(number), sessions);
         }
         let number = self.sets.new_question();
         if let Some(number) = number {
-            self.tls_questions.insert(self.said.helo, number);
+            self.tls_questions.insert(self.latest_inputs.helo, number);
         }
         self.split_by_question(number, sessions)
     }
 
     /// Splits by a free choice of the stranger.
-    pub(super) fn split_by_free_choice(&mut self, sessions: SessionSet) -> Split {
+    pub(super) fn split_by_free_choice(&mut self, sessions: SessionSet) -> SessionsByResult {
         if sessions == SessionSet::NONE {
-            return Split::default();
+            return SessionsByResult::default();
         }
         let number = self.sets.new_question();
         self.split_by_question(number, sessions)
     }
 
     /// Like [`Self::split_by_free_choice`], for a condition that can also defer.
-    pub(super) fn any_result(&mut self, sessions: SessionSet) -> Split {
+    pub(super) fn any_result(&mut self, sessions: SessionSet) -> SessionsByResult {
         let failure = self.split_by_free_choice(sessions);
-        Split { deferred: failure.yes, ..self.split_by_free_choice(failure.no) }
+        SessionsByResult { deferred: failure.yes, ..self.split_by_free_choice(failure.no) }
     }
 
-    fn never_true(&mut self, sessions: SessionSet) -> Split {
+    fn never_true(&mut self, sessions: SessionSet) -> SessionsByResult {
         let failure = self.split_by_free_choice(sessions);
-        Split { yes: SessionSet::NONE, no: failure.no, deferred: failure.yes }
+        SessionsByResult { yes: SessionSet::NONE, no: failure.no, deferred: failure.yes }
     }
 
     /// Splits by a question. Without a number, every session may have either answer.
-    fn split_by_question(&mut self, number: Option<usize>, sessions: SessionSet) -> Split {
+    fn split_by_question(
+        &mut self,
+        number: Option<usize>,
+        sessions: SessionSet,
+    ) -> SessionsByResult {
         let Some(number) = number else {
-            return Split { yes: sessions, no: sessions, deferred: SessionSet::NONE };
+            return SessionsByResult { yes: sessions, no: sessions, deferred: SessionSet::NONE };
         };
         let if_true = self.sets.with_answer((number, true));
         let if_false = self.sets.with_answer((number, false));
         let yes = self.sets.and(sessions, if_true);
-        Split { yes, no: self.sets.and(sessions, if_false), deferred: SessionSet::NONE }
+        SessionsByResult { yes, no: self.sets.and(sessions, if_false), deferred: SessionSet::NONE }
     }
 }
 

@@ -28,9 +28,9 @@ use super::{
     rule::{Acl, Rule, Step},
 };
 use crate::{language::fact::Fact, tables::Search};
-use question::{AccessRuling, Stranger, TextSlot, TopicId};
+use question::{AccessRuling, ClientInputId, QuestionSubjectId, UntrustedClient};
 use sets::{Answer, SessionSet};
-use solve::{Constraint, Outcome, Problem};
+use solve::{Constraint, ConstraintProblem, Outcome};
 use variables::Variables;
 use walk::RelaySearch;
 
@@ -57,29 +57,30 @@ pub(crate) struct Path<'a> {
 #[derive(Default)]
 pub(crate) struct TableCache<'a> {
     rulings: HashMap<&'a Search, Rc<[AccessRuling<'a>]>>,
-    holds_abroad: HashMap<TopicId<'a>, bool>,
+    holds_for_foreign_domains: HashMap<QuestionSubjectId<'a>, bool>,
 }
 
-/// Returns a path on which the client of a connection can relay. `routes_abroad`: the routers can
+/// Returns a path on which the client of a connection can relay. `routes_foreign_domains`: the routers can
 /// route some address in a foreign domain.
 pub(crate) fn find<'a>(
     acls: Acls<'a>,
     context: Context<'a>,
     connection: &Connection,
-    routes_abroad: bool,
+    routes_foreign_domains: bool,
     memory: &mut TableCache<'a>,
 ) -> Option<Path<'a>> {
     let personality = acls.definitions.personality(connection.ends());
-    let stranger = Stranger { acls, personality, connection: connection.clone(), context };
+    let stranger = UntrustedClient { acls, personality, connection: connection.clone(), context };
     let repetitions = relevant_repetitions(acls);
     // Most policies are closed whatever their variables contain, which is much quicker to show.
     if repetitions > 0 {
-        let mut walk = RelaySearch::new(&stranger, memory, Variables::unknown(), routes_abroad);
+        let mut walk =
+            RelaySearch::new(&stranger, memory, Variables::unknown(), routes_foreign_domains);
         if walk.relaying_sessions(0) == SessionSet::NONE {
             return None;
         }
     }
-    let mut walk = RelaySearch::new(&stranger, memory, Variables::unset(), routes_abroad);
+    let mut walk = RelaySearch::new(&stranger, memory, Variables::unset(), routes_foreign_domains);
     let accepted = walk.relaying_sessions(repetitions);
     walk.consistent_path(accepted)
 }
@@ -107,33 +108,33 @@ impl<'a> RelaySearch<'_, 'a> {
         let mut last_number = 0;
         let mut sessions = self.stage_without_deferral(Stage::Connect, SessionSet::ALL);
         for _ in 0..repetitions {
-            self.said.helo = next_number(&mut last_number);
+            self.latest_inputs.helo = next_number(&mut last_number);
             let greeting = self.split_by_free_choice(sessions).yes;
             let greeted = self.run_stage(Stage::Helo, greeting);
             self.earlier_commands(greeted, next_number(&mut last_number));
         }
         let helo = next_number(&mut last_number);
-        self.said.helo = helo;
+        self.latest_inputs.helo = helo;
         sessions = self.stage_without_deferral(Stage::Helo, sessions);
         for _ in 0..repetitions {
             // A refused greeting leaves the former name in force, but its rules have run.
-            self.said.helo = next_number(&mut last_number);
+            self.latest_inputs.helo = next_number(&mut last_number);
             let greeting = self.split_by_free_choice(sessions).yes;
             let greeted = self.run_stage(Stage::Helo, greeting);
             sessions = self.sets.minus(sessions, greeted);
-            self.said.helo = helo;
+            self.latest_inputs.helo = helo;
             self.earlier_commands(sessions, next_number(&mut last_number));
         }
         self.variables.forget_message();
-        self.said.sender = next_number(&mut last_number);
+        self.latest_inputs.sender = next_number(&mut last_number);
         sessions = self.stage_without_deferral(Stage::Mail, sessions);
         for _ in 0..repetitions {
-            self.said.recipient = next_number(&mut last_number);
+            self.latest_inputs.recipient = next_number(&mut last_number);
             let with_more = self.split_by_free_choice(sessions).yes;
             self.run_stage(Stage::Rcpt, with_more);
         }
-        self.said.recipient = next_number(&mut last_number);
-        self.said.is_relaying = true;
+        self.latest_inputs.recipient = next_number(&mut last_number);
+        self.latest_inputs.is_relaying = true;
         self.stage_without_deferral(Stage::Rcpt, sessions)
     }
 
@@ -144,8 +145,8 @@ impl<'a> RelaySearch<'_, 'a> {
             self.run_stage(stage, trying);
         }
         self.variables.forget_message();
-        self.said.sender = number;
-        self.said.recipient = number;
+        self.latest_inputs.sender = number;
+        self.latest_inputs.recipient = number;
         let mut accepted = sessions;
         for stage in [Stage::Mail, Stage::Rcpt, Stage::Predata, Stage::Data] {
             let going_on = self.split_by_free_choice(accepted).yes;
@@ -161,9 +162,9 @@ impl<'a> RelaySearch<'_, 'a> {
         loop {
             let answers = self.sets.example_answers(accepted)?;
             let conflict = match self.find_texts(&answers, &budget) {
-                Ok(texts) => return Some(self.describe(&answers, &texts)),
+                Ok(texts) => return Some(self.describe_relay_path(&answers, &texts)),
                 Err(_) if conflicts >= CONFLICTS_MAX => {
-                    return Some(self.describe(&answers, &HashMap::new()));
+                    return Some(self.describe_relay_path(&answers, &HashMap::new()));
                 }
                 Err(conflict) => conflict,
             };
@@ -185,14 +186,14 @@ impl<'a> RelaySearch<'_, 'a> {
         &self,
         answers: &[Answer],
         budget: &Cell<usize>,
-    ) -> Result<HashMap<TextSlot, String>, Vec<Answer>> {
-        let mut problems: Vec<Problem<'_, 'a>> = Vec::new();
+    ) -> Result<HashMap<ClientInputId, String>, Vec<Answer>> {
+        let mut problems: Vec<ConstraintProblem<'_, 'a>> = Vec::new();
         for answer in answers {
             let Some((slot, question)) = self.questions.get(&answer.0) else { continue };
             let constraint = Constraint { question, answer: *answer };
             match problems.iter_mut().find(|problem| problem.slot == *slot) {
                 Some(problem) => problem.constraints.push(constraint),
-                None => problems.push(Problem {
+                None => problems.push(ConstraintProblem {
                     stranger: self.stranger,
                     slot: *slot,
                     constraints: vec![constraint],
@@ -213,7 +214,11 @@ impl<'a> RelaySearch<'_, 'a> {
         Ok(texts)
     }
 
-    fn describe(&self, answers: &[Answer], texts: &HashMap<TextSlot, String>) -> Path<'a> {
+    fn describe_relay_path(
+        &self,
+        answers: &[Answer],
+        texts: &HashMap<ClientInputId, String>,
+    ) -> Path<'a> {
         let contains = self.sets.membership_test(answers);
         let mut rules: Vec<(&Rule, Stage, bool)> = Vec::new();
         for event in &self.events {
@@ -225,7 +230,7 @@ impl<'a> RelaySearch<'_, 'a> {
                 rules.push((event.rule, event.stage, !event.is_relaying));
             }
         }
-        let tls = self.tls_questions.get(&self.said.helo);
+        let tls = self.tls_questions.get(&self.latest_inputs.helo);
         Path {
             rules,
             client_name: self.text_of(Fact::ClientName, texts),
@@ -237,8 +242,8 @@ impl<'a> RelaySearch<'_, 'a> {
     }
 
     /// Returns the text that was found for a fact, or else its first default.
-    fn text_of(&self, fact: Fact, texts: &HashMap<TextSlot, String>) -> String {
-        if let Some(slot) = self.said.slot(fact)
+    fn text_of(&self, fact: Fact, texts: &HashMap<ClientInputId, String>) -> String {
+        if let Some(slot) = self.latest_inputs.slot(fact)
             && let Some(text) = texts.get(&slot)
         {
             return text.clone();

@@ -24,7 +24,7 @@ use crate::{
 
 /// One text of a session. A client can repeat a command with another text, so they have numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct TextSlot {
+pub(super) struct ClientInputId {
     pub(super) fact: Fact,
     pub(super) number: u32,
     /// Only names in domains that a stranger can own count.
@@ -61,7 +61,7 @@ impl<'a> AccessRuling<'a> {
 
 /// The subject of a question.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Topic<'a> {
+pub(super) enum QuestionSubject<'a> {
     /// Whether a plain condition holds.
     Condition(&'a Condition),
     /// Whether one item of a list matches.
@@ -73,9 +73,9 @@ pub(super) enum Topic<'a> {
 }
 
 /// Identifies a topic. Equal topics in different rules count as different.
-pub(super) type TopicId<'a> = (usize, Option<ListSubject>, Option<AccessRuling<'a>>);
+pub(super) type QuestionSubjectId<'a> = (usize, Option<ListSubject>, Option<AccessRuling<'a>>);
 
-impl<'a> Topic<'a> {
+impl<'a> QuestionSubject<'a> {
     /// Returns the tables in which the topic itself looks.
     pub(super) fn tables(self) -> &'a [Box<str>] {
         match self {
@@ -85,7 +85,7 @@ impl<'a> Topic<'a> {
         }
     }
 
-    pub(super) fn id(self) -> TopicId<'a> {
+    pub(super) fn id(self) -> QuestionSubjectId<'a> {
         match self {
             Self::Condition(condition) => (std::ptr::from_ref(condition).addr(), None, None),
             Self::Item(member, matcher) => (std::ptr::from_ref(matcher).addr(), Some(member), None),
@@ -98,7 +98,7 @@ impl<'a> Topic<'a> {
 /// A topic in a stage, with the values that its variables have there.
 #[derive(Clone, Debug)]
 pub(super) struct Question<'a> {
-    pub(super) topic: Topic<'a>,
+    pub(super) topic: QuestionSubject<'a>,
     pub(super) stage: Stage,
     pub(super) variables: Vec<(&'a str, Template)>,
     /// The templates of the topic, with the variables replaced.
@@ -108,14 +108,14 @@ pub(super) struct Question<'a> {
 }
 
 /// A stranger's connection, for which questions are answered by the code that decides real sessions.
-pub(super) struct Stranger<'a> {
+pub(super) struct UntrustedClient<'a> {
     pub(super) acls: Acls<'a>,
     pub(super) personality: &'a Personality,
     pub(super) connection: Connection,
     pub(super) context: Context<'a>,
 }
 
-impl Stranger<'_> {
+impl UntrustedClient<'_> {
     /// Answers a question. `said` is the one fact that it reads and the stranger chooses, if any.
     pub(super) fn answer(&self, question: &Question<'_>, said: Option<(Fact, &Example)>) -> bool {
         let mut connection = self.connection.clone();
@@ -137,9 +137,11 @@ impl Stranger<'_> {
         }
         let evaluation = self.evaluation(question.stage, &mut connection, &transaction);
         match question.topic {
-            Topic::Condition(condition) => evaluation.evaluate_simple_condition(condition),
-            Topic::Item(member, matcher) => evaluation.matches_item(member, matcher),
-            Topic::Entry(key, search, ruling) => {
+            QuestionSubject::Condition(condition) => {
+                evaluation.evaluate_simple_condition(condition)
+            }
+            QuestionSubject::Item(member, matcher) => evaluation.matches_item(member, matcher),
+            QuestionSubject::Entry(key, search, ruling) => {
                 let tables = &self.acls.definitions.tables;
                 let keys = evaluation.given_keys(key);
                 let Some(hit) = keys.iter().find_map(|key| tables.search(search, key)) else {
@@ -147,7 +149,7 @@ impl Stranger<'_> {
                 };
                 ruling.is_none_or(|it| it == AccessRuling::of(&hit.found.value))
             }
-            Topic::OtherHostsName => {
+            QuestionSubject::OtherHostsName => {
                 let Some((_, name)) = said else { return false };
                 match domain_literal(name.text()) {
                     Some(address) => address != self.connection.client.ip(),

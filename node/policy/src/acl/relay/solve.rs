@@ -5,7 +5,7 @@
 
 use super::{
     candidates::{self, Coverage},
-    question::{Question, Stranger, TextSlot, Topic},
+    question::{ClientInputId, Question, QuestionSubject, UntrustedClient},
     sets::Answer,
 };
 use crate::language::example::Example;
@@ -32,15 +32,15 @@ pub(super) enum Outcome {
 }
 
 /// The constraints on one text.
-pub(super) struct Problem<'q, 'a> {
-    pub(super) stranger: &'q Stranger<'a>,
-    pub(super) slot: TextSlot,
+pub(super) struct ConstraintProblem<'q, 'a> {
+    pub(super) stranger: &'q UntrustedClient<'a>,
+    pub(super) slot: ClientInputId,
     pub(super) constraints: Vec<Constraint<'q, 'a>>,
     /// The number of steps that are left.
     pub(super) budget: &'q std::cell::Cell<usize>,
 }
 
-impl<'q, 'a> Problem<'q, 'a> {
+impl<'q, 'a> ConstraintProblem<'q, 'a> {
     pub(super) fn solve(&self) -> Outcome {
         if let Some(text) = self.find_text() {
             return Outcome::Text(text);
@@ -63,7 +63,7 @@ impl<'q, 'a> Problem<'q, 'a> {
             }
             if needs_yes
                 && !constraint.answer.1
-                && matches!(constraint.question.topic, Topic::Item(..))
+                && matches!(constraint.question.topic, QuestionSubject::Item(..))
             {
                 continue;
             }
@@ -116,7 +116,8 @@ impl<'q, 'a> Problem<'q, 'a> {
         }
         if !constraint.answer.1 {
             // A more specific entry may give another ruling to some of these texts.
-            let has_exceptions = matches!(constraint.question.topic, Topic::Entry(_, _, Some(_)));
+            let has_exceptions =
+                matches!(constraint.question.topic, QuestionSubject::Entry(_, _, Some(_)));
             return text.is_exact() || !has_exceptions;
         }
         // Another value of a wildcard might meet the constraint, unless the texts end differently.
@@ -126,7 +127,7 @@ impl<'q, 'a> Problem<'q, 'a> {
                 let other_end = other.fixed_end().to_ascii_lowercase();
                 let may_overlap = end.ends_with(&other_end) && !other.is_exact()
                     || other_end.ends_with(&end) && !text.is_exact();
-                self.spend(1)
+                self.spend_budget(1)
                     && (text.is_exact() || !may_overlap || !self.satisfies(constraint, other))
             });
         coverage == Coverage::Complete
@@ -137,13 +138,13 @@ impl<'q, 'a> Problem<'q, 'a> {
     }
 
     fn satisfies(&self, constraint: &Constraint<'q, 'a>, text: &Example) -> bool {
-        self.spend(constraint.question.cost);
+        self.spend_budget(constraint.question.cost);
         self.stranger.answer(constraint.question, Some((self.slot.fact, text)))
             == constraint.answer.1
     }
 
     /// Counts some steps, and returns whether the budget allows more.
-    fn spend(&self, steps: usize) -> bool {
+    fn spend_budget(&self, steps: usize) -> bool {
         self.budget.set(self.budget.get().saturating_sub(steps));
         self.budget.get() > 0
     }

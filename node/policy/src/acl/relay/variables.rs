@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{question::TextSlot, sets::SessionSet, walk::RelaySearch};
+use super::{question::ClientInputId, sets::SessionSet, walk::RelaySearch};
 use crate::{
     acl::connection::MESSAGE_VARIABLE,
     language::template::{Piece, Template},
@@ -15,7 +15,7 @@ const CASES_MAX: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Value {
     /// A template without variables, and the texts that its placeholders stand for.
-    Text(Template, Vec<TextSlot>),
+    Text(Template, Vec<ClientInputId>),
     /// Something that the stranger chooses in another way.
     Any,
 }
@@ -31,7 +31,7 @@ pub(super) struct Variables<'a> {
     /// All values by their numbers. The first is that of a variable which no rule has set.
     values: Vec<Value>,
     /// The values of each variable that has been set, and the sessions in which it has them.
-    set: BTreeMap<&'a str, Vec<(usize, SessionSet)>>,
+    assigned: BTreeMap<&'a str, Vec<(usize, SessionSet)>>,
     /// The variables that some condition or value has read.
     pub(super) read_variables: BTreeSet<&'a str>,
 }
@@ -48,7 +48,7 @@ impl<'a> Variables<'a> {
     }
 
     fn with_default(default: Value) -> Self {
-        Self { values: vec![default], set: BTreeMap::new(), read_variables: BTreeSet::new() }
+        Self { values: vec![default], assigned: BTreeMap::new(), read_variables: BTreeSet::new() }
     }
 
     pub(super) fn templates(&self, values: &[(&'a str, usize)]) -> Vec<(&'a str, Template)> {
@@ -63,11 +63,11 @@ impl<'a> Variables<'a> {
 
     /// Removes the variables that last only for one message.
     pub(super) fn forget_message(&mut self) {
-        self.set.retain(|name, _| !name.starts_with(MESSAGE_VARIABLE));
+        self.assigned.retain(|name, _| !name.starts_with(MESSAGE_VARIABLE));
     }
 
     fn values_of(&self, name: &str) -> Vec<(usize, SessionSet)> {
-        self.set.get(name).cloned().unwrap_or_else(|| vec![(0, SessionSet::ALL)])
+        self.assigned.get(name).cloned().unwrap_or_else(|| vec![(0, SessionSet::ALL)])
     }
 
     fn intern_value(&mut self, value: Value) -> usize {
@@ -113,7 +113,7 @@ impl<'a> RelaySearch<'_, 'a> {
     fn is_current(&self, number: usize) -> bool {
         let Value::Text(_, slots) = &self.variables.values[number] else { return false };
         slots.iter().all(|slot| {
-            self.said.slot(slot.fact) == Some(*slot) && slot.fact.is_known_in(self.stage)
+            self.latest_inputs.slot(slot.fact) == Some(*slot) && slot.fact.is_known_in(self.stage)
         })
     }
 
@@ -140,7 +140,7 @@ impl<'a> RelaySearch<'_, 'a> {
             }
         }
         values.retain(|(_, having)| *having != SessionSet::NONE);
-        self.variables.set.insert(name, values);
+        self.variables.assigned.insert(name, values);
     }
 
     /// Fills in what is known about a template now, and keeps the stranger's choices open.
@@ -162,7 +162,7 @@ impl<'a> RelaySearch<'_, 'a> {
         let template = Template::of_pieces(pieces);
         let mut slots = Vec::new();
         for fact in template.facts().iter().filter(|fact| fact.is_chosen()) {
-            match self.said.slot(fact) {
+            match self.latest_inputs.slot(fact) {
                 Some(slot) if fact.is_known_in(self.stage) => slots.push(slot),
                 _ => return Value::Any,
             }

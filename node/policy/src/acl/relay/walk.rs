@@ -4,7 +4,9 @@ use std::{collections::HashMap, rc::Rc};
 
 use super::{
     TableCache,
-    question::{AccessRuling, Question, Stranger, TextSlot, Topic, TopicId},
+    question::{
+        AccessRuling, ClientInputId, Question, QuestionSubject, QuestionSubjectId, UntrustedClient,
+    },
     sets::{SessionSet, SessionSets},
     variables::Variables,
 };
@@ -29,13 +31,13 @@ const STEPS_MAX: usize = 2_000_000;
 
 /// The sessions in which a condition is true, is false, or defers the command.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Split {
+pub(super) struct SessionsByResult {
     pub(super) yes: SessionSet,
     pub(super) no: SessionSet,
     pub(super) deferred: SessionSet,
 }
 
-impl Split {
+impl SessionsByResult {
     pub(super) const fn of(truth: bool, sessions: SessionSet) -> Self {
         let split = Self { yes: sessions, no: SessionSet::NONE, deferred: SessionSet::NONE };
         if truth { split } else { split.negated() }
@@ -49,14 +51,14 @@ impl Split {
 /// The sessions with each verdict. Those whose mail is discarded are in none of the sets.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Verdicts {
-    pub(super) accepted: SessionSet,
-    pub(super) refused: SessionSet,
-    pub(super) deferred: SessionSet,
+    pub(super) accepted_sessions: SessionSet,
+    pub(super) refused_sessions: SessionSet,
+    pub(super) deferred_sessions: SessionSet,
 }
 
 /// The numbers of the texts that the client has given last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct LastTexts {
+pub(super) struct LatestClientInputs {
     pub(super) helo: u32,
     pub(super) sender: u32,
     pub(super) recipient: u32,
@@ -64,9 +66,9 @@ pub(super) struct LastTexts {
     pub(super) is_relaying: bool,
 }
 
-impl LastTexts {
+impl LatestClientInputs {
     /// Returns the slot of a fact that is a text.
-    pub(super) fn slot(self, fact: Fact) -> Option<TextSlot> {
+    pub(super) fn slot(self, fact: Fact) -> Option<ClientInputId> {
         let number = match fact {
             Fact::ClientName => 0,
             Fact::Helo => self.helo,
@@ -76,7 +78,7 @@ impl LastTexts {
         };
         let is_foreign =
             fact.chooser() == Chooser::DomainOwner || fact == Fact::Recipient && self.is_relaying;
-        Some(TextSlot { fact, number, is_foreign })
+        Some(ClientInputId { fact, number, is_foreign })
     }
 }
 
@@ -93,23 +95,23 @@ pub(super) struct RuleEffect<'a> {
 
 /// The state of a search for one connection.
 pub(super) struct RelaySearch<'w, 'a> {
-    pub(super) stranger: &'w Stranger<'a>,
-    pub(super) memory: &'w mut TableCache<'a>,
+    pub(super) stranger: &'w UntrustedClient<'a>,
+    pub(super) table_cache: &'w mut TableCache<'a>,
     pub(super) sets: SessionSets,
     pub(super) stage: Stage,
-    pub(super) said: LastTexts,
+    pub(super) latest_inputs: LatestClientInputs,
     pub(super) variables: Variables<'a>,
     /// The sessions in which `DEFER_IF_PERMIT` replaces an acceptance.
-    pub(super) deferral: SessionSet,
+    pub(super) defer_if_permit_sessions: SessionSet,
     /// The questions about texts, by their numbers. All other questions are independent.
-    pub(super) questions: HashMap<usize, (TextSlot, Question<'a>)>,
+    pub(super) questions: HashMap<usize, (ClientInputId, Question<'a>)>,
     /// The numbers of these questions, by topic, slot and the values of their variables.
-    pub(super) question_numbers: HashMap<(TopicId<'a>, TextSlot, Vec<usize>), usize>,
+    pub(super) question_numbers: HashMap<(QuestionSubjectId<'a>, ClientInputId, Vec<usize>), usize>,
     /// The question whether the client uses TLS, by the number of its greeting.
     pub(super) tls_questions: HashMap<u32, usize>,
     pub(super) events: Vec<RuleEffect<'a>>,
     /// The routers can route some address in a foreign domain.
-    pub(super) routes_abroad: bool,
+    pub(super) routes_foreign_domains: bool,
     pub(super) steps: usize,
     pub(super) depth: usize,
     /// Refusals are only logged.
@@ -118,24 +120,24 @@ pub(super) struct RelaySearch<'w, 'a> {
 
 impl<'w, 'a> RelaySearch<'w, 'a> {
     pub(super) fn new(
-        stranger: &'w Stranger<'a>,
+        stranger: &'w UntrustedClient<'a>,
         memory: &'w mut TableCache<'a>,
         variables: Variables<'a>,
-        routes_abroad: bool,
+        routes_foreign_domains: bool,
     ) -> Self {
         Self {
             stranger,
-            memory,
+            table_cache: memory,
             sets: SessionSets::default(),
             stage: Stage::Connect,
-            said: LastTexts::default(),
+            latest_inputs: LatestClientInputs::default(),
             variables,
-            deferral: SessionSet::NONE,
+            defer_if_permit_sessions: SessionSet::NONE,
             questions: HashMap::new(),
             question_numbers: HashMap::new(),
             tls_questions: HashMap::new(),
             events: Vec::new(),
-            routes_abroad,
+            routes_foreign_domains,
             steps: 0,
             depth: 0,
             warns_only: false,
@@ -148,10 +150,10 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         let Some(Body::Stages(stages)) = acl.map(|acl| &acl.body) else { return SessionSet::NONE };
         let Some(rules) = stages.get(&stage) else { return sessions };
         self.stage = stage;
-        self.deferral = SessionSet::NONE;
+        self.defer_if_permit_sessions = SessionSet::NONE;
         let mut verdicts = Verdicts::default();
         self.run_rules(rules, sessions, &mut verdicts);
-        verdicts.accepted
+        verdicts.accepted_sessions
     }
 
     /// Like [`Self::run_stage`], without the sessions whose recipients will be deferred.
@@ -160,9 +162,9 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         stage: Stage,
         sessions: SessionSet,
     ) -> SessionSet {
-        self.deferral = SessionSet::NONE;
+        self.defer_if_permit_sessions = SessionSet::NONE;
         let accepted = self.run_stage(stage, sessions);
-        self.sets.minus(accepted, self.deferral)
+        self.sets.minus(accepted, self.defer_if_permit_sessions)
     }
 
     /// Counts a step, and returns whether the search has become too long.
@@ -189,7 +191,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
                 undecided
             }
             _ => {
-                self.sets.add(&mut verdicts.deferred, sessions);
+                self.sets.add(&mut verdicts.deferred_sessions, sessions);
                 SessionSet::NONE
             }
         }
@@ -208,9 +210,9 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             }
             if self.is_exhausted() {
                 *verdicts = Verdicts {
-                    accepted: SessionSet::ALL,
-                    refused: SessionSet::ALL,
-                    deferred: SessionSet::ALL,
+                    accepted_sessions: SessionSet::ALL,
+                    refused_sessions: SessionSet::ALL,
+                    deferred_sessions: SessionSet::ALL,
                 };
                 break;
             }
@@ -235,10 +237,11 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
                 Step::Test(test) => {
                     let split = self.split_by_test(test, matched);
                     matched = split.yes;
-                    let failed = if refuses { &mut verdicts.refused } else { &mut next };
+                    let failed = if refuses { &mut verdicts.refused_sessions } else { &mut next };
                     self.sets.add(failed, split.no);
                     let is_warn = rule.verb == Verb::Warn;
-                    let deferred = if is_warn { &mut next } else { &mut verdicts.deferred };
+                    let deferred =
+                        if is_warn { &mut next } else { &mut verdicts.deferred_sessions };
                     self.sets.add(deferred, split.deferred);
                 }
                 Step::Endpass => refuses = true,
@@ -253,9 +256,9 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             self.record_effect(rule, matched, None);
         }
         match rule.verb {
-            Verb::Accept => self.sets.add(&mut verdicts.accepted, matched),
-            Verb::Deny | Verb::Drop => self.sets.add(&mut verdicts.refused, matched),
-            Verb::Defer => self.sets.add(&mut verdicts.deferred, matched),
+            Verb::Accept => self.sets.add(&mut verdicts.accepted_sessions, matched),
+            Verb::Deny | Verb::Drop => self.sets.add(&mut verdicts.refused_sessions, matched),
+            Verb::Defer => self.sets.add(&mut verdicts.deferred_sessions, matched),
             Verb::Require | Verb::Warn => self.sets.add(&mut next, matched),
             Verb::Discard => {}
             Verb::Check => {
@@ -267,7 +270,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
     }
 
     fn record_effect(&mut self, rule: &'a Rule, sessions: SessionSet, variable: Option<&'a str>) {
-        let is_relaying = self.said.is_relaying;
+        let is_relaying = self.latest_inputs.is_relaying;
         if sessions != SessionSet::NONE && (is_relaying || variable.is_some()) {
             self.events.push(RuleEffect {
                 rule,
@@ -293,14 +296,14 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         self.warns_only |= check.warns_only;
         let mut own = Verdicts::default();
         let mut undecided = self.run_check(check, sessions, &mut own);
-        self.record_effect(rule, own.accepted, None);
-        self.sets.add(&mut verdicts.accepted, own.accepted);
+        self.record_effect(rule, own.accepted_sessions, None);
+        self.sets.add(&mut verdicts.accepted_sessions, own.accepted_sessions);
         if self.warns_only {
-            self.sets.add(&mut undecided, own.refused);
-            self.sets.add(&mut undecided, own.deferred);
+            self.sets.add(&mut undecided, own.refused_sessions);
+            self.sets.add(&mut undecided, own.deferred_sessions);
         } else {
-            self.sets.add(&mut verdicts.refused, own.refused);
-            self.sets.add(&mut verdicts.deferred, own.deferred);
+            self.sets.add(&mut verdicts.refused_sessions, own.refused_sessions);
+            self.sets.add(&mut verdicts.deferred_sessions, own.deferred_sessions);
         }
         self.warns_only = outer_warns_only;
         undecided
@@ -314,18 +317,23 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
     ) -> SessionSet {
         match &check.source {
             Source::Table(key, search) => self.run_access_table(*key, search, sessions, verdicts),
-            Source::Action(action) => self.carry_out(AccessRuling::of(action), sessions, verdicts),
+            Source::Action(action) => {
+                self.apply_ruling(AccessRuling::of(action), sessions, verdicts)
+            }
             Source::SenderLogins(_, SenderLoginCheck::Authenticated) => sessions,
             Source::SenderLogins(search, _) => {
-                let topic = Topic::Entry(Key::Address(EnvelopeRole::Sender), search, None);
+                let topic =
+                    QuestionSubject::Entry(Key::Address(EnvelopeRole::Sender), search, None);
                 let listed =
                     self.split_by_topic(topic, FactSet::of(&[Fact::Sender]), &[], sessions);
-                self.sets.add(&mut verdicts.refused, listed.yes);
+                self.sets.add(&mut verdicts.refused_sessions, listed.yes);
                 listed.no
             }
             // Whom a service accepts is its own affair, so it counts as having no opinion.
             Source::Service(_) => sessions,
-            Source::Content(_) | Source::MilterFields(_) => self.may_object(sessions, verdicts),
+            Source::Content(_) | Source::MilterFields(_) => {
+                self.apply_sender_controlled_test(sessions, verdicts)
+            }
         }
     }
 
@@ -345,7 +353,8 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             // The stranger publishes these keys in the DNS.
             Key::ReverseClient | Key::Mx(_) => FactSet::of(&[Fact::ReverseDns]),
         };
-        let entry = self.split_by_topic(Topic::Entry(key, search, None), facts, &[], sessions);
+        let entry =
+            self.split_by_topic(QuestionSubject::Entry(key, search, None), facts, &[], sessions);
         let mut undecided = entry.no;
         for &ruling in self.rulings(search).iter() {
             let found = match ruling {
@@ -354,20 +363,23 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
                     self.split_by_free_choice(entry.yes)
                 }
                 _ => self.split_by_topic(
-                    Topic::Entry(key, search, Some(ruling)),
+                    QuestionSubject::Entry(key, search, Some(ruling)),
                     facts,
                     &[],
                     entry.yes,
                 ),
             };
             let mut own = Verdicts::default();
-            let more = self.carry_out(ruling, found.yes, &mut own);
+            let more = self.apply_ruling(ruling, found.yes, &mut own);
             self.sets.add(&mut undecided, more);
-            let accepted =
-                if key.may_permit() { &mut verdicts.accepted } else { &mut verdicts.deferred };
-            self.sets.add(accepted, own.accepted);
-            self.sets.add(&mut verdicts.refused, own.refused);
-            self.sets.add(&mut verdicts.deferred, own.deferred);
+            let accepted = if key.may_permit() {
+                &mut verdicts.accepted_sessions
+            } else {
+                &mut verdicts.deferred_sessions
+            };
+            self.sets.add(accepted, own.accepted_sessions);
+            self.sets.add(&mut verdicts.refused_sessions, own.refused_sessions);
+            self.sets.add(&mut verdicts.deferred_sessions, own.deferred_sessions);
         }
         undecided
     }
@@ -375,7 +387,7 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
     /// Returns the different rulings in some tables.
     fn rulings(&mut self, search: &'a Search) -> Rc<[AccessRuling<'a>]> {
         let tables = &self.stranger.acls.definitions.tables;
-        let known = self.memory.rulings.entry(search).or_insert_with(|| {
+        let known = self.table_cache.rulings.entry(search).or_insert_with(|| {
             let mut seen = std::collections::HashSet::new();
             let mut rulings = Vec::new();
             for table in &search.tables {
@@ -392,22 +404,25 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
     }
 
     /// Returns the sessions in which the ruling decides nothing.
-    fn carry_out(
+    fn apply_ruling(
         &mut self,
         ruling: AccessRuling<'a>,
         sessions: SessionSet,
         verdicts: &mut Verdicts,
     ) -> SessionSet {
         match ruling {
-            AccessRuling::Accept => self.sets.add(&mut verdicts.accepted, sessions),
-            AccessRuling::Refuse => self.sets.add(&mut verdicts.refused, sessions),
-            AccessRuling::Defer => self.sets.add(&mut verdicts.deferred, sessions),
+            AccessRuling::Accept => self.sets.add(&mut verdicts.accepted_sessions, sessions),
+            AccessRuling::Refuse => self.sets.add(&mut verdicts.refused_sessions, sessions),
+            AccessRuling::Defer => self.sets.add(&mut verdicts.deferred_sessions, sessions),
             AccessRuling::Discard => {}
             AccessRuling::GoOn => return sessions,
-            AccessRuling::DeferIfReject => return self.may_object(sessions, verdicts),
+            AccessRuling::DeferIfReject => {
+                return self.apply_sender_controlled_test(sessions, verdicts);
+            }
             AccessRuling::DeferIfPermit => {
                 if !self.warns_only {
-                    self.deferral = self.sets.or(self.deferral, sessions);
+                    self.defer_if_permit_sessions =
+                        self.sets.or(self.defer_if_permit_sessions, sessions);
                 }
                 return sessions;
             }
@@ -434,8 +449,8 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
         // A pattern fills in the name from the stranger's text.
         if name.contains('$') {
             let choice = self.split_by_free_choice(sessions);
-            self.sets.add(&mut verdicts.accepted, choice.yes);
-            return self.may_object(choice.no, verdicts);
+            self.sets.add(&mut verdicts.accepted_sessions, choice.yes);
+            return self.apply_sender_controlled_test(choice.no, verdicts);
         }
         let ruling = match (Restriction::named(name), self.stranger.acls.get(name)) {
             (Some(Restriction::Permit), _) => AccessRuling::Accept,
@@ -443,17 +458,21 @@ impl<'w, 'a> RelaySearch<'w, 'a> {
             (Some(Restriction::Defer), _) | (None, None) => AccessRuling::Defer,
             (Some(Restriction::DeferIfPermit), _) => AccessRuling::DeferIfPermit,
             (Some(Restriction::PermitAuthenticated), _) => AccessRuling::GoOn,
-            (Some(_), _) => return self.may_object(sessions, verdicts),
+            (Some(_), _) => return self.apply_sender_controlled_test(sessions, verdicts),
             (None, Some(acl)) => return self.run_subroutine(&acl.body, sessions, verdicts),
         };
-        self.carry_out(ruling, sessions, verdicts)
+        self.apply_ruling(ruling, sessions, verdicts)
     }
 
     /// Applies a test that the stranger can pass or fail at will.
-    fn may_object(&mut self, sessions: SessionSet, verdicts: &mut Verdicts) -> SessionSet {
+    fn apply_sender_controlled_test(
+        &mut self,
+        sessions: SessionSet,
+        verdicts: &mut Verdicts,
+    ) -> SessionSet {
         let objection = self.any_result(sessions);
-        self.sets.add(&mut verdicts.refused, objection.yes);
-        self.sets.add(&mut verdicts.deferred, objection.deferred);
+        self.sets.add(&mut verdicts.refused_sessions, objection.yes);
+        self.sets.add(&mut verdicts.deferred_sessions, objection.deferred);
         objection.no
     }
 }

@@ -71,7 +71,7 @@ impl Bench {
 }
 
 fn options() -> CalloutOptions {
-    CalloutOptions { time: Duration::from_secs(2), ..CalloutOptions::default() }
+    CalloutOptions { command_timeout: Duration::from_secs(2), ..CalloutOptions::default() }
 }
 
 fn at(servers: &[&Server]) -> Destination {
@@ -180,7 +180,7 @@ async fn refusal_of_our_connection_is_no_answer_and_is_not_kept() {
         let server = Server::start(script).await;
         let bench = Bench::new();
         assert!(is_later(&bench.ask(&at(&[&server]), "anna@y").await, " 5.7."));
-        assert_eq!(bench.caller.recall("y", Recall::Show), []);
+        assert_eq!(bench.caller.list_or_clear_hints("y", Recall::Show), []);
     }
 }
 
@@ -191,8 +191,9 @@ async fn operator_clears_the_answers_about_a_domain() {
     for address in ["gone@y", "gone@z"] {
         bench.ask(&at(&[&server]), address).await;
     }
-    assert!(bench.caller.recall("Y", Recall::Forget)[0].reason.contains("who?"));
-    let left = ["y", "z", "gone@z"].map(|name| bench.caller.recall(name, Recall::Show).len());
+    assert!(bench.caller.list_or_clear_hints("Y", Recall::Forget)[0].reason.contains("who?"));
+    let left =
+        ["y", "z", "gone@z"].map(|name| bench.caller.list_or_clear_hints(name, Recall::Show).len());
     assert_eq!(left, [0, 1, 1]);
 }
 
@@ -379,7 +380,7 @@ async fn silent_family_does_not_use_up_the_time() {
         CalloutClient::new(Arc::new(SilentSix), bench.clock.clone(), "us.example".into());
     let mut there = at(&[&server]);
     there.hosts[0].addresses.insert(0, Ipv6Addr::LOCALHOST.into());
-    let options = CalloutOptions { maxwait: Some(options().time), ..options() };
+    let options = CalloutOptions { maxwait: Some(options().command_timeout), ..options() };
     for address in ["a@y.example", "b@y.example"] {
         assert_eq!(bench.ask_as(&there, address, "", &options).await, Answer::Yes);
     }

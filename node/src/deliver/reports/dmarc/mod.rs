@@ -76,7 +76,7 @@ impl DmarcReporter {
         }
         for (domain, report) in reports {
             for uri in report.published.report_to.iter().take(DESTINATIONS_MAX) {
-                let Some(to) = self.address(&domain, uri).await else { continue };
+                let Some(to) = self.authorised_report_address(&domain, uri).await else { continue };
                 if let Err(why) = self.mail.send(|id, now| report.to_message(to, id, now)).await {
                     tracing::warn!(domain, to, why, "cannot send a DMARC report");
                 }
@@ -124,7 +124,7 @@ impl DmarcReporter {
 
     /// Returns the address in a URI. Another organisation must have agreed to get the reports about a
     /// domain (RFC 9990 §4), or anybody could have them sent to a victim.
-    async fn address<'a>(&self, domain: &str, uri: &'a str) -> Option<&'a str> {
+    async fn authorised_report_address<'a>(&self, domain: &str, uri: &'a str) -> Option<&'a str> {
         let (scheme, rest) = uri.split_once(':')?;
         let address = rest.split(['!', '?']).next()?;
         if !scheme.eq_ignore_ascii_case("mailto") || !is_plain(address) {

@@ -49,7 +49,7 @@ pub(super) struct SlotRequest<'a> {
     pub(super) limits: Limits,
     pub(super) mail: MailPattern<&'a str>,
     /// The senders of a destination take turns.
-    pub(super) sender: &'a str,
+    pub(super) sender_for_fairness: &'a str,
     pub(super) is_retry: bool,
     pub(super) is_large: bool,
     /// Transactions of the message that follow it to this destination.
@@ -112,7 +112,7 @@ pub(super) struct SlotAllocator {
     pools: Pools,
 }
 
-fn keys_of(message: MessageId) -> RangeInclusive<TransactionKey> {
+fn transaction_keys_of(message: MessageId) -> RangeInclusive<TransactionKey> {
     (message, 0)..=(message, u64::MAX)
 }
 
@@ -144,7 +144,7 @@ impl SlotAllocator {
             return Arc::clone(name);
         }
         if self.queues.len() >= DESTINATIONS_MAX && self.queues.len().is_multiple_of(100) {
-            self.queues.retain(|_, queue| queue.is_busy() || queue.is_paced(now));
+            self.queues.retain(|_, queue| queue.is_busy() || queue.has_limits_to_remember(now));
             if self.queues.len() >= DESTINATIONS_MAX {
                 self.queues.retain(|_, queue| queue.is_busy());
             }
@@ -196,7 +196,7 @@ impl SlotAllocator {
         let is_short = queue.waiting <= SHORT_QUEUE
             && self.waiting_attempts <= SHORT_WAITS_MAX
             && !self.pools.is_exhausted
-            && !queue.is_slow(now);
+            && !queue.has_rate_limit(now);
         SlotAnswer::Wait { notify: Arc::clone(entry.notify.get_or_insert_default()), is_short }
     }
 
@@ -210,7 +210,7 @@ impl SlotAllocator {
         let queue = self.queues.get_mut(name)?;
         queue.limiter.configured = request.limits;
         let load = queue.load(self.is_only_node, now);
-        let may_start = (has_had_turn || !queue.has_mail_before(&request.mail))
+        let may_start = (has_had_turn || !queue.has_mail_queued_ahead(&request.mail))
             && queue.has_room(request.is_large)
             && queue.limiter.time_until_allowed(load).is_zero()
             && queue.blocking_throttle(&request.mail, request.is_retry, load).is_none();
@@ -234,7 +234,7 @@ impl SlotAllocator {
         let throttle =
             queue.throttles.throttles.iter().position(|it| it.pattern.matches(&request.mail));
         queue.fair_queues(throttle)[fair_queue_index(request.is_retry, request.is_large)]
-            .push(request.sender, (request.key, self.last_entry_number));
+            .push(request.sender_for_fairness, (request.key, self.last_entry_number));
         queue.waiting += 1;
         if !queue.is_backlogged {
             queue.is_backlogged = true;
@@ -280,7 +280,7 @@ impl SlotAllocator {
     pub(super) fn end_attempt(&mut self, message: MessageId, keeps: bool, now: Instant) -> bool {
         let mut void = Vec::new();
         let mut waits = false;
-        for (key, entry) in self.entries.range_mut(keys_of(message)) {
+        for (key, entry) in self.entries.range_mut(transaction_keys_of(message)) {
             if entry.notify.take().is_some() {
                 self.waiting_attempts -= 1;
             }
@@ -314,7 +314,7 @@ impl SlotAllocator {
     }
 
     pub(super) fn entries_of(&self, message: MessageId) -> impl Iterator<Item = &QueueEntry> {
-        self.entries.range(keys_of(message)).map(|(_, entry)| entry)
+        self.entries.range(transaction_keys_of(message)).map(|(_, entry)| entry)
     }
 
     pub(super) fn entries(&self) -> impl Iterator<Item = &QueueEntry> {
@@ -406,7 +406,7 @@ impl SlotAllocator {
         queue.throttles.remove_ended(now);
         let load = queue.load(self.is_only_node, now);
         // Large messages get one turn in three, which is independent of the turns of retries.
-        let sizes = if queue.slots_granted % 3 == 0 { [true, false] } else { [false, true] };
+        let sizes = if queue.total_slots_granted % 3 == 0 { [true, false] } else { [false, true] };
         if !queue.has_room(false) && !queue.has_room(true) {
             return false;
         }
@@ -416,10 +416,10 @@ impl SlotAllocator {
             return false;
         }
         delay = ROUND_INTERVAL_MAX;
-        let retries_first = queue.slots_granted % RETRY_TURN == RETRY_TURN - 1
-            || queue.throttles.is_on_trial() && queue.slots_granted % 2 == 1;
+        let retries_first = queue.total_slots_granted % RETRY_TURN == RETRY_TURN - 1
+            || queue.throttles.is_on_trial() && queue.total_slots_granted % 2 == 1;
         let count = queue.throttles.throttles.len() + 1;
-        let turns = queue.slots_granted;
+        let turns = queue.total_slots_granted;
         for is_retry in [retries_first, !retries_first] {
             for is_large in sizes {
                 if !queue.has_room(is_large) {
@@ -446,7 +446,7 @@ impl SlotAllocator {
                     let Some(slot) = self.pools.take(class, queue.is_answering) else { continue };
                     queue.fair_queues(throttle)[index].pop();
                     queue.waiting -= 1;
-                    queue.slots_granted = turns.wrapping_add(1);
+                    queue.total_slots_granted = turns.wrapping_add(1);
                     queue.start(&entry.mail, slot, load);
                     entry.state = State::Reserved(slot);
                     self.reservations.push_back((now + RESERVATION_TIME, key, entry.number));

@@ -14,7 +14,7 @@ use ppsw_mail::{
     },
 };
 
-use super::pattern::{DOMAIN, HOST, MailPattern, PARTS, PartMask, RECIPIENT, SENDER, bit};
+use super::pattern::{DOMAIN, HOST, MailPattern, PARTS, PartMask, RECIPIENT, SENDER, mask_of_part};
 use crate::client::down::MessageKey;
 
 /// A throttle stops being about one sender, recipient, domain or host when this many have had it.
@@ -24,19 +24,19 @@ const UNRELATED_MIN: usize = 3;
 const DEFERRALS_MAX: usize = 64;
 const DEFERRAL_LIFETIME: Duration = Duration::from_secs(60);
 
-const TO_DOMAIN: PartMask = bit(HOST) | bit(DOMAIN);
-const TO_RECIPIENT: PartMask = TO_DOMAIN | bit(RECIPIENT);
+const TO_DOMAIN: PartMask = mask_of_part(HOST) | mask_of_part(DOMAIN);
+const TO_RECIPIENT: PartMask = TO_DOMAIN | mask_of_part(RECIPIENT);
 
 /// The possible extents of a throttle, beginning with the widest.
-const EXTENTS: [PartMask; 8] = [
+const SCOPES: [PartMask; 8] = [
     0,
-    bit(HOST),
-    bit(SENDER),
-    bit(HOST) | bit(SENDER),
+    mask_of_part(HOST),
+    mask_of_part(SENDER),
+    mask_of_part(HOST) | mask_of_part(SENDER),
     TO_DOMAIN,
-    TO_DOMAIN | bit(SENDER),
+    TO_DOMAIN | mask_of_part(SENDER),
     TO_RECIPIENT,
-    TO_RECIPIENT | bit(SENDER),
+    TO_RECIPIENT | mask_of_part(SENDER),
 ];
 
 /// The codes by which refusals of the same kind are recognised. Their texts differ, because they contain ids and addresses.
@@ -59,7 +59,7 @@ impl ReplyCodes {
 #[derive(Clone, Debug)]
 pub(super) struct Deferral {
     /// The parts of the mail that the server had seen.
-    pub(super) mail: MailPattern,
+    pub(super) mail_pattern: MailPattern,
     pub(super) message: MessageKey,
     pub(super) codes: ReplyCodes,
     /// The parts beyond which the throttle cannot extend.
@@ -67,14 +67,14 @@ pub(super) struct Deferral {
     /// The reply is known to be a limit on all this mail.
     pub(super) is_limit: bool,
     /// The host has refused a connection, or their number.
-    pub(super) is_of_connection: bool,
+    pub(super) is_connection_refusal: bool,
     /// The reply names our IP address, so it says nothing about other addresses.
-    pub(super) is_of_source: bool,
+    pub(super) is_about_source_ip: bool,
     /// The message waits for its retry schedule, unless it is woken.
     pub(super) awaits_retry: bool,
     pub(super) at: Instant,
-    /// One bit for each of the [`EXTENTS`] within which other mail has succeeded since.
-    refuted_extents: u8,
+    /// One bit for each of the [`SCOPES`] within which other mail has succeeded since.
+    scopes_with_success: u8,
 }
 
 impl Deferral {
@@ -90,33 +90,34 @@ impl Deferral {
         let fixed_parts = match meaning.scope {
             _ if !meaning.is_known => 0,
             Scope::Message | Scope::Recipient => return None,
-            Scope::Sender => bit(SENDER),
+            Scope::Sender => mask_of_part(SENDER),
             Scope::Domain => TO_DOMAIN,
             Scope::Host | Scope::Source | Scope::Provider => 0,
         };
-        let is_of_connection = step == Step::Connect || meaning.limit == Some(Limit::Connections);
+        let is_connection_refusal =
+            step == Step::Connect || meaning.limit == Some(Limit::Connections);
         let seen = match step {
-            _ if is_of_connection => bit(HOST),
-            Step::Mail => bit(HOST) | bit(SENDER),
+            _ if is_connection_refusal => mask_of_part(HOST),
+            Step::Mail => mask_of_part(HOST) | mask_of_part(SENDER),
             _ => PartMask::MAX,
         };
         Some(Self {
-            mail: mail.with_only(seen),
+            mail_pattern: mail.keeping_only_parts(seen),
             message,
             codes: ReplyCodes { code, status },
             fixed_parts,
             is_limit: meaning.is_known && meaning.limit.is_some(),
-            is_of_connection,
-            is_of_source: reply.names_our_address(),
+            is_connection_refusal,
+            is_about_source_ip: reply.names_our_address(),
             awaits_retry: false,
             at,
-            refuted_extents: 0,
+            scopes_with_success: 0,
         })
     }
 
     /// Confines the refusal to the recipient's domain, which alone has chosen the host that replied.
     pub(super) fn confine_to_domain(&mut self, mail: &MailPattern<&str>) {
-        self.mail = mail.with_only(self.mail.mask() | TO_DOMAIN);
+        self.mail_pattern = mail.keeping_only_parts(self.mail_pattern.mask() | TO_DOMAIN);
         self.fixed_parts |= TO_DOMAIN;
     }
 }
@@ -131,10 +132,10 @@ impl RecentDeferrals {
     pub(super) fn note_success(&mut self, mail: &MailPattern<&str>, now: Instant) {
         self.forget_old(now);
         for deferral in self.deferrals.iter_mut().filter(|deferral| !deferral.is_limit) {
-            let Some(shared) = deferral.mail.shared_parts(mail) else { continue };
-            for (number, extent) in EXTENTS.iter().enumerate() {
+            let Some(shared) = deferral.mail_pattern.shared_parts(mail) else { continue };
+            for (number, extent) in SCOPES.iter().enumerate() {
                 if extent & shared == *extent {
-                    deferral.refuted_extents |= 1 << number;
+                    deferral.scopes_with_success |= 1 << number;
                 }
             }
         }
@@ -152,12 +153,12 @@ impl RecentDeferrals {
             self.deferrals.pop_front();
         }
         self.deferrals.push_back(new.clone());
-        let seen = new.mail.mask();
-        for (number, extent) in EXTENTS.into_iter().enumerate() {
+        let seen = new.mail_pattern.mask();
+        for (number, extent) in SCOPES.into_iter().enumerate() {
             let is_possible =
                 extent & seen == extent && extent & new.fixed_parts == new.fixed_parts;
-            if is_possible && is_wanted(extent) && self.supports_extent(new, number) {
-                return Some(new.mail.with_only(extent));
+            if is_possible && is_wanted(extent) && self.justifies_scope(new, number) {
+                return Some(new.mail_pattern.keeping_only_parts(extent));
             }
         }
         None
@@ -169,41 +170,43 @@ impl RecentDeferrals {
         pattern: &'a MailPattern,
         codes: ReplyCodes,
     ) -> impl Iterator<Item = &'a Deferral> {
-        self.deferrals.iter().filter(move |it| it.codes == codes && pattern.matches(&it.mail))
+        self.deferrals
+            .iter()
+            .filter(move |it| it.codes == codes && pattern.matches(&it.mail_pattern))
     }
 
-    /// Whether the refusals like `new` differ in everything that one of the [`EXTENTS`] leaves open.
-    fn supports_extent(&self, new: &Deferral, number: usize) -> bool {
-        let extent = EXTENTS[number];
-        let pattern = new.mail.with_only(extent);
+    /// Whether the refusals like `new` differ in everything that one of the [`SCOPES`] leaves open.
+    fn justifies_scope(&self, new: &Deferral, number: usize) -> bool {
+        let extent = SCOPES[number];
+        let pattern = new.mail_pattern.keeping_only_parts(extent);
         let mut standing: Vec<&Deferral> = Vec::new();
         let mut refuted: Vec<&Deferral> = Vec::new();
         for deferral in self.deferrals_within(&pattern, new.codes) {
             if deferral.fixed_parts & extent != deferral.fixed_parts {
                 continue;
             }
-            if deferral.refuted_extents & (1 << number) == 0 {
+            if deferral.scopes_with_success & (1 << number) == 0 {
                 standing.push(deferral);
             } else {
                 refuted.push(deferral);
             }
         }
-        let open = new.mail.mask() & !extent;
+        let open = new.mail_pattern.mask() & !extent;
         if open == 0 {
             // A single message may be refused for what it is.
             return new.is_limit
-                || new.is_of_connection
+                || new.is_connection_refusal
                 || standing.iter().any(|it| it.message != new.message);
         }
         for part in 0..PARTS {
-            if open & bit(part) == 0 {
+            if open & mask_of_part(part) == 0 {
                 continue;
             }
             let mut unrelated = BTreeSet::new();
             for deferral in &standing {
                 // What was deferred while other mail passed has a throttle of its own.
-                if let Some(value) = deferral.mail.part(part)
-                    && refuted.iter().all(|it| it.mail.part(part) != Some(value))
+                if let Some(value) = deferral.mail_pattern.part(part)
+                    && refuted.iter().all(|it| it.mail_pattern.part(part) != Some(value))
                 {
                     unrelated.insert(value);
                 }

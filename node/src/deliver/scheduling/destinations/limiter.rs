@@ -56,7 +56,7 @@ pub(super) struct Demand {
 pub(super) struct QueueLoad {
     pub(super) demand: Demand,
     pub(super) running: u32,
-    pub(super) is_alone: bool,
+    pub(super) is_only_node: bool,
     pub(super) now: Instant,
 }
 
@@ -87,7 +87,7 @@ pub(super) struct RateLimiter {
     slowdown: Option<Slowdown>,
     peers: BTreeMap<u64, Peer>,
     /// The connections that this node claimed in its last two announcements.
-    claims: [u32; 2],
+    claimed_connections: [u32; 2],
     /// When the messages that all nodes have started are paid for.
     rate_used_until: Instant,
     /// When this node started its last message.
@@ -106,7 +106,7 @@ impl RateLimiter {
             configured: Limits::default(),
             slowdown: None,
             peers: BTreeMap::new(),
-            claims: [0; 2],
+            claimed_connections: [0; 2],
             rate_used_until: now,
             last_start: None,
             recent_deliveries: (0.0, now),
@@ -127,7 +127,7 @@ impl RateLimiter {
         let delay = self.rate_delay(limits, load.demand, load.now);
         // A node that has not announced its demand yet would take the whole rate for itself.
         let needs_claim = limits.connections.is_some() || self.configured.rate.is_some();
-        if needs_claim && load.running >= self.connections(limits, load.is_alone, load.now) {
+        if needs_claim && load.running >= self.connections(limits, load.is_only_node, load.now) {
             return delay.max(CLAIM_POLL);
         }
         delay
@@ -182,7 +182,11 @@ impl RateLimiter {
 
     /// Returns the connections that this node may have now.
     pub(super) fn connections(&self, limits: Limits, is_alone: bool, now: Instant) -> u32 {
-        let claimed = if is_alone { CONNECTIONS_MAX } else { self.claims[0].min(self.claims[1]) };
+        let claimed = if is_alone {
+            CONNECTIONS_MAX
+        } else {
+            self.claimed_connections[0].min(self.claimed_connections[1])
+        };
         claimed.min(self.unclaimed_connections(limits, now))
     }
 
@@ -219,7 +223,7 @@ impl RateLimiter {
     pub(super) fn slow_down(
         &mut self,
         (text, cause): (&str, SlowdownCause),
-        is_of_connection: bool,
+        is_connection_refusal: bool,
         open: u32,
         now: Instant,
     ) -> bool {
@@ -228,7 +232,7 @@ impl RateLimiter {
         let reply = ThrottlingReply {
             text,
             cause,
-            is_of_connection,
+            is_connection_refusal,
             connections,
             rate: self.measured_rate(now),
         };
@@ -274,7 +278,7 @@ impl RateLimiter {
             let share = self.own_share(limits, node, demand, unix_seconds / TURN_SECONDS);
             claim = share.min(self.unclaimed_connections(limits, now));
         }
-        self.claims = [self.claims[1], claim];
+        self.claimed_connections = [self.claimed_connections[1], claim];
         // One more announcement follows the last demand, and gives the share back.
         let had_news = std::mem::replace(&mut self.needs_announcement, limits.is_some());
         let rate_time_used = std::mem::take(&mut self.rate_time_used);
@@ -342,7 +346,7 @@ impl RateLimiter {
     }
 
     /// Whether forgetting this would let the cluster exceed a limit.
-    pub(super) fn must_be_kept(&self, now: Instant) -> bool {
+    pub(super) fn has_state_to_remember(&self, now: Instant) -> bool {
         self.slowdown(now).is_some()
             || self.rate_used_until > now
             || self.peers(now).next().is_some()
@@ -351,7 +355,7 @@ impl RateLimiter {
     fn count_deliveries(&mut self, deliveries: u32, now: Instant) {
         self.recent_deliveries = (self.measured_rate(now) + f64::from(deliveries), now);
         if let Some(slowdown) = &mut self.slowdown {
-            slowdown.deliveries += u64::from(deliveries);
+            slowdown.deliveries_since_reduction += u64::from(deliveries);
         }
     }
 

@@ -156,7 +156,7 @@ impl DestinationQueues {
                 rate: rate.map(|rate| f64::from(rate.times.get()) / rate.time.as_secs_f64()),
             },
             mail: request.pattern(&delivery.addresses),
-            sender: if user.is_empty() { sender } else { user },
+            sender_for_fairness: if user.is_empty() { sender } else { user },
             is_retry: request.attempts_and_reason(first).0 > 0,
             is_large: message.size > LARGE_BYTES,
             following_transactions: position.following,

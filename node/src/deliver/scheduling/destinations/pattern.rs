@@ -10,7 +10,7 @@ pub(super) const PARTS: usize = 4;
 /// A set of parts, with one bit for each.
 pub(super) type PartMask = u8;
 
-pub(super) const fn bit(part: usize) -> PartMask {
+pub(super) const fn mask_of_part(part: usize) -> PartMask {
     1 << part
 }
 
@@ -31,7 +31,7 @@ impl<S: AsRef<str>> MailPattern<S> {
         let mut mask = 0;
         for (part, value) in self.parts.iter().enumerate() {
             if value.is_some() {
-                mask |= bit(part);
+                mask |= mask_of_part(part);
             }
         }
         mask
@@ -48,7 +48,7 @@ impl<S: AsRef<str>> MailPattern<S> {
                 && let Some(theirs) = other.part(part)
                 && ours.eq_ignore_ascii_case(theirs)
             {
-                shared |= bit(part);
+                shared |= mask_of_part(part);
             }
         }
         Some(shared)
@@ -59,10 +59,10 @@ impl<S: AsRef<str>> MailPattern<S> {
     }
 
     /// Returns a pattern with only these parts.
-    pub(super) fn with_only(&self, mask: PartMask) -> MailPattern {
+    pub(super) fn keeping_only_parts(&self, mask: PartMask) -> MailPattern {
         let mut parts: [Option<Box<str>>; PARTS] = Default::default();
         for (part, kept) in parts.iter_mut().enumerate() {
-            if mask & bit(part) != 0
+            if mask & mask_of_part(part) != 0
                 && let Some(value) = self.part(part)
             {
                 *kept = Some(value.to_ascii_lowercase().into());
@@ -72,7 +72,7 @@ impl<S: AsRef<str>> MailPattern<S> {
     }
 
     pub(super) fn to_owned_pattern(&self) -> MailPattern {
-        self.with_only(PartMask::MAX)
+        self.keeping_only_parts(PartMask::MAX)
     }
 }
 

@@ -43,7 +43,7 @@ impl<'a> Permit<'a> {
     }
 
     /// Returns a share in the count of the destination's connections, which a new connection must hold.
-    pub(crate) fn connections(&self) -> Option<ConnectionCounter> {
+    pub(crate) fn connection_counter(&self) -> Option<ConnectionCounter> {
         Some(self.queues.allocator.locked().queues.get(&self.queue)?.connections.clone())
     }
 
@@ -95,7 +95,7 @@ impl<'a> Permit<'a> {
                 queue.is_answering = false;
                 queue.halve_window();
             } else if let Some((deferral, ..)) = &deferred
-                && deferral.is_of_connection
+                && deferral.is_connection_refusal
                 && deferral.is_limit
             {
                 queue.halve_window();

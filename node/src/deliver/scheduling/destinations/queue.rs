@@ -42,7 +42,7 @@ pub(super) struct DestinationQueue {
     /// The queue is among those that the allocator serves in turn.
     pub(super) is_backlogged: bool,
     /// Counts the transactions that have left the fair queues.
-    pub(super) slots_granted: usize,
+    pub(super) total_slots_granted: usize,
     /// The mail that no throttle holds back.
     pub(super) unthrottled: FairQueues,
     pub(super) limiter: RateLimiter,
@@ -61,7 +61,7 @@ impl DestinationQueue {
             following_transactions: HashMap::new(),
             is_answering: false,
             is_backlogged: false,
-            slots_granted: 0,
+            total_slots_granted: 0,
             unthrottled: FairQueues::default(),
             limiter: RateLimiter::new(now),
             throttles: Throttles::default(),
@@ -71,10 +71,15 @@ impl DestinationQueue {
 
     pub(super) fn load(&self, is_alone: bool, now: Instant) -> QueueLoad {
         let demand = Demand {
-            wanted_connections: capped(self.running + self.waiting),
-            open_connections: capped(self.connections.count().max(self.running)),
+            wanted_connections: capped_connection_count(self.running + self.waiting),
+            open_connections: capped_connection_count(self.connections.count().max(self.running)),
         };
-        QueueLoad { demand, running: capped(self.running), is_alone, now }
+        QueueLoad {
+            demand,
+            running: capped_connection_count(self.running),
+            is_only_node: is_alone,
+            now,
+        }
     }
 
     /// Whether the window has room for a transaction of this size. Large messages never take the last quarter of the slots.
@@ -99,7 +104,7 @@ impl DestinationQueue {
     }
 
     /// Whether other mail would be passed over if this started now.
-    pub(super) fn has_mail_before(&self, mail: &MailPattern<&str>) -> bool {
+    pub(super) fn has_mail_queued_ahead(&self, mail: &MailPattern<&str>) -> bool {
         if self.waiting == 0 {
             return false;
         }
@@ -148,7 +153,7 @@ impl DestinationQueue {
                 throttle.start(load);
             }
         }
-        self.allow_connections(load);
+        self.update_connection_limit(load);
     }
 
     pub(super) fn finish(&mut self, slot: Slot) {
@@ -170,7 +175,10 @@ impl DestinationQueue {
     }
 
     /// Tells the connection pool how many connections this node may have.
-    pub(super) fn allow_connections(&self, QueueLoad { is_alone, now, .. }: QueueLoad) {
+    pub(super) fn update_connection_limit(
+        &self,
+        QueueLoad { is_only_node: is_alone, now, .. }: QueueLoad,
+    ) {
         let mut allowed = usize::MAX;
         for limiter in self.limiters() {
             if let Some(limits) = limiter.limits(now)
@@ -201,19 +209,19 @@ impl DestinationQueue {
     }
 
     /// Whether the queue knows something about limits that must not be forgotten.
-    pub(super) fn is_paced(&self, now: Instant) -> bool {
-        self.limiters().any(|limiter| limiter.must_be_kept(now))
+    pub(super) fn has_limits_to_remember(&self, now: Instant) -> bool {
+        self.limiters().any(|limiter| limiter.has_state_to_remember(now))
             || self.limiter.limits(now).is_some() && self.connections.count() > 0
     }
 
-    /// Whether the next transaction may have to wait for longer than others take.
-    pub(super) fn is_slow(&self, now: Instant) -> bool {
+    /// With a rate limit, the next transaction may have to wait for longer than others take.
+    pub(super) fn has_rate_limit(&self, now: Instant) -> bool {
         self.limiters()
             .any(|limiter| limiter.limits(now).is_some_and(|limits| limits.rate.is_some()))
     }
 }
 
 /// Converts a count for a [`QueueLoad`], and caps it at twice the connections that a node may have.
-fn capped(count: usize) -> u32 {
+fn capped_connection_count(count: usize) -> u32 {
     count.min(CONNECTIONS_MAX as usize * 2) as u32
 }

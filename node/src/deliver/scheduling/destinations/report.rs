@@ -49,11 +49,11 @@ impl DestinationQueues {
         let mut slowed = Vec::new();
         for (name, queue) in &allocator.queues {
             let waiting = queue.waiting + queue.following_transactions.values().sum::<usize>();
-            slowed.extend(describe(|| name.to_string(), &queue.limiter, waiting, now));
+            slowed.extend(describe_limits(|| name.to_string(), &queue.limiter, waiting, now));
             for (number, throttle) in queue.throttles.throttles.iter().enumerate() {
                 let count = waiting_by_throttle.get(&(name, number)).copied().unwrap_or(0);
                 let count = if count > 0 && count >= queue.waiting { waiting } else { count };
-                slowed.extend(describe(
+                slowed.extend(describe_limits(
                     || throttle.pattern.describe(name),
                     &throttle.limiter,
                     count,
@@ -89,7 +89,7 @@ impl DestinationQueues {
     }
 
     /// Returns the slowdowns that concern a name, or all if it is empty. Forgetting them reaches the other nodes.
-    pub(crate) fn recall(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+    pub(crate) fn list_or_clear_hints(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
         self.with_allocator(|allocator, now| {
             let mut found = Vec::new();
             for (queue_name, queue) in &mut allocator.queues {
@@ -98,7 +98,7 @@ impl DestinationQueues {
                     || [first_word, queue_name].iter().any(|it| it.eq_ignore_ascii_case(name));
                 if is_named {
                     let subject = queue_name.to_string();
-                    found.extend(recall_slowdown(subject, &mut queue.limiter, recall, now));
+                    found.extend(list_or_clear_slowdown(subject, &mut queue.limiter, recall, now));
                 }
                 let mut is_concerned = is_named;
                 for throttle in &mut queue.throttles.throttles {
@@ -108,7 +108,12 @@ impl DestinationQueues {
                     if is_named || parts.any(|part| part.eq_ignore_ascii_case(name)) {
                         is_concerned = true;
                         let subject = throttle.pattern.describe(queue_name);
-                        found.extend(recall_slowdown(subject, &mut throttle.limiter, recall, now));
+                        found.extend(list_or_clear_slowdown(
+                            subject,
+                            &mut throttle.limiter,
+                            recall,
+                            now,
+                        ));
                         if recall == Recall::Forget && !name.is_empty() {
                             allocator.early_retries.extend(throttle.take_early_retries(now));
                         }
@@ -124,7 +129,7 @@ impl DestinationQueues {
 }
 
 /// Describes the slowdown of a limiter, if it has one, and lifts it if the operator wants it forgotten.
-fn recall_slowdown(
+fn list_or_clear_slowdown(
     subject: String,
     limiter: &mut RateLimiter,
     recall: Recall,
@@ -167,7 +172,7 @@ fn strictest_throttle<'a>(
 }
 
 /// Describes a slowdown, or limits for which mail is waiting.
-fn describe(
+fn describe_limits(
     name: impl Fn() -> String,
     limiter: &RateLimiter,
     waiting: usize,

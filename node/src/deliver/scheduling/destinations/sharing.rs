@@ -68,7 +68,7 @@ impl Topic for RateSharing {
                     paces.push(to_proto(&throttle.pattern.encode(name), news, now));
                 }
             }
-            queue.allow_connections(load);
+            queue.update_connection_limit(load);
         }
         self.news(paces)
     }
@@ -149,17 +149,17 @@ impl RateSharing {
 
 fn to_proto(name: &str, news: Announcement, now: Instant) -> pb::PaceNews {
     let slowdown = news.slowdown.map(|slowdown| pb::Slowdown {
-        epoch: slowdown.cut_number,
+        epoch: slowdown.reduction_count,
         rate: Some(limit_to_proto(slowdown.rate)),
         connections: slowdown.connections.map(limit_to_proto),
-        deliveries: slowdown.deliveries,
+        deliveries: slowdown.deliveries_since_reduction,
         reason: slowdown.reason,
         ends_in_us: to_micros(slowdown.ends_at.saturating_duration_since(now)),
         stalls_in_us: to_micros(slowdown.ends_at.saturating_duration_since(now)),
         tentative: slowdown.is_tentative,
         code: Some(slowdown.cause.codes.map_or(0, |it| it.code.into())),
         status: slowdown.cause.codes.map_or(0, |it| it.status.to_number()),
-        of_source: slowdown.cause.is_of_source,
+        of_source: slowdown.cause.is_about_source_ip,
     });
     let Announcement {
         wanted_connections,
@@ -207,11 +207,14 @@ fn slowdown_from_proto(slowdown: pb::Slowdown, now: Instant) -> Option<Slowdown>
         slowdown.code.map(|code| queue::Reason { code, status: slowdown.status, ..<_>::default() });
     let reason = read_reason(codes, &slowdown.reason);
     Some(Slowdown {
-        cause: SlowdownCause { codes: ReplyCodes::of(reason), is_of_source: slowdown.of_source },
-        cut_number: slowdown.epoch,
+        cause: SlowdownCause {
+            codes: ReplyCodes::of(reason),
+            is_about_source_ip: slowdown.of_source,
+        },
+        reduction_count: slowdown.epoch,
         rate: limit_from_proto(slowdown.rate?),
         connections: slowdown.connections.map(limit_from_proto),
-        deliveries: slowdown.deliveries,
+        deliveries_since_reduction: slowdown.deliveries,
         reason: slowdown.reason,
         ends_at: now + from_micros(slowdown.ends_in_us),
         is_tentative: slowdown.tentative,

@@ -53,7 +53,7 @@ impl LearnedLimit {
 pub(super) struct SlowdownCause {
     pub(super) codes: Option<ReplyCodes>,
     /// It names the source address, so nodes with other addresses ignore the slowdown.
-    pub(super) is_of_source: bool,
+    pub(super) is_about_source_ip: bool,
 }
 
 /// A throttling reply, and the state of the cluster when it came.
@@ -62,7 +62,7 @@ pub(super) struct ThrottlingReply<'a> {
     pub(super) text: &'a str,
     pub(super) cause: SlowdownCause,
     /// The host refused the connection, not a message.
-    pub(super) is_of_connection: bool,
+    pub(super) is_connection_refusal: bool,
     /// The connections that the host has accepted.
     pub(super) connections: u32,
     /// The deliveries in the last second or so.
@@ -72,11 +72,11 @@ pub(super) struct ThrottlingReply<'a> {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Slowdown {
     /// Counts the cuts, so that nodes can tell which one is the latest.
-    pub(super) cut_number: u64,
+    pub(super) reduction_count: u64,
     pub(super) rate: LearnedLimit,
     pub(super) connections: Option<LearnedLimit>,
     /// Deliveries of all nodes since the last cut.
-    pub(super) deliveries: u64,
+    pub(super) deliveries_since_reduction: u64,
     /// The reply that caused the last cut.
     pub(super) reason: String,
     pub(super) cause: SlowdownCause,
@@ -92,10 +92,10 @@ impl Slowdown {
         reply: &ThrottlingReply<'_>,
         now: Instant,
     ) -> Option<Self> {
-        let cut_number = last.map_or(0, |last| last.cut_number) + 1;
+        let reduction_count = last.map_or(0, |last| last.reduction_count) + 1;
         let reason = reply.text.to_owned();
         let ends_at = now + LIFETIME;
-        let accepted = if reply.is_of_connection && reply.connections > 0 {
+        let accepted = if reply.is_connection_refusal && reply.connections > 0 {
             Some(f64::from(reply.connections))
         } else {
             None
@@ -105,10 +105,10 @@ impl Slowdown {
             let connections = accepted.map(|base| LearnedLimit { base, is_probing: true });
             let is_tentative = false;
             return Some(Self {
-                cut_number,
+                reduction_count,
                 rate,
                 connections,
-                deliveries: 0,
+                deliveries_since_reduction: 0,
                 reason,
                 cause: reply.cause,
                 ends_at,
@@ -118,13 +118,13 @@ impl Slowdown {
         if ends_at < last.ends_at + HOLD_OFF {
             return None;
         }
-        let mut rate = last.rate.after(last.deliveries, &RATE_STEPS);
+        let mut rate = last.rate.after(last.deliveries_since_reduction, &RATE_STEPS);
         let mut connections =
-            last.connections.map(|it| it.after(last.deliveries, &CONNECTION_STEPS));
+            last.connections.map(|it| it.after(last.deliveries_since_reduction, &CONNECTION_STEPS));
         let fewer = connections.map_or(f64::MAX, |connections| connections.base.floor() - 1.0);
         match accepted.map(|accepted| accepted.min(fewer)) {
             // A host that refuses everything says nothing about the rate that it will allow.
-            _ if last.deliveries == 0 => {
+            _ if last.deliveries_since_reduction == 0 => {
                 rate = LearnedLimit { base: rate.base / 2.0, is_probing: true }
             }
             Some(base) if base >= 1.0 => {
@@ -141,10 +141,10 @@ impl Slowdown {
         }
         rate.base = rate.base.max(RATE_MIN);
         Some(Self {
-            cut_number,
+            reduction_count,
             rate,
             connections,
-            deliveries: 0,
+            deliveries_since_reduction: 0,
             reason,
             cause: reply.cause,
             ends_at,
@@ -154,15 +154,15 @@ impl Slowdown {
 
     /// Takes over what another node knows, if that is later or stricter.
     pub(super) fn merge(&mut self, other: Self) {
-        if other.cut_number > self.cut_number {
+        if other.reduction_count > self.reduction_count {
             *self = other;
-        } else if other.cut_number == self.cut_number {
-            let deliveries = self.deliveries.max(other.deliveries);
+        } else if other.reduction_count == self.reduction_count {
+            let deliveries = self.deliveries_since_reduction.max(other.deliveries_since_reduction);
             let is_tentative = self.is_tentative && other.is_tentative;
             if other.base_limits() < self.base_limits() {
                 *self = other;
             }
-            self.deliveries = deliveries;
+            self.deliveries_since_reduction = deliveries;
             self.is_tentative = is_tentative;
         }
     }
@@ -174,7 +174,7 @@ impl Slowdown {
 
     /// Ends the slowdown, in a way that other nodes adopt.
     pub(super) fn lift(&mut self, now: Instant) {
-        self.cut_number += 1;
+        self.reduction_count += 1;
         self.ends_at = now;
     }
 
@@ -184,10 +184,12 @@ impl Slowdown {
 
     /// Messages a second.
     pub(super) fn rate(&self) -> f64 {
-        self.rate.after(self.deliveries, &RATE_STEPS).base
+        self.rate.after(self.deliveries_since_reduction, &RATE_STEPS).base
     }
 
     pub(super) fn connections(&self) -> Option<u32> {
-        Some(self.connections?.after(self.deliveries, &CONNECTION_STEPS).base as u32)
+        Some(
+            self.connections?.after(self.deliveries_since_reduction, &CONNECTION_STEPS).base as u32,
+        )
     }
 }

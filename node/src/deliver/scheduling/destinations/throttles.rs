@@ -10,7 +10,7 @@ use super::{
     deferrals::{Deferral, RecentDeferrals, ReplyCodes},
     fair_queue::{FairQueues, fair_queue_index},
     limiter::{QueueLoad, RateLimiter},
-    pattern::{MailPattern, PartMask, RECIPIENT, bit},
+    pattern::{MailPattern, PartMask, RECIPIENT, mask_of_part},
     slowdown::SlowdownCause,
 };
 use crate::client::down::MessageKey;
@@ -92,8 +92,8 @@ impl Throttle {
         self.limiter.slowdown(now).is_some_and(|slowdown| slowdown.is_tentative)
     }
 
-    fn is_of_source(&self, now: Instant) -> bool {
-        self.limiter.slowdown(now).is_some_and(|slowdown| slowdown.cause.is_of_source)
+    fn is_about_source_ip(&self, now: Instant) -> bool {
+        self.limiter.slowdown(now).is_some_and(|slowdown| slowdown.cause.is_about_source_ip)
     }
 
     fn reply_codes(&self, now: Instant) -> Option<ReplyCodes> {
@@ -149,7 +149,7 @@ impl Throttles {
         let is_learned = self.is_rate_limit(deferral.codes, now);
         let known = self.narrowest_explaining(&deferral);
         // The host may object to this message, which is no reason to slow down others again.
-        if is_repeated && !deferral.is_limit && !deferral.is_of_connection {
+        if is_repeated && !deferral.is_limit && !deferral.is_connection_refusal {
             self.throttles[known?].remember_deferral(&deferral, true);
             return None;
         }
@@ -169,16 +169,18 @@ impl Throttles {
         let throttle = &mut self.throttles[number];
         throttle.remember_deferral(&deferral, false);
         throttle.trial_ends = throttle.trial_ends.filter(|ends| now < *ends);
-        let origin =
-            SlowdownCause { codes: Some(deferral.codes), is_of_source: deferral.is_of_source };
-        if !throttle.limiter.slow_down((reply, origin), deferral.is_of_connection, open, now) {
+        let origin = SlowdownCause {
+            codes: Some(deferral.codes),
+            is_about_source_ip: deferral.is_about_source_ip,
+        };
+        if !throttle.limiter.slow_down((reply, origin), deferral.is_connection_refusal, open, now) {
             return None;
         }
         throttle.limiter.set_tentative(!is_limit);
-        let all = deferral.mail.with_only(0);
+        let all = deferral.mail_pattern.keeping_only_parts(0);
         let mut deferred_messages = Vec::new();
         for recent in self.recent_deferrals.deferrals_within(&all, deferral.codes) {
-            let is_unrelated = !throttle.pattern.matches(&recent.mail);
+            let is_unrelated = !throttle.pattern.matches(&recent.mail_pattern);
             deferred_messages.push(DeferredMessage { is_unrelated, ..recent.into() });
         }
         throttle.deferred_messages = deferred_messages;
@@ -190,13 +192,13 @@ impl Throttles {
         let mut narrowest = None;
         let mut best_rank = (0, 0);
         for (number, throttle) in self.throttles.iter().enumerate() {
-            if !throttle.pattern.matches(&deferral.mail)
+            if !throttle.pattern.matches(&deferral.mail_pattern)
                 || throttle.reply_codes(deferral.at) != Some(deferral.codes)
             {
                 continue;
             }
             let mask = throttle.pattern.mask();
-            let rank = (mask & bit(RECIPIENT), mask.count_ones());
+            let rank = (mask & mask_of_part(RECIPIENT), mask.count_ones());
             if rank >= best_rank {
                 best_rank = rank;
                 narrowest = Some(number);
@@ -245,7 +247,7 @@ impl Throttles {
 
     /// Finds the throttle for a pattern, if this node has met it too, and it is not about this node's address alone.
     pub(super) fn index_of_shared(&self, pattern: &MailPattern, now: Instant) -> Option<usize> {
-        self.throttles.iter().position(|it| it.pattern == *pattern && !it.is_of_source(now))
+        self.throttles.iter().position(|it| it.pattern == *pattern && !it.is_about_source_ip(now))
     }
 
     /// Finds or adds the throttle for a pattern. `None` if there are too many.
@@ -311,5 +313,5 @@ fn deserves_throttle(extent: PartMask, known: Option<PartMask>, deferral: &Defer
         return extent != known;
     }
     // A flooded mailbox gets its own slowdown, so that it does not keep a wider one low.
-    extent & !known & bit(RECIPIENT) != 0 && !deferral.is_limit
+    extent & !known & mask_of_part(RECIPIENT) != 0 && !deferral.is_limit
 }

@@ -69,16 +69,17 @@ impl Transmitter {
     /// Like [`Self::try_hosts`], for the path through a peer. `since` is when the first peer was tried.
     pub(super) async fn try_through_peer(
         &self,
-        what: &Transmission<'_>,
+        transmission: &Transmission<'_>,
         hosts: &[HostAddress],
         path: Path,
         wanted: &[usize],
         (begin, since): (Instant, Instant),
     ) -> Vec<DeliveryAnswer> {
-        let fence = UntilReached { fence: what.fence, down: &self.down_hosts, hosts, since };
-        let borrowed = Transmission { fence: &fence, ..*what };
+        let fence =
+            UntilReached { fence: transmission.fence, down: &self.down_hosts, hosts, since };
+        let borrowed = Transmission { fence: &fence, ..*transmission };
         let mut sent = self.try_hosts(&borrowed, hosts, path, wanted, begin).await;
-        if what.fence.holds() && what.fence.is_open() {
+        if transmission.fence.holds() && transmission.fence.is_open() {
             for sent in sent.iter_mut().filter(|sent| sent.answer == RecipientResult::Fenced) {
                 let why = "abandoned, because this node can connect again".into();
                 sent.answer =

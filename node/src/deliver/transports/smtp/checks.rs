@@ -27,7 +27,7 @@ pub(crate) struct DetourConnections {
 
 impl Transmitter {
     /// Describes the confirmed faults of this node.
-    pub(crate) fn faults(&self) -> Vec<pb::NodeFault> {
+    pub(crate) fn unreachable_host_faults(&self) -> Vec<pb::NodeFault> {
         self.detours.locked().faults(self.clock.instant())
     }
 
@@ -36,10 +36,10 @@ impl Transmitter {
     }
 
     /// Returns the detours that concern a name, or all if it is empty.
-    pub(crate) fn recall_detours(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+    pub(crate) fn list_or_clear_detours(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
         let keeps = recall == Recall::Show;
-        let found = self.detours.locked().recall(
-            |ends, last| concerns(name, ends, last),
+        let found = self.detours.locked().list_or_clear_hints(
+            |ends, last| name_matches_detour(name, ends, last),
             keeps,
             self.clock.instant(),
         );
@@ -99,7 +99,7 @@ impl Transmitter {
 }
 
 /// Whether a name is the host, the domain or the IP address of a detour. An empty name matches all.
-fn concerns(name: &str, (_, to): Ends, last: &Carried<Arc<DetourConnections>>) -> bool {
+fn name_matches_detour(name: &str, (_, to): Ends, last: &Carried<Arc<DetourConnections>>) -> bool {
     let names = [&last.host, &last.domain, &to.ip().to_string()];
     name.is_empty() || names.iter().any(|it| it.eq_ignore_ascii_case(name))
 }

@@ -63,7 +63,7 @@ struct HostReplies {
     /// One for each recipient.
     answers: Vec<RecipientResult>,
     /// See [`transaction::Outcome`].
-    further: Option<NextTransaction>,
+    next_transaction: Option<NextTransaction>,
     /// Whether the host sends notifications (DSN).
     sends_dsn: bool,
     /// How the connection was encrypted.
@@ -91,7 +91,7 @@ impl HostReplies {
     fn same_for_all(answer: RecipientResult, recipients: usize) -> Self {
         Self {
             answers: vec![answer; recipients],
-            further: None,
+            next_transaction: None,
             sends_dsn: false,
             encryption: Encryption::default(),
             is_us: false,
@@ -104,16 +104,16 @@ pub(crate) struct Transmitter {
     connector: Arc<dyn Connector>,
     clock: Arc<dyn Clock>,
     /// Host name of this node, for EHLO.
-    name: String,
+    own_hostname: String,
     pool: SessionPool,
     down_hosts: DownHosts,
     detours: Mutex<Detours<Arc<checks::DetourConnections>>>,
     host_permits: HostPermits,
     /// The word by which the greeting of this cluster is recognised.
-    own_tag: Option<String>,
-    sources: Sources,
+    own_greeting_tag: Option<String>,
+    source_addresses: Sources,
     tokens: Option<Tokens>,
-    sessions: TlsSessions,
+    tls_sessions: TlsSessions,
     tracer: Tracer,
 }
 
@@ -125,11 +125,11 @@ pub(crate) struct Transmission<'a> {
     /// The message, which follows when a host that is down returns.
     pub(crate) message: Option<MessageKey>,
     /// Returns what counts a new connection against the limit of its destination.
-    pub(crate) connections: &'a (dyn Fn() -> Option<ConnectionCounter> + Send + Sync),
+    pub(crate) connection_counter: &'a (dyn Fn() -> Option<ConnectionCounter> + Send + Sync),
     /// Personality through which the message arrived.
     pub(crate) personality: &'a str,
     /// Returns the retry rule. A host that could not be reached is asked at least so often.
-    pub(crate) retry: &'a (dyn Fn(DeliveryError) -> RetryRule + Send + Sync),
+    pub(crate) retry_rule: &'a (dyn Fn(DeliveryError) -> RetryRule + Send + Sync),
     pub(crate) mail: &'a Mail,
     pub(crate) recipients: &'a [Rcpt],
     /// Opens the content of the message, again for each host.
@@ -160,15 +160,15 @@ impl Transmitter {
         Self {
             connector,
             clock,
-            name,
+            own_hostname: name,
             pool,
             down_hosts,
             detours: Mutex::default(),
             host_permits: HostPermits::default(),
-            own_tag: None,
-            sources,
+            own_greeting_tag: None,
+            source_addresses: sources,
             tokens: None,
-            sessions: TlsSessions::default(),
+            tls_sessions: TlsSessions::default(),
             tracer: Tracer::default(),
         }
     }
@@ -180,7 +180,7 @@ impl Transmitter {
 
     /// Counts its sessions there.
     pub(crate) fn with_tls_counters(self, sessions: TlsSessions) -> Self {
-        Self { sessions, ..self }
+        Self { tls_sessions: sessions, ..self }
     }
 
     /// Authenticates with access tokens where a transport says so.
@@ -190,7 +190,7 @@ impl Transmitter {
 
     /// Does not deliver to a host whose greeting contains this word.
     pub(crate) fn with_own_greeting_tag(self, own_tag: String) -> Self {
-        Self { own_tag: Some(own_tag), ..self }
+        Self { own_greeting_tag: Some(own_tag), ..self }
     }
 
     pub(crate) fn down_hosts(&self) -> &DownHosts {
@@ -211,7 +211,7 @@ impl Transmitter {
     /// transmission, in their order.
     async fn try_hosts(
         &self,
-        what: &Transmission<'_>,
+        transmission: &Transmission<'_>,
         hosts: &[HostAddress],
         path: Path,
         wanted: &[usize],
@@ -223,7 +223,7 @@ impl Transmitter {
             elsewhere: true,
             cause: Cause::Other,
         });
-        let mut sent = vec![untried; what.recipients.len()];
+        let mut sent = vec![untried; transmission.recipients.len()];
         let mut tries = AddressPicker::new(hosts.to_vec());
         // The hosts that this message could not have used anyway begin here.
         let mut own_preference = None;
@@ -235,8 +235,8 @@ impl Transmitter {
             }
             let next = tokio::select! {
                 biased;
-                next = self.next_host(what, path, &mut tries) => next,
-                () = what.fence.broken() => {
+                next = self.next_host(transmission, path, &mut tries) => next,
+                () = transmission.fence.broken() => {
                     for index in &asked {
                         sent[*index].answer = RecipientResult::Fenced;
                     }
@@ -250,14 +250,20 @@ impl Transmitter {
             let mut room = asked.len();
             while !asked.is_empty() {
                 let later = asked.split_off(asked.len().min(room));
-                what.fence.settled(&sent).await;
-                let HostReplies { answers, further, sends_dsn, encryption, is_us, failure } =
-                    self.transact(what, &candidate, connector, path, &asked).await;
+                transmission.fence.settled(&sent).await;
+                let HostReplies {
+                    answers,
+                    next_transaction: further,
+                    sends_dsn,
+                    encryption,
+                    is_us,
+                    failure,
+                } = self.transact(transmission, &candidate, connector, path, &asked).await;
                 let is_unreached = failure.as_ref().is_some_and(|it| it.1.is_unreached());
                 if path == Path::Direct
                     && let Some(failure) = failure
                 {
-                    self.note_failure(what, &candidate, *failure);
+                    self.note_failure(transmission, &candidate, *failure);
                 }
                 if is_us {
                     tries.end_at(&candidate);
@@ -272,7 +278,7 @@ impl Transmitter {
                     let is_mx = Some(candidate.is_mx);
                     let encryption = encryption.clone();
                     let sends_dsn =
-                        sends_dsn && asks(&what.recipients[*index].notify, Event::Success);
+                        sends_dsn && asks(&transmission.recipients[*index].notify, Event::Success);
                     sent[*index].merge(DeliveryAnswer {
                         host,
                         is_mx,
@@ -292,7 +298,7 @@ impl Transmitter {
         if path == Path::Direct {
             for host in hosts {
                 if own_preference.is_none_or(|own| host.preference < own) {
-                    self.note_down(what, host, wanted, &mut sent);
+                    self.note_down(transmission, host, wanted, &mut sent);
                 }
             }
         }
@@ -306,23 +312,24 @@ impl Transmitter {
     /// connection.
     async fn next_host(
         &self,
-        what: &Transmission<'_>,
+        transmission: &Transmission<'_>,
         path: Path,
         tries: &mut AddressPicker,
     ) -> Option<(HostAddress, Option<RacedConnector>, Option<OwnedSemaphorePermit>)> {
-        let first = tries.next(|host| self.may_try(what, path, host))?;
-        let permit = self.host_permits.acquire(first.address, what.is_own).await;
-        let client = &what.destination.client;
-        let rival = tries.other_family_address(&first, |host| self.may_try(what, path, host));
+        let first = tries.next(|host| self.may_try(transmission, path, host))?;
+        let permit = self.host_permits.acquire(first.address, transmission.is_own).await;
+        let client = &transmission.destination.client;
+        let rival =
+            tries.other_family_address(&first, |host| self.may_try(transmission, path, host));
         let Some(rival) = rival else { return Some((first, None, permit)) };
         if client.via.is_some() || self.pool.has_idle_session(first.address) || path != Path::Direct
         {
             return Some((first, None, permit));
         }
-        let Some(first_ends) = self.connection_addresses(what, &first) else {
+        let Some(first_ends) = self.connection_addresses(transmission, &first) else {
             return Some((first, None, permit));
         };
-        let Some(rival_ends) = self.connection_addresses(what, &rival) else {
+        let Some(rival_ends) = self.connection_addresses(transmission, &rival) else {
             return Some((first, None, permit));
         };
         let raced = if self.pool.has_idle_session(rival.address) {
@@ -330,28 +337,33 @@ impl Transmitter {
         } else {
             Some(Box::pin(race(&self.connector, first_ends, rival_ends, CONNECT_TIMEOUT)).await)
         };
-        if raced.as_ref().is_some_and(|raced| !raced.has_rival_won) {
+        if raced.as_ref().is_some_and(|raced| !raced.has_other_family_won) {
             return Some((first, raced, permit));
         }
         drop(permit);
         tries.swap_with(first, &rival);
-        let permit = self.host_permits.acquire(rival.address, what.is_own).await;
+        let permit = self.host_permits.acquire(rival.address, transmission.is_own).await;
         Some((rival, raced, permit))
     }
 
     /// Whether a host may be tried by a path.
-    fn may_try(&self, what: &Transmission<'_>, path: Path, host: &HostAddress) -> bool {
+    fn may_try(&self, transmission: &Transmission<'_>, path: Path, host: &HostAddress) -> bool {
         match path {
             Path::Direct => self.down_hosts.is_down(host.address).is_none(),
-            Path::Through(_) => what.egress(host).is_some(),
+            Path::Through(_) => transmission.egress(host).is_some(),
         }
     }
 
     /// Returns the addresses of a direct connection. `None` if this node lacks the transport's
     /// source.
-    fn connection_addresses(&self, what: &Transmission<'_>, host: &HostAddress) -> Option<Ends> {
-        let name = what.destination.client.source.as_deref();
-        let source = self.sources.choose(name, what.personality, host.address.ip()).ok()?;
+    fn connection_addresses(
+        &self,
+        transmission: &Transmission<'_>,
+        host: &HostAddress,
+    ) -> Option<Ends> {
+        let name = transmission.destination.client.source.as_deref();
+        let source =
+            self.source_addresses.choose(name, transmission.personality, host.address.ip()).ok()?;
         Some((source.map(|source| source.address), host.address))
     }
 
@@ -359,7 +371,7 @@ impl Transmitter {
     /// nothing tells more.
     fn note_down(
         &self,
-        what: &Transmission<'_>,
+        transmission: &Transmission<'_>,
         host: &HostAddress,
         wanted: &[usize],
         sent: &mut [DeliveryAnswer],
@@ -370,7 +382,7 @@ impl Transmitter {
         if !has_deferral {
             return;
         }
-        if let Some(message) = what.message {
+        if let Some(message) = transmission.message {
             self.down_hosts.add_waiting_message(host.address, message);
         }
         let Some((cause, _)) = self.down_hosts.is_down(host.address) else { return };
@@ -413,19 +425,23 @@ impl Transmitter {
     ) -> Result<(), SessionError> {
         let remote = RemoteServer { connection, name, token: None, tracer: &self.tracer };
         let tokens = self.tokens.as_ref();
-        open(&*self.connector, tokens, remote, &self.name, limit).await?.quit().await;
+        open(&*self.connector, tokens, remote, &self.own_hostname, limit).await?.quit().await;
         Ok(())
     }
 
     /// Describes the connection to a host by a path.
     fn connection_key(
         &self,
-        what: &Transmission<'_>,
+        transmission: &Transmission<'_>,
         candidate: &HostAddress,
         path: Path,
     ) -> Result<ConnectionKey, SessionError> {
-        let name = what.destination.client.source.as_deref();
-        let source = match self.sources.choose(name, what.personality, candidate.address.ip()) {
+        let name = transmission.destination.client.source.as_deref();
+        let source = match self.source_addresses.choose(
+            name,
+            transmission.personality,
+            candidate.address.ip(),
+        ) {
             Ok(source) => source,
             // A demo has none of the site's source addresses.
             Err(_) if self.connector.is_confined() => None,
@@ -437,12 +453,18 @@ impl Transmitter {
             }
         };
         let from = source.map(|source| source.address);
-        let sender = what.mail.original_sender.as_ref().unwrap_or(&what.mail.sender);
-        let mut connection =
-            ConnectionKey::new(&*self.connector, what.destination, candidate, from, sender)?;
+        let sender =
+            transmission.mail.original_sender.as_ref().unwrap_or(&transmission.mail.sender);
+        let mut connection = ConnectionKey::new(
+            &*self.connector,
+            transmission.destination,
+            candidate,
+            from,
+            sender,
+        )?;
         if let Path::Through(node) = path {
             connection.exit =
-                what.egress(candidate).map(|egress| Box::new(ExitNode { node, egress }));
+                transmission.egress(candidate).map(|egress| Box::new(ExitNode { node, egress }));
         }
         if connection.identity.helo_name.is_none() && connection.exit.is_none() {
             connection.identity.helo_name = source.and_then(|source| source.helo_name.clone());
@@ -453,14 +475,15 @@ impl Transmitter {
     /// Runs one transaction with one host, for the recipients at the indexes `asked`.
     async fn transact(
         &self,
-        what: &Transmission<'_>,
+        transmission: &Transmission<'_>,
         candidate: &HostAddress,
         connector: &dyn Connector,
         path: Path,
         asked: &[usize],
     ) -> HostReplies {
-        let recipients: Vec<Rcpt> = asked.iter().map(|i| what.recipients[*i].clone()).collect();
-        let connection = match self.connection_key(what, candidate, path) {
+        let recipients: Vec<Rcpt> =
+            asked.iter().map(|i| transmission.recipients[*i].clone()).collect();
+        let connection = match self.connection_key(transmission, candidate, path) {
             Ok(connection) => connection,
             Err(error) => return HostReplies::without_session(&error, recipients.len()),
         };
@@ -469,10 +492,10 @@ impl Transmitter {
         let mut limit = None;
         if let Some(mut session) = self.pool.take(&connection).await {
             let carried = session.transaction_count;
-            let outcome = self.run(what, &mut session, &recipients).await;
-            match outcome.after {
+            let outcome = self.run_transaction(transmission, &mut session, &recipients).await;
+            match outcome.session_state {
                 _ if outcome.answers.iter().any(RecipientResult::is_rate_limited) => {
-                    return self.end(what, session, outcome).await;
+                    return self.pool_or_quit_session(transmission, session, outcome).await;
                 }
                 SessionState::Stale => {}
                 SessionState::Spent => {
@@ -481,19 +504,19 @@ impl Transmitter {
                     session.quit().await;
                 }
                 SessionState::Reusable | SessionState::Over => {
-                    return self.end(what, session, outcome).await;
+                    return self.pool_or_quit_session(transmission, session, outcome).await;
                 }
             }
         }
-        let counted = (what.connections)();
+        let counted = (transmission.connection_counter)();
         while let Some(counter) = &counted
             && let Some(session) = self.pool.take_surplus(counter)
         {
             session.quit().await;
         }
         let opened = tokio::select! {
-            opened = self.open(what, candidate, connector, &connection) => opened,
-            () = what.fence.broken() => Err(SessionError::Fenced),
+            opened = self.open_session(transmission, candidate, connector, &connection) => opened,
+            () = transmission.fence.broken() => Err(SessionError::Fenced),
         };
         match opened {
             Ok(session) if self.is_us(candidate, &session) => {
@@ -510,13 +533,13 @@ impl Transmitter {
             }
             Ok(mut session) => {
                 session.connection_counter = counted;
-                let outcome = self.run(what, &mut session, &recipients).await;
+                let outcome = self.run_transaction(transmission, &mut session, &recipients).await;
                 if let Some(limit) = limit
-                    && matches!(outcome.after, SessionState::Reusable | SessionState::Over)
+                    && matches!(outcome.session_state, SessionState::Reusable | SessionState::Over)
                 {
                     self.pool.learn_limit(candidate.address, limit);
                 }
-                self.end(what, session, outcome).await
+                self.pool_or_quit_session(transmission, session, outcome).await
             }
             Err(error) => {
                 let replies = HostReplies::without_session(&error, recipients.len());
@@ -531,21 +554,21 @@ impl Transmitter {
         if !host.is_mx && host.address.port() != SMTP_PORT {
             return false;
         }
-        let Some(tag) = &self.own_tag else { return false };
+        let Some(tag) = &self.own_greeting_tag else { return false };
         session.greeting.split(' ').any(|word| word == tag)
     }
 
-    async fn end(
+    async fn pool_or_quit_session(
         &self,
-        what: &Transmission<'_>,
+        transmission: &Transmission<'_>,
         session: Session,
         outcome: transaction::Outcome,
     ) -> HostReplies {
         let sends_dsn = session.extensions.dsn;
         let encryption = session.encryption.clone();
         let announced = session.extensions.limits.messages.unwrap_or(u32::MAX);
-        let most = what.destination.client.connection_max_messages.min(announced);
-        let ended = match outcome.after {
+        let most = transmission.destination.client.connection_max_messages.min(announced);
+        let ended = match outcome.session_state {
             SessionState::Reusable => self.pool.put(session, most),
             SessionState::Spent => Some(session),
             SessionState::Over | SessionState::Stale => None,
@@ -555,7 +578,7 @@ impl Transmitter {
         }
         HostReplies {
             answers: outcome.answers,
-            further: outcome.further,
+            next_transaction: outcome.next_transaction,
             sends_dsn,
             encryption,
             is_us: false,
@@ -563,26 +586,34 @@ impl Transmitter {
         }
     }
 
-    async fn run(
+    async fn run_transaction(
         &self,
-        what: &Transmission<'_>,
+        transmission: &Transmission<'_>,
         session: &mut Session,
         recipients: &[Rcpt],
     ) -> transaction::Outcome {
-        let mut body = (what.body)();
-        let client = &what.destination.client;
-        transaction::send(session, client, what.mail, recipients, body.as_mut(), what.fence).await
+        let mut body = (transmission.body)();
+        let client = &transmission.destination.client;
+        transaction::send(
+            session,
+            client,
+            transmission.mail,
+            recipients,
+            body.as_mut(),
+            transmission.fence,
+        )
+        .await
     }
 
     /// Counts a session for the reports to the recipients' domain.
     fn count_tls_session(
         &self,
-        what: &Transmission<'_>,
+        transmission: &Transmission<'_>,
         candidate: &HostAddress,
         connection: &ConnectionKey,
         opened: &Result<Session, SessionError>,
     ) {
-        let Some(to) = what.recipients.first() else { return };
+        let Some(to) = transmission.recipients.first() else { return };
         let domain = AddrSpec::new(&to.address).domain();
         let domain = candidate.demands.gateway.as_deref().unwrap_or(domain);
         let is_public = candidate.is_mx || candidate.name.eq_ignore_ascii_case(domain);
@@ -599,13 +630,13 @@ impl Transmitter {
                 // The domain cannot help a fault of this node.
                 return;
             }
-            self.sessions.count(domain, &candidate.name, dane, failure, self.clock.now());
+            self.tls_sessions.count(domain, &candidate.name, dane, failure, self.clock.now());
         }
     }
 
-    async fn open(
+    async fn open_session(
         &self,
-        what: &Transmission<'_>,
+        transmission: &Transmission<'_>,
         candidate: &HostAddress,
         connector: &dyn Connector,
         connection: &ConnectionKey,
@@ -613,8 +644,8 @@ impl Transmitter {
         let remote =
             RemoteServer { connection, name: &candidate.name, token: None, tracer: &self.tracer };
         let tokens = self.tokens.as_ref();
-        let opened = open(connector, tokens, remote, &self.name, CONNECT_TIMEOUT).await;
-        self.count_tls_session(what, candidate, connection, &opened);
+        let opened = open(connector, tokens, remote, &self.own_hostname, CONNECT_TIMEOUT).await;
+        self.count_tls_session(transmission, candidate, connection, &opened);
         if connection.exit.is_none() && opened.as_ref().err().is_none_or(has_answered) {
             self.note_reached((connection.from, candidate.address));
         }
@@ -624,7 +655,7 @@ impl Transmitter {
     /// Marks a host as down, if that is why no path has led to a session.
     fn note_failure(
         &self,
-        what: &Transmission<'_>,
+        transmission: &Transmission<'_>,
         host: &HostAddress,
         (connection, error): (ConnectionKey, SessionError),
     ) {
@@ -634,13 +665,14 @@ impl Transmitter {
         if is_our_fault || has_answered(&error) {
             return;
         }
-        let rule = (what.retry)(DeliveryError { cause, mx: Some(host.is_mx) });
-        let domain = what.recipients.first().map_or("", |to| AddrSpec::new(&to.address).domain());
+        let rule = (transmission.retry_rule)(DeliveryError { cause, mx: Some(host.is_mx) });
+        let domain =
+            transmission.recipients.first().map_or("", |to| AddrSpec::new(&to.address).domain());
         let target = ProbeTarget {
             name: host.name.clone(),
             connection,
             domain: domain.to_owned(),
-            is_own: what.is_own,
+            is_own: transmission.is_own,
         };
         self.down_hosts.mark_down(
             target,

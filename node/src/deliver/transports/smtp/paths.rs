@@ -36,32 +36,35 @@ impl Transmission<'_> {
 
 impl Transmitter {
     /// Tries the hosts. Returns one answer for each recipient, in their order.
-    pub(crate) async fn transmit(&self, what: &Transmission<'_>) -> Vec<DeliveryAnswer> {
+    pub(crate) async fn transmit(&self, transmission: &Transmission<'_>) -> Vec<DeliveryAnswer> {
         let begin = self.clock.instant();
-        let hosts = host_addresses(&what.destination.hosts, what.destination.client.ip_family);
+        let hosts = host_addresses(
+            &transmission.destination.hosts,
+            transmission.destination.client.ip_family,
+        );
         let mut direct = None;
-        if !self.is_unreachable(what, &hosts) {
-            let all: Vec<usize> = (0..what.recipients.len()).collect();
-            let sent = self.try_hosts(what, &hosts, Path::Direct, &all, begin).await;
-            self.note_accepted(what, &sent);
+        if !self.is_unreachable(transmission, &hosts) {
+            let all: Vec<usize> = (0..transmission.recipients.len()).collect();
+            let sent = self.try_hosts(transmission, &hosts, Path::Direct, &all, begin).await;
+            self.note_accepted(transmission, &sent);
             let has_obstacle = sent.iter().any(|sent| obstacle(sent).is_some());
-            if !has_obstacle || hosts.iter().all(|host| what.egress(host).is_none()) {
+            if !has_obstacle || hosts.iter().all(|host| transmission.egress(host).is_none()) {
                 return sent;
             }
             direct = Some(sent);
         }
         // Boxed, so that the future of every transmission does not grow.
-        Box::pin(self.try_all_paths(what, &hosts, direct, begin)).await
+        Box::pin(self.try_all_paths(transmission, &hosts, direct, begin)).await
     }
 
     /// Whether the destination is known to need a peer, so that the message need not wait for timeouts first.
-    fn is_unreachable(&self, what: &Transmission<'_>, hosts: &[HostAddress]) -> bool {
+    fn is_unreachable(&self, transmission: &Transmission<'_>, hosts: &[HostAddress]) -> bool {
         let detours = self.detours.locked();
         if detours.is_empty() {
             return false;
         }
         for host in hosts {
-            if let Some(ends) = self.connection_addresses(what, host)
+            if let Some(ends) = self.connection_addresses(transmission, host)
                 && detours.is_unreachable(ends, self.clock.instant())
             {
                 return true;
@@ -73,54 +76,62 @@ impl Transmitter {
     /// Tries all paths. `direct` has the answers of the direct one, if that has come first.
     async fn try_all_paths(
         &self,
-        what: &Transmission<'_>,
+        transmission: &Transmission<'_>,
         hosts: &[HostAddress],
         mut direct: Option<Vec<DeliveryAnswer>>,
         begin: Instant,
     ) -> Vec<DeliveryAnswer> {
         let Lenders { mut present, is_one_away } = self.connector.lenders();
-        let proven = self.proven_lenders(what, hosts);
+        let proven = self.recently_accepted_peers(transmission, hosts);
         present.sort_by_key(|node| !proven.contains(node));
         let is_unreachable = direct.is_none();
-        let mut search = Search::new(what.recipients.len(), &present, is_unreachable);
+        let mut search = Search::new(transmission.recipients.len(), &present, is_unreachable);
         let since = self.clock.instant();
         let mut tried: Vec<PathAnswers> = Vec::new();
         while let Some((path, wanted)) = search.next_path() {
             if let Some(last) = tried.last() {
-                what.fence.settled(&last.sent).await;
+                transmission.fence.settled(&last.sent).await;
             }
-            let wanted = self.without_resting(what, hosts, path, wanted, &mut search);
+            let wanted =
+                self.without_backed_off_recipients(transmission, hosts, path, wanted, &mut search);
             let sent = match direct.take() {
                 Some(sent) => sent,
                 None if path == Path::Direct => {
-                    self.try_hosts(what, hosts, path, &wanted, begin).await
+                    self.try_hosts(transmission, hosts, path, &wanted, begin).await
                 }
-                None => self.try_through_peer(what, hosts, path, &wanted, (begin, since)).await,
+                None => {
+                    self.try_through_peer(transmission, hosts, path, &wanted, (begin, since)).await
+                }
             };
             for index in wanted {
                 let outcome = outcome(&sent[index], path);
                 search.hear(index, path, outcome);
-                self.note_rest(what.domain(index), path, &sent[index], outcome);
+                self.note_peer_backoff(transmission.domain(index), path, &sent[index], outcome);
             }
             if path == Path::Direct && is_unreachable {
-                self.note_accepted(what, &sent);
+                self.note_accepted(transmission, &sent);
             }
             tried.push(PathAnswers { path, sent });
         }
         if is_one_away {
             search.await_peer();
         }
-        self.note_carried(what, hosts, &search, &tried, &present);
-        let chosen = (0..what.recipients.len()).map(|index| best_answer(index, &search, &tried));
+        self.note_delivering_peer(transmission, hosts, &search, &tried, &present);
+        let chosen =
+            (0..transmission.recipients.len()).map(|index| best_answer(index, &search, &tried));
         chosen.collect()
     }
 
     /// Returns the peers whose addresses the destination has accepted of late.
-    fn proven_lenders(&self, what: &Transmission<'_>, hosts: &[HostAddress]) -> Vec<NodeId> {
+    fn recently_accepted_peers(
+        &self,
+        transmission: &Transmission<'_>,
+        hosts: &[HostAddress],
+    ) -> Vec<NodeId> {
         let detours = self.detours.locked();
         let mut lenders = Vec::new();
         for host in hosts {
-            if let Some(ends) = self.connection_addresses(what, host)
+            if let Some(ends) = self.connection_addresses(transmission, host)
                 && let Some(lender) = detours.lender(ends, self.clock.instant())
             {
                 lenders.push(lender);
@@ -130,9 +141,9 @@ impl Transmitter {
     }
 
     /// Takes out the recipients for which the peer has just failed, and gives them that result again.
-    fn without_resting(
+    fn without_backed_off_recipients(
         &self,
-        what: &Transmission<'_>,
+        transmission: &Transmission<'_>,
         hosts: &[HostAddress],
         path: Path,
         mut wanted: Vec<usize>,
@@ -143,7 +154,8 @@ impl Transmitter {
         let now = self.clock.instant();
         wanted.retain(|index| {
             for host in hosts {
-                if let Some(outcome) = detours.resting(peer, host.address, what.domain(*index), now)
+                if let Some(outcome) =
+                    detours.resting(peer, host.address, transmission.domain(*index), now)
                 {
                     search.hear(*index, path, outcome);
                     return false;
@@ -154,7 +166,7 @@ impl Transmitter {
         wanted
     }
 
-    fn note_rest(&self, domain: &str, path: Path, sent: &DeliveryAnswer, outcome: Outcome) {
+    fn note_peer_backoff(&self, domain: &str, path: Path, sent: &DeliveryAnswer, outcome: Outcome) {
         let (Path::Through(peer), Some(host)) = (path, &sent.host) else { return };
         if matches!(outcome, Outcome::Declined { obstacle: Some(_), .. }) || sent.is_throttled() {
             self.detours.locked().rest(peer, host.address, domain, outcome, self.clock.instant());
@@ -162,15 +174,15 @@ impl Transmitter {
     }
 
     /// Ends the detours that the answers of the direct path have shown to be needless.
-    fn note_accepted(&self, what: &Transmission<'_>, sent: &[DeliveryAnswer]) {
+    fn note_accepted(&self, transmission: &Transmission<'_>, sent: &[DeliveryAnswer]) {
         let mut detours = self.detours.locked();
         if detours.is_empty() {
             return;
         }
         for (index, sent) in sent.iter().enumerate() {
             if let (RecipientResult::Delivered(_), Some(host)) = (&sent.answer, &sent.host)
-                && let Some(ends) = self.connection_addresses(what, host)
-                && detours.accepted(ends, what.domain(index))
+                && let Some(ends) = self.connection_addresses(transmission, host)
+                && detours.accepted(ends, transmission.domain(index))
             {
                 tracing::info!(address = %host.address, "delivering directly again");
             }
@@ -178,24 +190,26 @@ impl Transmitter {
     }
 
     /// Remembers the peer that has delivered the message.
-    fn note_carried(
+    fn note_delivering_peer(
         &self,
-        what: &Transmission<'_>,
+        transmission: &Transmission<'_>,
         hosts: &[HostAddress],
         search: &Search,
         tried: &[PathAnswers],
         lenders: &[NodeId],
     ) {
         let now = self.clock.instant();
-        let delivered = first_delivered_by_peer(what, search, tried);
+        let delivered = first_delivered_by_peer(transmission, search, tried);
         let Some((index, host, through)) = delivered else { return };
-        let Ok(direct) = self.connection_key(what, host, Path::Direct) else { return };
-        let Ok(borrowed) = self.connection_key(what, host, Path::Through(through)) else { return };
+        let Ok(direct) = self.connection_key(transmission, host, Path::Direct) else { return };
+        let Ok(borrowed) = self.connection_key(transmission, host, Path::Through(through)) else {
+            return;
+        };
         let ends = (direct.from, host.address);
         let obstacle = search.obstacle(index).unwrap_or(Obstacle::Unreachable);
         let carried = Carried {
             host: printable(&host.name),
-            domain: what.domain(index).to_owned(),
+            domain: transmission.domain(index).to_owned(),
             obstacle,
             through,
             untried: lenders.iter().copied().skip_while(|node| *node != through).skip(1).collect(),
@@ -212,11 +226,11 @@ impl Transmitter {
 
 /// Returns the index of the first recipient that was delivered through a peer, with its host and that peer.
 fn first_delivered_by_peer<'a>(
-    what: &Transmission<'_>,
+    transmission: &Transmission<'_>,
     search: &Search,
     tried: &'a [PathAnswers],
 ) -> Option<(usize, &'a HostAddress, NodeId)> {
-    for index in 0..what.recipients.len() {
+    for index in 0..transmission.recipients.len() {
         let Choice::Of(path @ Path::Through(peer)) = search.choice(index) else { continue };
         let Some(answers) = tried.iter().find(|it| it.path == path) else { continue };
         let sent = &answers.sent[index];
@@ -245,17 +259,20 @@ fn obstacle(sent: &DeliveryAnswer) -> Option<Obstacle> {
 }
 
 fn outcome(sent: &DeliveryAnswer, path: Path) -> Outcome {
-    let is_borrowed = path != Path::Direct;
+    let is_standing_in = path != Path::Direct;
     match &sent.answer {
         RecipientResult::Delivered(_) => Outcome::Accepted,
-        answer if is_borrowed && is_without_route(answer) => Outcome::Unavailable,
+        answer if is_standing_in && is_without_route(answer) => Outcome::Unavailable,
         RecipientResult::Failed(_) => {
             Outcome::Declined { is_permanent: true, obstacle: obstacle(sent) }
         }
         RecipientResult::Deferred { why, elsewhere: true, .. } => {
             // A refusal of the whole session defers mail, but gives no hope for this peer.
             let is_refused = why.reply.as_ref().is_some_and(|reply| reply.code >= 500);
-            Outcome::Declined { is_permanent: is_borrowed && is_refused, obstacle: obstacle(sent) }
+            Outcome::Declined {
+                is_permanent: is_standing_in && is_refused,
+                obstacle: obstacle(sent),
+            }
         }
         _ => Outcome::Uncertain,
     }

@@ -47,7 +47,7 @@ fn bench(client: &str, cas: Option<CertificateDer<'static>>) -> Bench {
                     "{} {} {}",
                     own.subject,
                     own.names.join("/"),
-                    own.refused.as_deref().unwrap_or("believed")
+                    own.verification_error.as_deref().unwrap_or("believed")
                 ),
             });
         }
