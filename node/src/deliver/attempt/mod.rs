@@ -116,6 +116,11 @@ async fn plan_transmit_and_record(
     fence: Lease<'_>,
     saved_plan: &mut Option<Box<SavedPlan>>,
 ) -> AttemptEnd {
+    // A grace period can begin and end without a new version of the policy.
+    let is_in_grace_period = routing.grace_rule().is_some();
+    if is_in_grace_period {
+        *saved_plan = None;
+    }
     let planned = match saved_plan.take() {
         Some(mut saved) if saved.is_valid(message, routed, context.deps.clock.now()) => {
             routed = saved.routed;
@@ -134,8 +139,7 @@ async fn plan_transmit_and_record(
     if !fence.holds() {
         return AttemptEnd::Done;
     }
-    // A grace period can end without a new version of the policy.
-    let may_save_plan = rest.is_none() && routing.grace_rule().is_none();
+    let may_save_plan = rest.is_none() && first.unsent.is_empty() && !is_in_grace_period;
     let (mut progress, plan) = match rest {
         None => (transmit(context, replica, &message, routing, &first, fence).await, first),
         // Boxed, so that the future of every attempt does not grow.

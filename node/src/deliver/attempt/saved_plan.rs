@@ -32,7 +32,7 @@ impl SavedPlan {
     /// Returns the number of recipients and addresses, with which its memory grows.
     pub(crate) fn size(&self) -> usize {
         let addresses: usize = self.plan.deliveries.iter().map(|it| it.addresses.len()).sum();
-        addresses.max(self.message.recipients.len())
+        (addresses + self.plan.finished_keys.len()).max(self.message.recipients.len())
     }
 
     pub(crate) fn has_expired(&self, now: Instant) -> bool {

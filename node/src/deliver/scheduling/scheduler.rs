@@ -206,6 +206,8 @@ impl Scheduler {
 
     /// Has all waiting messages routed again soon, because the routes or the partitions have changed.
     pub(crate) fn review_all(&mut self, now: Instant) {
+        self.plans = HashMap::new();
+        self.saved_addresses = 0;
         for entry in self.messages.values_mut() {
             if let Some(deadline) = entry.state.deadline() {
                 *deadline = now;
