@@ -5,6 +5,7 @@
 //! blamed.
 
 use std::{
+    collections::BTreeSet,
     fs::File,
     io,
     os::unix::fs::FileExt as _,
@@ -104,7 +105,7 @@ impl Journal {
         self.check(save(&self.dir, evidence));
     }
 
-    /// Writes the lines of all messages in flight. They are fetched while the file is locked, so that
+    /// Writes the first lines of the messages in flight. They are fetched while the file is locked, so that
     /// older ones never replace newer ones.
     pub(super) fn write_in_flight(&self, lines: impl FnOnce() -> Vec<u8>) {
         let file = lock(&self.in_flight);
@@ -160,20 +161,24 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(super) struct InFlight {
     lines: Vec<u8>,
     work: Vec<Option<(MessageId, Arc<Activity>)>>,
-    free: Vec<usize>,
+    /// The first free line is used next, so that the changes stay at the beginning of the file.
+    free: BTreeSet<usize>,
+    /// The number of lines up to the last one that differs from the file.
+    unwritten_lines: usize,
 }
 
 impl InFlight {
     /// Adds a message. A suspect reports to `trials`.
     pub(super) fn add(&mut self, id: MessageId, trials: Option<&Arc<Journal>>) -> Arc<Activity> {
         use io::Write as _;
-        let line = self.free.pop().unwrap_or_else(|| {
+        let line = self.free.pop_first().unwrap_or_else(|| {
             self.work.push(None);
             self.lines.resize(self.lines.len() + LINE_BYTES, b' ');
             self.work.len() - 1
         });
         // The line has exactly this length.
         let _ = writeln!(&mut self.lines[line * LINE_BYTES..], "{id}{WAITING}");
+        self.unwritten_lines = self.unwritten_lines.max(line + 1);
         let trial = trials.map(|journal| Trial {
             journal: Arc::clone(journal),
             id,
@@ -189,11 +194,14 @@ impl InFlight {
         activity.write(true);
         self.lines[activity.line * LINE_BYTES] = b' ';
         self.work[activity.line] = None;
-        self.free.push(activity.line);
+        self.free.insert(activity.line);
+        self.unwritten_lines = self.unwritten_lines.max(activity.line + 1);
     }
 
-    pub(super) fn lines(&self) -> Vec<u8> {
-        self.lines.clone()
+    /// Returns the beginning of the file, as far as it has changed since the last call.
+    pub(super) fn take_unwritten(&mut self) -> Vec<u8> {
+        let count = std::mem::take(&mut self.unwritten_lines);
+        self.lines[..count * LINE_BYTES].to_vec()
     }
 
     pub(super) fn is_executing(&self, id: MessageId) -> bool {
@@ -279,5 +287,25 @@ impl Drop for Executing {
         if activity.executing.fetch_sub(1, Ordering::SeqCst) == 1 || *is_program {
             activity.write(false);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_become_short_again_after_a_burst() {
+        let id = |counter| MessageId { second: 1, counter, node: 1 };
+        let mut in_flight = InFlight::default();
+        let burst: Vec<_> = (0..100).map(|counter| in_flight.add(id(counter), None)).collect();
+        let mut file = in_flight.take_unwritten();
+        for activity in &burst[..99] {
+            in_flight.remove(activity);
+        }
+        file[..99 * LINE_BYTES].copy_from_slice(&in_flight.take_unwritten());
+        in_flight.add(id(100), None);
+        file[..LINE_BYTES].copy_from_slice(&in_flight.take_unwritten());
+        assert_eq!(parse(&file), [(id(100), WAITING), (id(99), WAITING)]);
     }
 }

@@ -228,7 +228,8 @@ impl Suspects {
     pub(crate) async fn write_journal(&self) {
         let Some(journal) = self.0.locked().journal.clone() else { return };
         let suspects = self.clone();
-        let write = move || journal.write_in_flight(|| suspects.0.locked().in_flight.lines());
+        let write =
+            move || journal.write_in_flight(|| suspects.0.locked().in_flight.take_unwritten());
         // Fails only while the runtime shuts down.
         let _ = spawn_blocking(write).await;
     }
