@@ -95,6 +95,10 @@ impl SessionPool {
     }
 
     fn transaction_limit(&self, host: SocketAddr) -> u32 {
+        // Few hosts have a limit, and `get` keeps books even about a miss.
+        if !self.transaction_limits.contains_key(&host) {
+            return u32::MAX;
+        }
         let now = self.clock.instant();
         match self.transaction_limits.get(&host) {
             Some((most, since)) if now.saturating_duration_since(since) < LIMIT_BELIEVED => most,

@@ -101,6 +101,8 @@ pub(crate) async fn attempt(
         addresses: &[],
     };
     tokio::select! {
+        // An attempt that only finds that it has to wait then needs no timer.
+        biased;
         ended = plan_transmit_and_record(context, replica, message, &*routing, stamp, fence, saved_plan) => ended,
         () = fence.cancel_when_lost() => AttemptEnd::Done,
     }
@@ -128,6 +130,7 @@ async fn plan_transmit_and_record(
             Ok((saved.message, saved.plan, None))
         }
         _ => tokio::select! {
+            biased;
             planned = plan_with_expansions(context, replica, message, routing) => planned,
             () = fence.broken() => return AttemptEnd::Done,
         },

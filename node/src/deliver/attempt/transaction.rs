@@ -72,12 +72,14 @@ pub(crate) async fn run(
         position,
     };
     let entered = tokio::select! {
+        biased;
         entered = context.destinations.acquire_permit(request, |is_short| wait_budget.may_keep_waiting(is_short)) => entered,
         () = fence.broken() => return fenced_result(delivery),
     };
     let Some(permit) = entered else { return TransactionResult::Waiting };
     let _running = wait_budget.count_running();
     let head = tokio::select! {
+        biased;
         head = signatures.header_for(context, replica, message, routing, delivery) => head,
         () = fence.broken() => return fenced_result(delivery),
     };
@@ -100,13 +102,14 @@ pub(crate) async fn run(
             context.deps.reinjection_tickets.issue(Original::new(&message.envelope, recipients));
         head.fields = ticket.field(&context.deps.own_hostname).into();
     }
+    // The transports are boxed, so that a transaction that has to wait does not pay for their size.
     let mut sent = match &destination.program {
         Some(program) => {
             let body = SignedMessage::new(&head, replica, message);
-            deliver_to_program(context, body, message, delivery, program, &fence).await
+            Box::pin(deliver_to_program(context, body, message, delivery, program, &fence)).await
         }
         None if destination.protocol == Protocol::List => {
-            deliver_to_list(context, replica, message, routing, delivery, &fence).await
+            Box::pin(deliver_to_list(context, replica, message, routing, delivery, &fence)).await
         }
         None => {
             let recorded = Mutex::default();
@@ -120,7 +123,7 @@ pub(crate) async fn run(
                 delivery,
                 recorded_addresses: recorded,
             };
-            send_to_hosts(context, &fence, (&permit, is_own), &head).await
+            Box::pin(send_to_hosts(context, &fence, (&permit, is_own), &head)).await
         }
     };
     permit.report_answers(&mut sent);

@@ -96,7 +96,10 @@ impl Signatures {
         let more = &routing.options().dkim_sign_headers;
         if kind_of(&message.envelope) == SenderKind::ListPost {
             let copy = (&header.head, form, &self.body_hash);
-            return fields_for_list_member(context, replica, message, delivery, more, copy).await;
+            return Box::pin(fields_for_list_member(
+                context, replica, message, delivery, more, copy,
+            ))
+            .await;
         }
         let ring = context.deps.dkim_keys.current().await;
         if ring.is_empty() {
@@ -114,7 +117,8 @@ impl Signatures {
         let unshared = OnceCell::new();
         let make = async |signer: Signer<'_>| {
             let mut body = SignedMessage::new(&header.head, replica, message);
-            sign(&ring, signer, &mut body, form, &self.body_hash, context.deps.clock.now()).await
+            let now = context.deps.clock.now();
+            Box::pin(sign(&ring, signer, &mut body, form, &self.body_hash, now)).await
         };
         let slot = form.index();
         let author_domain = signing_domain(&provenance).map(canonical);

@@ -644,7 +644,10 @@ impl Transmitter {
         let remote =
             RemoteServer { connection, name: &candidate.name, token: None, tracer: &self.tracer };
         let tokens = self.tokens.as_ref();
-        let opened = open(connector, tokens, remote, &self.own_hostname, CONNECT_TIMEOUT).await;
+        // Boxed, because most transactions reuse a session, and a TLS handshake needs much memory.
+        let opening =
+            Box::pin(open(connector, tokens, remote, &self.own_hostname, CONNECT_TIMEOUT));
+        let opened = opening.await;
         self.count_tls_session(transmission, candidate, connection, &opened);
         if connection.exit.is_none() && opened.as_ref().err().is_none_or(has_answered) {
             self.note_reached((connection.from, candidate.address));
