@@ -4,10 +4,10 @@
 use std::{cmp::Reverse, collections::BTreeMap, future::ready, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, future::join_all, stream};
-use ppsw_base::{NodeId, PartitionId, UnixMs};
+use ppsw_base::{NodeId, PartitionId, Reason, UnixMs};
 use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{MessageState, QueuedMessage, RecipientState};
+use ppsw_spool::queue::{Attempt, MessageState, QueuedMessage, RecipientState};
 use prost::Message;
 use tokio::time::timeout;
 use tonic::Status;
@@ -99,6 +99,13 @@ pub(super) fn replicas_to_ask(
     found
 }
 
+/// Whether a recipient has no error that still holds. A suspension or a lock has ended when its mail is due again.
+fn only_waits_for_its_turn(recipient: &Attempt, now: UnixMs) -> bool {
+    let was_paused = matches!(recipient.reason, Reason::Suspended { .. } | Reason::Locked);
+    let is_due = recipient.is_open() && recipient.next_due <= now;
+    recipient.state == RecipientState::New || was_paused && is_due
+}
+
 /// Streams the matching messages that this node reports, oldest first in each partition.
 pub(crate) async fn pages_here(
     context: &Context,
@@ -117,10 +124,11 @@ pub(crate) async fn pages_here(
             let given_up_ms = hooks.expiry(&message).map_or(0, |expiry| expiry.0);
             let mut item = item(&message, partition, node, lock);
             if let Some(why) = why_waiting(message.id) {
-                let recipients = item.recipients.iter_mut().zip(&message.recipients);
-                let untried =
-                    recipients.filter(|(_, attempt)| attempt.state == RecipientState::New);
-                untried.for_each(|(shown, _)| shown.last_error.clone_from(&why));
+                for (shown, recipient) in item.recipients.iter_mut().zip(&message.recipients) {
+                    if only_waits_for_its_turn(recipient, now) {
+                        shown.last_error.clone_from(&why);
+                    }
+                }
             }
             item.set_scheduler_state(hooks.scheduler_state(partition, message.id));
             pb::QueueItem { given_up_ms, unconfirmed, ..item }

@@ -193,3 +193,37 @@ fn untried_messages_show_why_they_wait() {
         reasons.any(|why| why.as_str().is_some_and(explains)).then_some(())
     });
 }
+
+#[test]
+fn paced_mail_follows_a_resumption_and_a_higher_rate() {
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
+    let policy = cluster.dir().join("config/policy.kdl");
+    let text = std::fs::read_to_string(&policy).unwrap();
+    std::fs::write(&policy, format!("{text}\n{RARE}\n")).unwrap();
+    cluster.apply_config();
+    for _ in 0..3 {
+        send_message(cluster.node(1).smart, "spqr1@cam.ac.uk", &["a@example.org"], b"\r\n")
+            .unwrap();
+    }
+    wait_for_queue(&cluster, 2, "its turn");
+    cluster.ctl_json(&["suspend", "example.org", "--reason", "maintenance"]);
+    wait_for_queue(&cluster, 2, "suspended");
+    cluster.ctl_json(&["resume", "example.org"]);
+    wait_for_queue(&cluster, 2, "its turn");
+    hops::change_policy(&cluster, &[(RARE, &RARE.replace("1/1h", "10/1s"))]);
+    wait_for_queue(&cluster, 0, "");
+}
+
+/// Waits until the queue has so many messages, and all give this reason.
+fn wait_for_queue(cluster: &Cluster, count: usize, reason: &str) {
+    wait_for(&format!("{count} messages with the reason {reason:?}"), PATIENCE, || {
+        let queue = cluster.ctl_json(&["queue", "list"]);
+        let messages = queue.as_array()?;
+        for message in messages {
+            if !message["recipients"][0]["last_error"].as_str()?.contains(reason) {
+                return None;
+            }
+        }
+        (messages.len() == count).then_some(())
+    });
+}

@@ -176,7 +176,7 @@ impl SlotAllocator {
         }
         let Some(entry) = self.entries.get_mut(&request.key) else { return SlotAnswer::NotQueued };
         let Some(queue) = self.queues.get_mut(&name) else { return SlotAnswer::NotQueued };
-        queue.limiter.configured = request.limits;
+        queue.limiter.configure(request.limits, now);
         if request.following_transactions > 0 {
             queue.following_transactions.insert(request.key.0, request.following_transactions);
         } else if !queue.following_transactions.is_empty() {
@@ -208,7 +208,7 @@ impl SlotAllocator {
         now: Instant,
     ) -> Option<Slot> {
         let queue = self.queues.get_mut(name)?;
-        queue.limiter.configured = request.limits;
+        queue.limiter.configure(request.limits, now);
         let load = queue.load(self.is_only_node, now);
         let may_start = (has_had_turn || !queue.has_mail_queued_ahead(&request.mail))
             && queue.has_room(request.is_large)

@@ -83,7 +83,7 @@ struct Peer {
 #[derive(Debug)]
 pub(super) struct RateLimiter {
     /// The limits in the policy.
-    pub(super) configured: Limits,
+    configured: Limits,
     slowdown: Option<Slowdown>,
     peers: BTreeMap<u64, Peer>,
     /// The connections that this node claimed in its last two announcements.
@@ -119,6 +119,19 @@ impl RateLimiter {
     /// Returns a pace for some of this mail. It knows how fast the mail has been leaving.
     pub(super) fn for_throttle(&self, now: Instant) -> Self {
         Self { recent_deliveries: self.recent_deliveries, ..Self::new(now) }
+    }
+
+    /// Takes the limits of the policy. After a change, the pause that a lower rate has begun lasts no longer than the new rate demands.
+    pub(super) fn configure(&mut self, limits: Limits, now: Instant) {
+        if self.configured == limits {
+            return;
+        }
+        self.configured = limits;
+        let Some(rate) = self.limits(now).and_then(|limits| limits.rate) else { return };
+        // Each node may just have started a message.
+        let nodes = self.peers(now).count() + 1;
+        let longest_pause = LEAD_MAX + seconds(nodes as f64 / rate);
+        self.rate_used_until = self.rate_used_until.min(now + longest_pause);
     }
 
     /// Returns how long the limits keep this node from starting a transaction.
