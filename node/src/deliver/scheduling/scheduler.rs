@@ -61,7 +61,8 @@ struct Entry {
 
 #[derive(Debug, Default)]
 pub(crate) struct Scheduler {
-    messages: HashMap<MessageKey, Entry>,
+    /// Unlike a hash table, a tree gives its memory back when a backlog has gone.
+    messages: BTreeMap<MessageKey, Entry>,
     /// The ready messages of each turn, in order. A key counts only while its message is ready.
     ready: [VecDeque<MessageKey>; 2],
     /// The same for the messages that wait for a trial.

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use super::{
     fair_queue::{FairQueues, TransactionKey, fair_queue_index},
     limiter::{Limits, QueueLoad},
-    pattern::MailPattern,
+    pattern::{MailPattern, PackedPattern},
     pools::{Pools, Slot, SlotClass},
     queue::DestinationQueue,
 };
@@ -73,7 +73,7 @@ pub(super) struct QueueEntry {
     number: u64,
     partition: PartitionId,
     pub(super) queue: Arc<str>,
-    pub(super) mail: MailPattern,
+    pub(super) mail: PackedPattern,
     pub(super) enqueued_at: Instant,
     state: State,
     /// Set while an attempt waits for a slot.
@@ -101,7 +101,8 @@ pub(super) struct SlotAllocator {
     pub(super) early_retries: Vec<MessageKey>,
     /// When [`Self::serve_all_queues`] is due.
     pub(super) next_round: Instant,
-    entries: BTreeMap<TransactionKey, QueueEntry>,
+    /// Boxed, because ascending keys leave the nodes of the tree half empty.
+    entries: BTreeMap<TransactionKey, Box<QueueEntry>>,
     last_entry_number: u64,
     /// The number of entries for which an attempt waits.
     waiting_attempts: usize,
@@ -244,14 +245,14 @@ impl SlotAllocator {
             number: self.last_entry_number,
             partition: request.partition,
             queue: Arc::clone(name),
-            mail: request.mail.to_owned_pattern(),
+            mail: PackedPattern::new(&request.mail),
             enqueued_at,
             state: State::Waiting,
             notify: Some(Arc::default()),
             is_requested: true,
         };
         self.waiting_attempts += 1;
-        self.entries.insert(request.key, entry);
+        self.entries.insert(request.key, Box::new(entry));
     }
 
     /// Notes that no attempt waits for an entry any more.
@@ -314,11 +315,11 @@ impl SlotAllocator {
     }
 
     pub(super) fn entries_of(&self, message: MessageId) -> impl Iterator<Item = &QueueEntry> {
-        self.entries.range(transaction_keys_of(message)).map(|(_, entry)| entry)
+        self.entries.range(transaction_keys_of(message)).map(|(_, entry)| &**entry)
     }
 
     pub(super) fn entries(&self) -> impl Iterator<Item = &QueueEntry> {
-        self.entries.values()
+        self.entries.values().map(|entry| &**entry)
     }
 
     fn remove(&mut self, key: TransactionKey, now: Instant) {
@@ -334,7 +335,7 @@ impl SlotAllocator {
             State::Waiting => queue.waiting -= 1,
             State::Reserved(slot) => {
                 self.pools.give_back(slot);
-                queue.refund(&entry.mail, slot, now);
+                queue.refund(&entry.mail.unpack(), slot, now);
                 self.schedule_round(ROUND_INTERVAL_MIN, now);
             }
             State::Missed => {}
@@ -364,7 +365,7 @@ impl SlotAllocator {
                 && let Some(queue) = self.queues.get_mut(&entry.queue)
             {
                 self.pools.give_back(slot);
-                queue.refund(&entry.mail, slot, now);
+                queue.refund(&entry.mail.unpack(), slot, now);
             }
         }
         self.pools.is_exhausted = false;
@@ -447,7 +448,7 @@ impl SlotAllocator {
                     queue.fair_queues(throttle)[index].pop();
                     queue.waiting -= 1;
                     queue.total_slots_granted = turns.wrapping_add(1);
-                    queue.start(&entry.mail, slot, load);
+                    queue.start(&entry.mail.unpack(), slot, load);
                     entry.state = State::Reserved(slot);
                     self.reservations.push_back((now + RESERVATION_TIME, key, entry.number));
                     match &entry.notify {
@@ -467,7 +468,7 @@ impl SlotAllocator {
 /// dropped if they are void, or moved to the throttle that holds them back.
 fn first_unblocked(
     queue: &mut DestinationQueue,
-    entries: &BTreeMap<TransactionKey, QueueEntry>,
+    entries: &BTreeMap<TransactionKey, Box<QueueEntry>>,
     throttle: Option<usize>,
     index: usize,
     is_retry: bool,
@@ -479,7 +480,7 @@ fn first_unblocked(
             queue.fair_queues(throttle)[index].pop();
             continue;
         };
-        let Some(obstacle) = queue.blocking_throttle(&entry.mail, is_retry, load) else {
+        let Some(obstacle) = queue.blocking_throttle(&entry.mail.unpack(), is_retry, load) else {
             return Some(key);
         };
         if Some(obstacle) == throttle {

@@ -22,6 +22,48 @@ pub(super) struct MailPattern<S = Box<str>> {
     pub(super) parts: [Option<S>; PARTS],
 }
 
+/// The pattern of a waiting transaction, in one allocation: a node may have a million of these.
+#[derive(Debug)]
+pub(super) struct PackedPattern {
+    pub(super) is_own: bool,
+    /// All parts, one after another.
+    text: Box<str>,
+    lengths: [u16; PARTS],
+    present: PartMask,
+}
+
+impl PackedPattern {
+    pub(super) fn new(pattern: &MailPattern<&str>) -> Self {
+        let mut values = [""; PARTS];
+        let mut lengths = [0; PARTS];
+        let mut present = 0;
+        for part in 0..PARTS {
+            // Addresses and host names are far shorter than this limit.
+            if let Some(value) = pattern.part(part)
+                && let Ok(length) = u16::try_from(value.len())
+            {
+                values[part] = value;
+                lengths[part] = length;
+                present |= mask_of_part(part);
+            }
+        }
+        Self { is_own: pattern.is_own, text: values.concat().into(), lengths, present }
+    }
+
+    pub(super) fn unpack(&self) -> MailPattern<&str> {
+        let mut parts = [None; PARTS];
+        let mut rest = &*self.text;
+        for (part, length) in self.lengths.into_iter().enumerate() {
+            let (value, following) = rest.split_at(length.into());
+            if self.present & mask_of_part(part) != 0 {
+                parts[part] = Some(value);
+            }
+            rest = following;
+        }
+        MailPattern { is_own: self.is_own, parts }
+    }
+}
+
 impl<S: AsRef<str>> MailPattern<S> {
     pub(super) fn part(&self, part: usize) -> Option<&str> {
         self.parts[part].as_ref().map(AsRef::as_ref)
@@ -70,10 +112,6 @@ impl<S: AsRef<str>> MailPattern<S> {
         }
         MailPattern { is_own: self.is_own, parts }
     }
-
-    pub(super) fn to_owned_pattern(&self) -> MailPattern {
-        self.keeping_only_parts(PartMask::MAX)
-    }
 }
 
 impl MailPattern {
@@ -116,5 +154,17 @@ impl MailPattern {
             details += &format!(" to {host}");
         }
         if details.is_empty() { queue.to_owned() } else { format!("{queue} (mail{details})") }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn packing_tells_the_null_sender_from_an_open_part() {
+        let parts = [Some("mx.example"), Some("bücher.example"), None, Some("")];
+        let pattern = MailPattern { is_own: true, parts };
+        assert_eq!(PackedPattern::new(&pattern).unpack(), pattern);
     }
 }

@@ -164,7 +164,7 @@ impl DestinationQueue {
     }
 
     /// Takes back [`Self::start`] for a transaction that has not taken place.
-    pub(super) fn refund(&mut self, mail: &MailPattern, slot: Slot, now: Instant) {
+    pub(super) fn refund(&mut self, mail: &MailPattern<&str>, slot: Slot, now: Instant) {
         self.finish(slot);
         self.limiter.refund(now);
         for throttle in &mut self.throttles.throttles {

@@ -159,7 +159,7 @@ fn strictest_throttle<'a>(
     let mut strictest = None;
     let mut lowest_rate = f64::INFINITY;
     for (number, throttle) in queue.throttles.throttles.iter().enumerate() {
-        if throttle.pattern.matches(&entry.mail)
+        if throttle.pattern.matches(&entry.mail.unpack())
             && let Some(slowdown) = throttle.limiter.slowdown(now)
             && let rate = slowdown.rate()
             && rate < lowest_rate
