@@ -56,8 +56,11 @@ impl Resolver {
         let root = Query::query(Name::root(), RecordType::NS);
         let ours =
             name::parse(domain).map_or_else(|| root.clone(), |it| Query::query(it, RecordType::MX));
-        let (root, ours, invented) =
-            tokio::join!(self.ask_in_time(root), self.ask_in_time(ours), self.invented());
+        let (root, ours, missing) = tokio::join!(
+            self.ask_in_time(root),
+            self.ask_in_time(ours),
+            self.ask_for_missing_name()
+        );
         // DNS firewalls refuse questions about the root zone, which no mail needs.
         let is_root_refused =
             matches!(root, Err(NetError::Dns(DnsError::ResponseCode(ResponseCode::Refused))));
@@ -68,11 +71,15 @@ impl Resolver {
             subject: subject.to_owned(),
             passed,
         };
-        let results = vec![
+        let mut results = vec![
             result(".", root != Answer::NoName && !is_dead),
             result(domain, ours != Answer::NoName && !is_dead),
-            result(MISSING_NAME, invented.is_empty()),
         ];
+        let invented: Vec<IpAddr> = addresses_in(&missing).collect();
+        // Silence is no pass. Other nodes would take it as proof that their own resolvers are worse.
+        if matches!(missing, Ok(_) | Err(NetError::Dns(_))) {
+            results.push(result(MISSING_NAME, invented.is_empty()));
+        }
         let denies = root == Answer::NoName;
         let fails = ours == Answer::Failure || root == Answer::Failure && !is_root_refused;
         *self.findings.locked() = Findings { denies, fails, is_dead, invented };
@@ -81,8 +88,12 @@ impl Resolver {
 
     /// Returns the addresses that our servers give now for a name that cannot exist.
     pub(super) async fn invented(&self) -> Vec<IpAddr> {
-        let Some(name) = name::parse(MISSING_NAME) else { return Vec::new() };
-        addresses_in(&self.ask_in_time(Query::query(name, RecordType::A)).await).collect()
+        addresses_in(&self.ask_for_missing_name().await).collect()
+    }
+
+    async fn ask_for_missing_name(&self) -> Response {
+        let name = name::parse(MISSING_NAME).ok_or(NetError::NoConnections)?;
+        self.ask_in_time(Query::query(name, RecordType::A)).await
     }
 
     async fn ask_in_time(&self, query: Query) -> Response {

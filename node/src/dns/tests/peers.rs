@@ -202,6 +202,13 @@ async fn resolver_that_refuses_only_the_root_zone_passes_its_checks() {
 }
 
 #[tokio::test]
+async fn silent_resolver_passes_no_check() {
+    let (_server, dns) = with(Behaviour::Silent).await;
+    let checks = dns.check("example.org").await;
+    assert!(!checks.is_empty() && checks.iter().all(|check| !check.passed), "{checks:?}");
+}
+
+#[tokio::test]
 async fn dead_resolver_is_not_waited_for() {
     let (_servers, dns) = compared(Behaviour::Silent, &[Behaviour::Good; 2]).await;
     dns.check("example.org").await;
