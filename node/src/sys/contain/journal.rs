@@ -112,6 +112,11 @@ impl Journal {
         self.check(file.write_all_at(&lines(), 0));
     }
 
+    /// Whether a write has failed, so that the content of the files is unknown.
+    pub(super) fn has_failed(&self) -> bool {
+        self.failed.load(Ordering::Relaxed)
+    }
+
     fn check(&self, result: io::Result<()>) {
         if let Err(error) = result
             && !self.failed.swap(true, Ordering::Relaxed)
@@ -199,8 +204,9 @@ impl InFlight {
     }
 
     /// Returns the beginning of the file, as far as it has changed since the last call.
-    pub(super) fn take_unwritten(&mut self) -> Vec<u8> {
-        let count = std::mem::take(&mut self.unwritten_lines);
+    pub(super) fn take_unwritten(&mut self, has_write_failed: bool) -> Vec<u8> {
+        let changed = std::mem::take(&mut self.unwritten_lines);
+        let count = if has_write_failed { self.work.len() } else { changed };
         self.lines[..count * LINE_BYTES].to_vec()
     }
 
@@ -299,13 +305,14 @@ mod tests {
         let id = |counter| MessageId { second: 1, counter, node: 1 };
         let mut in_flight = InFlight::default();
         let burst: Vec<_> = (0..100).map(|counter| in_flight.add(id(counter), None)).collect();
-        let mut file = in_flight.take_unwritten();
+        let mut file = in_flight.take_unwritten(false);
         for activity in &burst[..99] {
             in_flight.remove(activity);
         }
-        file[..99 * LINE_BYTES].copy_from_slice(&in_flight.take_unwritten());
+        file[..99 * LINE_BYTES].copy_from_slice(&in_flight.take_unwritten(false));
         in_flight.add(id(100), None);
-        file[..LINE_BYTES].copy_from_slice(&in_flight.take_unwritten());
+        file[..LINE_BYTES].copy_from_slice(&in_flight.take_unwritten(false));
+        assert_eq!(in_flight.take_unwritten(true), file);
         assert_eq!(parse(&file), [(id(100), WAITING), (id(99), WAITING)]);
     }
 }

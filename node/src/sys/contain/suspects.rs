@@ -228,8 +228,11 @@ impl Suspects {
     pub(crate) async fn write_journal(&self) {
         let Some(journal) = self.0.locked().journal.clone() else { return };
         let suspects = self.clone();
-        let write =
-            move || journal.write_in_flight(|| suspects.0.locked().in_flight.take_unwritten());
+        let write = move || {
+            journal.write_in_flight(|| {
+                suspects.0.locked().in_flight.take_unwritten(journal.has_failed())
+            })
+        };
         // Fails only while the runtime shuts down.
         let _ = spawn_blocking(write).await;
     }
