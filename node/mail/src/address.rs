@@ -29,7 +29,9 @@ impl<'a> AddrSpec<'a> {
     #[inline]
     #[must_use]
     pub fn parts(self) -> Option<(&'a str, &'a str)> {
-        self.0.rsplit_once('@')
+        // `rsplit_once` spends more on setting up its search than a domain takes to scan.
+        let at = self.0.bytes().rposition(|byte| byte == b'@')?;
+        Some((&self.0[..at], &self.0[at + 1..]))
     }
 
     /// Returns the local part and the domain, which is `default` if there is no `@`.

@@ -2,9 +2,8 @@
 
 use super::{CRATES, Crate, fs, without_tests};
 
-/// Files that may search for `@`, with the number of searches.
-const ALLOWED: [(&str, usize); 4] = [
-    ("node/mail/src/address.rs", 1),
+/// Files besides that of `AddrSpec` that may search for `@`, with the number of searches.
+const ALLOWED: [(&str, usize); 3] = [
     // It looks for anything like a domain in a `From` field that cannot be parsed.
     ("node/mail/src/message/authors.rs", 1),
     // It reads a search pattern.
