@@ -1,6 +1,7 @@
 //! The DNS: a resolver that asks recursive servers.
 
 mod answers;
+pub(crate) mod expiry;
 mod hosts_file;
 pub(crate) mod name;
 mod referrals;

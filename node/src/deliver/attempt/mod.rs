@@ -21,6 +21,7 @@ pub(crate) mod transaction_order;
 pub(crate) mod waiting;
 
 use std::{
+    pin::pin,
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
@@ -41,7 +42,7 @@ use self::{
     plan::{Plan, due_recipients, partial_plan, plan},
     progress::{Progress, transmit},
     record::{OutcomeNotRecorded, record},
-    saved_plan::{RoutingStamp, SavedPlan},
+    saved_plan::{PLAN_LIFETIME, RoutingStamp, SavedPlan},
 };
 use super::{
     context::{AttemptEnd, DeliveryContext},
@@ -52,7 +53,7 @@ use super::{
     reports::incoming,
     traits::Routing,
 };
-use crate::{client::traits::Fence, sys::limits::RECORD_DEADLINE};
+use crate::{client::traits::Fence, dns::expiry::with_expiry, sys::limits::RECORD_DEADLINE};
 
 /// How long the other addresses of a message wait for a slow lookup, so that they can share its
 /// transactions. Routing them again may take as long.
@@ -114,7 +115,7 @@ async fn plan_transmit_and_record(
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
     routing: &dyn Routing,
-    mut routed: RoutingStamp,
+    stamp: RoutingStamp,
     fence: Lease<'_>,
     saved_plan: &mut Option<Box<SavedPlan>>,
 ) -> AttemptEnd {
@@ -123,17 +124,20 @@ async fn plan_transmit_and_record(
     if is_in_grace_period {
         *saved_plan = None;
     }
-    let planned = match saved_plan.take() {
-        Some(mut saved) if saved.is_valid(message, routed, context.deps.clock.now()) => {
-            routed = saved.routed;
+    let (planned, expires) = match saved_plan.take() {
+        Some(mut saved) if saved.is_valid(message, stamp, context.deps.clock.now()) => {
             defer_suspended(context, &mut saved.plan);
-            Ok((saved.message, saved.plan, None))
+            (Ok((saved.message, saved.plan, None)), saved.expires)
         }
-        _ => tokio::select! {
-            biased;
-            planned = plan_with_expansions(context, replica, message, routing) => planned,
-            () = fence.broken() => return AttemptEnd::Done,
-        },
+        _ => {
+            // Pinned here, so that the future of the attempt holds it only once.
+            let planning = pin!(plan_with_expansions(context, replica, message, routing));
+            tokio::select! {
+                biased;
+                planned = with_expiry(stamp.at + PLAN_LIFETIME, planning) => planned,
+                () = fence.broken() => return AttemptEnd::Done,
+            }
+        }
     };
     let (message, first, rest) = match planned {
         Ok(planned) => planned,
@@ -177,7 +181,8 @@ async fn plan_transmit_and_record(
         }
     }
     if may_save_plan && remaining == message {
-        *saved_plan = Some(Box::new(SavedPlan { plan, message, routed }));
+        let policy_version = stamp.policy_version;
+        *saved_plan = Some(Box::new(SavedPlan { plan, message, policy_version, expires }));
     }
     AttemptEnd::Waiting(review)
 }

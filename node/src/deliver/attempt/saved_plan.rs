@@ -10,10 +10,10 @@ use ppsw_spool::queue::QueuedMessage;
 
 use super::plan::{Plan, due_recipients};
 
-/// A plan holds answers of the DNS, which must not outlive their records by much.
-const LIFETIME: Duration = Duration::from_secs(60);
+/// A plan ends with the first of its DNS answers, and at the latest after this time, which frees its memory.
+pub(super) const PLAN_LIFETIME: Duration = Duration::from_secs(60);
 
-/// When a message was routed, and by which version of the policy.
+/// When an attempt began, and with which version of the policy.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RoutingStamp {
     pub(crate) at: Instant,
@@ -25,7 +25,8 @@ pub(crate) struct SavedPlan {
     pub(super) plan: Plan,
     /// The message as it was when it was routed.
     pub(super) message: Arc<QueuedMessage>,
-    pub(super) routed: RoutingStamp,
+    pub(super) policy_version: u64,
+    pub(super) expires: Instant,
 }
 
 impl SavedPlan {
@@ -36,7 +37,7 @@ impl SavedPlan {
     }
 
     pub(crate) fn has_expired(&self, now: Instant) -> bool {
-        now >= self.routed.at + LIFETIME
+        now >= self.expires
     }
 
     /// Whether the plan is recent, and neither the policy nor the message nor its due recipients have changed.
@@ -47,7 +48,7 @@ impl SavedPlan {
         now: UnixMs,
     ) -> bool {
         !self.has_expired(current.at)
-            && self.routed.policy_version == current.policy_version
+            && self.policy_version == current.policy_version
             && *self.message == *message
             && due_recipients(message, now).iter().eq(self.plan.keys_by_recipient.keys())
     }
