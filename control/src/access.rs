@@ -12,6 +12,7 @@ use axum::{
 use futures::StreamExt as _;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use ppsw_base::NodeId;
+use ppsw_proto::control::{NEEDED_ROLES, NeededRole};
 use tokio::sync::{mpsc, watch};
 use tonic::{
     Status,
@@ -26,47 +27,6 @@ use crate::{
 
 /// Metadata key that marks the refusal of a removed node.
 const REMOVED: &str = "ppsw-removed";
-
-/// Methods that a viewer may call. They change nothing, and show no contents of tables, which include password
-/// hashes.
-const VIEWERS: [&str; 22] = [
-    "Status",
-    "Queue",
-    "Summarise",
-    "Log",
-    "ListStanding",
-    "ListLocks",
-    "ListClients",
-    "ShowDestination",
-    "ListDkim",
-    "ListCertificates",
-    "CheckDns",
-    "DnsRecords",
-    "DnsReports",
-    "Route",
-    "Session",
-    "ListVersions",
-    "TablesStatus",
-    "ListMailingLists",
-    "ListDomains",
-    "CheckDomain",
-    "Events",
-    "SearchMailLog",
-];
-
-/// Methods that an operator may call, besides those of a viewer: what is needed to keep mail flowing, and can be undone or
-/// concerns single messages.
-const OPERATORS: [&str; 9] = [
-    "Operate",
-    "AddStanding",
-    "CancelStanding",
-    "Drain",
-    "Undrain",
-    "LockUser",
-    "UnlockUser",
-    "ForgetClients",
-    "ForgetDestination",
-];
 
 /// Methods with which a node drains itself at a stop, and returns. `serve::membership` keeps it
 /// from using them on other nodes.
@@ -158,13 +118,7 @@ impl Guard {
         }
         // Only nodes call nodes: for control, and for every Raft group.
         let may: &[Role] = match service {
-            "ppsw.control.v1.Admin" if VIEWERS.contains(&method) => {
-                &[Role::Viewer, Role::Operator, Role::Admin]
-            }
-            "ppsw.control.v1.Admin" if OPERATORS.contains(&method) => {
-                &[Role::Operator, Role::Admin]
-            }
-            "ppsw.control.v1.Admin" => &[Role::Admin],
+            "ppsw.control.v1.Admin" => roles_for(method),
             _ => &[Role::Node],
         };
         let is_own_drain = caller.role == Role::Node && OWN_DRAIN.contains(&method);
@@ -214,6 +168,15 @@ impl Guard {
             )));
         }
         Ok(())
+    }
+}
+
+/// Returns the roles that may call a method of the service `Admin`.
+fn roles_for(method: &str) -> &'static [Role] {
+    match NEEDED_ROLES.iter().find(|(name, _)| *name == method) {
+        Some((_, NeededRole::Viewer)) => &[Role::Viewer, Role::Operator, Role::Admin],
+        Some((_, NeededRole::Operator)) => &[Role::Operator, Role::Admin],
+        Some((_, NeededRole::Admin)) | None => &[Role::Admin],
     }
 }
 
@@ -310,7 +273,7 @@ mod tests {
         let operator = peer(Role::Operator, None);
         let ok = |service, method, peer| guard.admit(service, method, Some(peer)).is_ok();
         assert!(ok(NODE, "Propose", &node) && ok("ppsw.raft.v1.Raft", "Append", &node));
-        let methods = VIEWERS.into_iter().chain(OPERATORS).chain(["Push", "Cat", "MakeToken"]);
+        let methods = NEEDED_ROLES.iter().map(|(method, _)| *method);
         let of_nodes: Vec<_> = methods.filter(|&method| ok(ADMIN, method, &node)).collect();
         assert_eq!(of_nodes, ["Status", "Drain", "Undrain"]);
         assert!(ok(ADMIN, "Drain", &admin) && !ok(NODE, "Propose", &admin));

@@ -21,15 +21,12 @@ use ppsw_spool::{
     queue::{Partition, Spool},
 };
 use rustls::ServerConfig;
-use tokio::{
-    sync::{Notify, watch},
-    time::timeout,
-};
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     access,
-    dial::{self, Dialer},
+    dial::{self, Client, Dialer},
     error::NotReady,
     events::EventLog,
     hooks::{NodeHooks, Unconfigured},
@@ -41,6 +38,7 @@ use crate::{
     versions::store::VersionStore,
 };
 
+pub(crate) mod ask;
 pub(crate) mod clock;
 mod command;
 pub(crate) mod condition;
@@ -305,14 +303,13 @@ impl Context {
     }
 
     /// Requests the report of a node, which may be this one. `None` if it does not answer in time.
-    pub(crate) async fn ask(&self, node: NodeId) -> Option<pb::NodeReport> {
+    pub(crate) async fn report_of(&self, node: NodeId) -> Option<pb::NodeReport> {
         if node == self.node {
             return Some(self.report());
         }
-        let mut client = self.dialer.node(node)?;
-        let answer = timeout(limits::REPORT_TIMEOUT, client.report(pb::ReportRequest {})).await;
-        let refused = match answer.ok()? {
-            Ok(report) => return Some(report.into_inner()),
+        let call = |mut client: Client| async move { client.report(pb::ReportRequest {}).await };
+        let refused = match self.dialer.call(node, limits::REPORT_TIMEOUT, call).await {
+            Ok(report) => return Some(report),
             Err(status) => access::removed(&status),
         };
         if let Some(why) = refused {
@@ -326,14 +323,15 @@ impl Context {
         &self,
         nodes: impl IntoIterator<Item = NodeId>,
     ) -> BTreeSet<NodeId> {
-        let asked = nodes.into_iter().map(|node| async move { self.ask(node).await.map(|_| node) });
+        let asked =
+            nodes.into_iter().map(|node| async move { self.report_of(node).await.map(|_| node) });
         join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Requests the reports of all members at once.
-    pub(crate) async fn ask_all(&self, state: &State) -> BTreeMap<NodeId, pb::NodeReport> {
+    pub(crate) async fn reports(&self, state: &State) -> BTreeMap<NodeId, pb::NodeReport> {
         let asked =
-            state.members.keys().map(|node| async { Some((*node, self.ask(*node).await?)) });
+            state.members.keys().map(|node| async { Some((*node, self.report_of(*node).await?)) });
         join_all(asked).await.into_iter().flatten().collect()
     }
 

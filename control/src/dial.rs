@@ -8,6 +8,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -20,13 +21,19 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::WebPkiClientVerifier,
 };
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity as TlsIdentity};
+use tonic::{
+    Response, Status,
+    transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity as TlsIdentity},
+};
 
 use crate::{
     identity::Identity,
     limits::{self, KeepAlive},
     pki::{self, PkiError},
 };
+
+/// A client for the service that nodes offer each other.
+pub(crate) type Client = NodeClient<Channel>;
 
 /// Opens channels to members by their number.
 pub(crate) struct Dialer {
@@ -99,6 +106,25 @@ impl Dialer {
     #[must_use]
     pub(crate) fn node(&self, node: NodeId) -> Option<NodeClient<Channel>> {
         self.node_by(node, PeerChannel::Control)
+    }
+
+    /// Makes one call to a member. An unknown address and a missed time limit are errors like those of the call itself.
+    pub(crate) async fn call<T, Call>(
+        &self,
+        node: NodeId,
+        limit: Duration,
+        call: impl FnOnce(Client) -> Call,
+    ) -> Result<T, Status>
+    where
+        Call: Future<Output = Result<Response<T>, Status>>,
+    {
+        let Some(client) = self.node(node) else {
+            return Err(Status::unavailable("its address is not known"));
+        };
+        let Ok(reply) = tokio::time::timeout(limit, call(client)).await else {
+            return Err(Status::deadline_exceeded(format!("it has not answered within {limit:?}")));
+        };
+        Ok(reply?.into_inner())
     }
 
     /// Returns a client that uses this channel.

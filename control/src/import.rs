@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use futures::{Stream, StreamExt, future::join_all, stream};
+use futures::{Stream, StreamExt, stream};
 use ppsw_base::{MessageId, NodeId, PartitionId, levels::IMPORT_LEVEL};
 use ppsw_proto::control as pb;
 use ppsw_spool::{
@@ -14,10 +14,11 @@ use ppsw_spool::{
     queue::{AcceptError, Former, Import, Partition},
 };
 use tokio::time::timeout;
-use tonic::{Status, Streaming};
+use tonic::{Response, Status, Streaming};
 
 use crate::{
-    context::Context,
+    context::{Context, ask::Question},
+    dial::Client,
     limits::{CHUNK_TIMEOUT, QUEUE_TIMEOUT},
     state::State,
 };
@@ -42,16 +43,9 @@ pub(crate) async fn find(
     state.require_level(IMPORT_LEVEL).map_err(Status::unavailable)?;
     formers(&request)?;
     let mut ids = BTreeSet::new();
-    let asked = state.members.keys().map(|node| async {
-        if *node == context.node {
-            return find_here(context, &request).await.ok();
-        }
-        let mut client = context.dialer.node(*node)?;
-        let answer = timeout(QUEUE_TIMEOUT, client.find_imported(request.clone())).await;
-        Some(answer.ok()?.ok()?.into_inner())
-    });
+    let nodes: Vec<NodeId> = state.members.keys().copied().collect();
     let mut partitions = Vec::new();
-    for reply in join_all(asked).await.into_iter().flatten() {
+    for reply in context.ask_all(&nodes, &request, QUEUE_TIMEOUT).await.by_node.into_values() {
         ids.extend(reply.ids);
         partitions.extend(reply.partitions);
     }
@@ -90,6 +84,18 @@ fn choose(state: &State, partitions: &[pb::PartitionImports]) -> Result<Partitio
             "each partition has imported {IMPORTS_MAX} messages within 30 days, which is the limit: add nodes"
         ))
     })
+}
+
+impl Question for pb::FindImportedRequest {
+    type Answer = pb::FindImportedReply;
+
+    async fn answer(self, context: &Context) -> Result<Self::Answer, Status> {
+        find_here(context, &self).await
+    }
+
+    async fn send(self, mut client: Client) -> Result<Response<Self::Answer>, Status> {
+        client.find_imported(self).await
+    }
 }
 
 /// Answers for the partitions that this node leads.
@@ -178,7 +184,7 @@ async fn leader(context: &Context, partition: PartitionId) -> Option<NodeId> {
         return replica.group().leader();
     }
     for node in context.state().partitions.get(&partition)? {
-        let report = context.ask(*node).await;
+        let report = context.report_of(*node).await;
         let groups = report.into_iter().flat_map(|report| report.groups);
         if groups.into_iter().any(|group| group.id == partition && group.leads) {
             return Some(*node);

@@ -15,9 +15,9 @@ use ppsw_spool::{
     },
 };
 use prost::Message as _;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::context::Context;
+use crate::{context::Context, dial::Client};
 
 /// Time between two tries while the partition has no leader.
 const RETRY: Duration = Duration::from_millis(100);
@@ -101,23 +101,20 @@ async fn record_at(
             Err(_) => Err(None),
         };
     }
-    let mut client = context.dialer.node(node).ok_or(None)?;
     let request = pb::RecordRequest {
         partition,
         outcome: Some(wire.clone()),
         deadline_ms: u32::try_from(TRY.as_millis()).unwrap_or(u32::MAX),
     };
-    match timeout(TRY, client.record(request)).await {
-        Ok(Ok(reply)) => match reply.into_inner().result {
-            Some(pb::record_reply::Result::Done(_)) => {
-                metrics::counter!("ppsw_forwarded_outcomes_total").increment(1);
-                Ok(())
-            }
-            Some(pb::record_reply::Result::NotLeader(leader)) => {
-                Err((leader != 0 && leader != node).then_some(leader))
-            }
-            _ => Err(None),
-        },
+    let call = |mut client: Client| async move { client.record(request).await };
+    match context.dialer.call(node, TRY, call).await.map_err(|_| None)?.result {
+        Some(pb::record_reply::Result::Done(_)) => {
+            metrics::counter!("ppsw_forwarded_outcomes_total").increment(1);
+            Ok(())
+        }
+        Some(pb::record_reply::Result::NotLeader(leader)) => {
+            Err((leader != 0 && leader != node).then_some(leader))
+        }
         _ => Err(None),
     }
 }

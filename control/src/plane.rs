@@ -38,7 +38,7 @@ use crate::{
         Context, PlaneOptions,
         recall::{member, recall},
     },
-    dial::{self, Dialer},
+    dial::{self, Client, Dialer},
     error::{PlaneError, copy_of_running},
     events::{EventKind, EventLog, observe},
     hooks::{HookError, NodeHooks},
@@ -298,8 +298,8 @@ impl Plane {
         let tell = others.map(|node| {
             let update = update.clone();
             async move {
-                let mut client = self.context.dialer.node(node)?;
-                timeout(limits::REPORT_TIMEOUT, client.learn_clients(update)).await.ok()?.ok()?;
+                let call = |mut client: Client| async move { client.learn_clients(update).await };
+                self.context.dialer.call(node, limits::REPORT_TIMEOUT, call).await.ok()?;
                 Some(node)
             }
         });
@@ -330,9 +330,9 @@ impl Plane {
         node: NodeId,
         shares: Vec<pb::RateShare>,
     ) -> Option<pb::BorrowReply> {
-        let mut client = self.context.dialer.node(node)?;
-        let answer = client.borrow(pb::BorrowRequest { shares });
-        Some(timeout(limits::BORROW_TIMEOUT, answer).await.ok()?.ok()?.into_inner())
+        let call =
+            |mut client: Client| async move { client.borrow(pb::BorrowRequest { shares }).await };
+        self.context.dialer.call(node, limits::BORROW_TIMEOUT, call).await.ok()
     }
 
     /// Records an outcome with the leader of its partition, after `Replica::record` returned `NotLeader`.

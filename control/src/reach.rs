@@ -10,7 +10,10 @@ use ppsw_spool::{group::PeerChannel, limits::ROUND_TRIP_MAX};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, transport::Channel};
 
-use crate::{dial::Dialer, limits};
+use crate::{
+    dial::{Client, Dialer},
+    limits,
+};
 
 /// Longer than a jumbo frame, so that a link which drops large packets fails the test, as it fails for entries.
 static PADDING: [u8; 12 * 1024] = [0; 12 * 1024];
@@ -60,9 +63,8 @@ pub(crate) async fn probe(
     node: NodeId,
     request: pb::ProbeRequest,
 ) -> Option<pb::ProbeReply> {
-    let mut client = dialer.node(node)?;
-    let reply = timeout(limits::PROBE_TIMEOUT + REPLY_TIME, client.probe(request)).await;
-    Some(reply.ok()?.ok()?.into_inner())
+    let call = |mut client: Client| async move { client.probe(request).await };
+    dialer.call(node, limits::PROBE_TIMEOUT + REPLY_TIME, call).await.ok()
 }
 
 /// Whether a node answers this one or any other member.

@@ -24,7 +24,7 @@ use tonic::Code;
 
 use crate::{
     access,
-    dial::Dialer,
+    dial::{Client, Dialer},
     error::PlaneError,
     files,
     identity::{self, Address, AddressBook, Identity},
@@ -169,10 +169,10 @@ async fn ask(
     dialer.update(book.members.iter().map(|m| (m.id, m.control.clone())).collect());
     loop {
         for node in dialer.known().into_iter().filter(|node| *node != old.node) {
-            let Some(mut client) = dialer.node(node) else { continue };
-            match timeout(limits::COMMAND_TIMEOUT, client.rejoin(request.clone())).await {
-                Ok(Ok(reply)) => return Ok(reply.into_inner()),
-                Ok(Err(status)) => {
+            let call = |mut client: Client| async move { client.rejoin(request.clone()).await };
+            match dialer.call(node, limits::COMMAND_TIMEOUT, call).await {
+                Ok(reply) => return Ok(reply),
+                Err(status) => {
                     if let Some(why) = access::removed(&status) {
                         return Err(PlaneError::Refused(format!(
                             "{why}. Save its mail with `ppswd salvage`. To make this machine a node again, then give it an \
@@ -189,7 +189,6 @@ async fn ask(
                     }
                     tracing::info!(node, reason = status.message(), "rejoin: trying again");
                 }
-                Err(_) => tracing::info!(node, "rejoin: no answer, trying again"),
             }
         }
         sleep(RETRY).await;

@@ -25,6 +25,9 @@ pub mod control {
 
     include!("generated/ppsw.control.v1.rs");
 
+    /// Each call of the service `Admin`, with the role that it declares.
+    pub const NEEDED_ROLES: &[(&str, NeededRole)] = include!("generated/roles.rs");
+
     impl Member {
         /// Returns the configured name of a node, or `node-N` if it has not announced one.
         #[must_use]

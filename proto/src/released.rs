@@ -29,9 +29,15 @@ fn lines(proto: &str) -> BTreeSet<String> {
         let path = format!("{package}.{}", blocks.join("."));
         match words[..] {
             ["package", name] => package = name,
-            ["message" | "enum" | "service", name] => blocks.push(name),
+            ["message" | "enum" | "service" | "extend", name] => blocks.push(name),
             ["oneof", _] => blocks.push("oneof"),
-            ["rpc", ref call @ ..] => drop(found.insert(format!("{path} {}", call.join(" ")))),
+            ["rpc", ref call @ ..] => {
+                found.insert(format!("{path} {}", call.join(" ")));
+                if statement.ends_with('{') {
+                    blocks.push("rpc");
+                }
+            }
+            ["option", ..] => {}
             [ref kind @ .., _, "=", number] if !blocks.is_empty() => {
                 // `oneof` and `optional` do not change how a field is written.
                 let path = path.replace(".oneof", "");

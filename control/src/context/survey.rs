@@ -23,7 +23,7 @@ const POLL: Duration = Duration::from_millis(10);
 impl Context {
     /// Asks and probes all members, and returns the nodes and groups of the cluster.
     pub(crate) async fn survey(&self, state: &State) -> pb::StatusReply {
-        let reports = self.ask_all(state).await;
+        let reports = self.reports(state).await;
         let probes = self.probe_all(state, &reports).await;
         overview::status(state, &reports, &probes)
     }

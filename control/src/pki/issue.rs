@@ -59,21 +59,18 @@ pub(crate) async fn anywhere(
 /// Asks the nodes that have the CA's key, until one answers.
 pub(crate) async fn ask<T>(
     context: &Context,
-    request: impl Fn(NodeClient<Channel>) -> BoxFuture<'static, Result<Response<T>, Status>> + Send,
+    request: impl Fn(NodeClient<Channel>) -> BoxFuture<'static, Result<Response<T>, Status>>
+    + Send
+    + Sync,
 ) -> Result<T, Status> {
     let state = context.state();
     let signs = state.members.values().filter(|member| member.signs).map(|member| member.id);
     let mut troubles = Vec::new();
     for authority in std::iter::once(state.authority).chain(signs.filter(|n| *n != state.authority))
     {
-        let Some(client) = context.dialer.node(authority) else {
-            troubles.push(format!("node {authority} is not known"));
-            continue;
-        };
-        match tokio::time::timeout(SIGN_TIMEOUT, request(client)).await {
-            Ok(Ok(reply)) => return Ok(reply.into_inner()),
-            Ok(Err(status)) => troubles.push(format!("node {authority}: {}", status.message())),
-            Err(_) => troubles.push(format!("node {authority} does not answer")),
+        match context.dialer.call(authority, SIGN_TIMEOUT, &request).await {
+            Ok(reply) => return Ok(reply),
+            Err(status) => troubles.push(format!("node {authority}: {}", status.message())),
         }
     }
     Err(Status::unavailable(format!(

@@ -13,7 +13,7 @@ use ppsw_base::{
 };
 use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::{queue::Partition, ticks};
-use tokio::{task::JoinHandle, time::timeout};
+use tokio::task::JoinHandle;
 
 use super::{
     drain,
@@ -23,6 +23,7 @@ use super::{
 use crate::{
     access,
     context::Context,
+    dial::Client,
     identity::AddressBook,
     limits,
     state::{CONTROL_GROUP, State, placement},
@@ -175,7 +176,7 @@ impl Agent {
     /// Forgets the revision that this node knew before it started, if the control group has gone back in time.
     /// Otherwise the node would wait for changes that no longer exist.
     async fn follow_rollback(&mut self) {
-        let reports = self.context.ask_all(&self.context.recalled).await;
+        let reports = self.context.reports(&self.context.recalled).await;
         let confirmed = reports.values().filter_map(|report| report.confirmed_revision).max();
         if let Some(revision) = confirmed.filter(|revision| *revision < self.book.revision) {
             let known = self.book.revision;
@@ -453,23 +454,23 @@ async fn fetch_state(context: &Context, round: usize) -> Option<State> {
     }
     let known = context.state().revision;
     for node in others {
-        let Some(mut client) = context.dialer.node(node) else { continue };
-        match timeout(limits::REPORT_TIMEOUT, client.state(pb::StateRequest { known })).await {
-            Ok(Ok(reply)) => {
-                if let Ok(state) = State::from_proto(reply.into_inner().state?)
+        let call =
+            |mut client: Client| async move { client.state(pb::StateRequest { known }).await };
+        match context.dialer.call(node, limits::REPORT_TIMEOUT, call).await {
+            Ok(reply) => {
+                if let Ok(state) = State::from_proto(reply.state?)
                     && state.known()
                 {
                     return Some(state);
                 }
             }
-            Ok(Err(status)) => {
+            Err(status) => {
                 if let Some(why) = access::removed(&status) {
                     tracing::warn!(why, "this node was removed from the cluster");
                     context.removed.send_replace(Some(why));
                     return None;
                 }
             }
-            Err(_) => {}
         }
     }
     None

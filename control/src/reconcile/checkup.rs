@@ -9,7 +9,7 @@ use ppsw_proto::control::{self as pb, FaultKind};
 use ppsw_spool::ticks;
 use tokio::time::timeout;
 
-use crate::{context::Context, limits};
+use crate::{context::Context, dial::Client, limits};
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -91,9 +91,8 @@ async fn ask(
     peer: NodeId,
     request: pb::CheckupRequest,
 ) -> Option<(NodeId, pb::CheckupReply)> {
-    let mut client = context.dialer.node(peer)?;
-    let reply = timeout(limits::REPORT_TIMEOUT, client.checkup(request)).await;
-    Some((peer, reply.ok()?.ok()?.into_inner()))
+    let call = |mut client: Client| async move { client.checkup(request).await };
+    Some((peer, context.dialer.call(peer, limits::REPORT_TIMEOUT, call).await.ok()?))
 }
 
 fn conclude(context: &Context, own: Vec<pb::SelfCheck>, peers: Checkups, is_mail_stuck: bool) {

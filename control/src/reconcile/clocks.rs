@@ -6,11 +6,11 @@ use futures::future::join_all;
 use ppsw_base::{MutexExt as _, NodeId};
 use ppsw_proto::control as pb;
 use ppsw_spool::ticks;
-use tokio::time::timeout;
 use tonic::Code;
 
 use crate::{
     context::{Context, clock::ClockCheck},
+    dial::Client,
     limits,
     state::clocks::{self, Verdict},
 };
@@ -68,12 +68,12 @@ async fn compare(context: &Context, before: ClockCheck) {
 
 /// Returns how many milliseconds this node's clock is ahead of that of another node. `None` if it does not answer.
 async fn ahead_of(context: &Context, node: NodeId) -> Option<i64> {
-    let mut client = context.dialer.node(node)?;
+    let call = |mut client: Client| async move { client.time(pb::TimeRequest::default()).await };
     let (now, begun) = (context.clock.now(), context.clock.instant());
-    match timeout(limits::REPORT_TIMEOUT, client.time(pb::TimeRequest::default())).await.ok()? {
+    match context.dialer.call(node, limits::REPORT_TIMEOUT, call).await {
         Ok(reply) => {
             let halfway = now.plus(context.clock.instant().saturating_duration_since(begun) / 2);
-            halfway.0.checked_signed_diff(reply.into_inner().now_ms)
+            halfway.0.checked_signed_diff(reply.now_ms)
         }
         // An older node cannot tell, and must not keep mail from expiring during an upgrade.
         Err(status) => (status.code() == Code::Unimplemented).then_some(0),

@@ -180,7 +180,7 @@ async fn home_that_can_lead(
         return None;
     }
     // The home node may have stopped again, or may be about to drain.
-    let report = context.ask(home).await?;
+    let report = context.report_of(home).await?;
     let there = report.groups.iter().find(|group| group.id == partition.id())?;
     let willing = report.drain.is_none_or(|drain| drain.phase() == pb::drain_progress::Phase::None);
     let applied = there.applied_index.unwrap_or(0) + HOME_LAG_ENTRIES >= last;
@@ -195,7 +195,7 @@ pub(crate) async fn retire_replica(
     wanted: Vec<NodeId>,
 ) {
     for node in wanted {
-        let Some(report) = context.ask(node).await else { continue };
+        let Some(report) = context.report_of(node).await else { continue };
         let led = report.groups.iter().find(|group| group.id == partition && group.leads);
         let Some(group) = led else { continue };
         if group.voters.contains(&context.node) || group.learners.contains(&context.node) {

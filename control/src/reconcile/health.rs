@@ -61,7 +61,7 @@ pub(crate) async fn run(context: Arc<Context>) {
         if !state.known() {
             continue;
         }
-        let reports = context.ask_all(&state).await;
+        let reports = context.reports(&state).await;
         let now = context.now();
         let mut changes = monitor.update(context.clock.instant(), now, &state, &reports);
         monitor.events(&state).into_iter().for_each(|event| context.emit(event));

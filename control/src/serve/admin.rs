@@ -81,7 +81,7 @@ impl Admin for Service {
             return Ok(Response::new(led));
         }
         let only = request.filter.as_ref().map_or(0, |filter| filter.node);
-        let reports = context.ask_all(&context.last_state()).await;
+        let reports = context.reports(&context.last_state()).await;
         let rest = queue::unconfirmed_summaries(context, &request, &reports, only, max_wait).await;
         let rest = rest.into_iter().map(|(_, summary)| summary);
         Ok(Response::new(queue::merge([led].into_iter().chain(rest).collect())))
@@ -230,7 +230,13 @@ impl Admin for Service {
         &self,
         request: Request<pb::DestinationRequest>,
     ) -> Result<Response<pb::DestinationReply>, Status> {
-        Ok(Response::new(destination::everywhere(&self.0, request.get_ref(), Recall::Show).await))
+        let asking = destination::everywhere(
+            &self.0,
+            request.into_inner(),
+            Recall::Show,
+            limits::QUEUE_TIMEOUT,
+        );
+        Ok(Response::new(asking.await))
     }
 
     async fn forget_destination(
@@ -242,7 +248,13 @@ impl Admin for Service {
             by = caller(&request),
             "destination forgotten"
         );
-        Ok(Response::new(destination::everywhere(&self.0, request.get_ref(), Recall::Forget).await))
+        let asking = destination::everywhere(
+            &self.0,
+            request.into_inner(),
+            Recall::Forget,
+            limits::QUEUE_TIMEOUT,
+        );
+        Ok(Response::new(asking.await))
     }
 
     async fn add_dkim(
@@ -710,7 +722,7 @@ fn unconfirmed(
 ) -> impl Stream<Item = pb::QueuePage> + Send {
     let only = request.filter.as_ref().map_or(0, |filter| filter.node);
     stream::once(async move {
-        let reports = context.ask_all(&context.last_state()).await;
+        let reports = context.reports(&context.last_state()).await;
         let replicas = queue::replicas_to_ask(&context, &reports, only);
         let streams = replicas.into_iter().map(move |(node, replicas)| {
             queue_of(&context, node, pb::QueueRequest { replicas, ..request.clone() })

@@ -1,10 +1,15 @@
 //! Shows or clears what the nodes have learned about a destination.
 
-use futures::future::join_all;
-use ppsw_proto::control as pb;
-use tokio::time::timeout;
+use std::time::Duration;
 
-use crate::{context::Context, hooks::Recall, limits};
+use ppsw_proto::control as pb;
+use tonic::{Response, Status};
+
+use crate::{
+    context::{Context, ask::Question},
+    dial::Client,
+    hooks::Recall,
+};
 
 /// Entries that one node reports.
 const ENTRIES_MAX: usize = 1_000;
@@ -17,36 +22,33 @@ pub(super) fn here(context: &Context, name: &str, recall: Recall) -> pb::Destina
     pb::DestinationReply { remembered, omitted, silent: Vec::new() }
 }
 
+impl Question for (pb::DestinationRequest, Recall) {
+    type Answer = pb::DestinationReply;
+
+    async fn answer(self, context: &Context) -> Result<Self::Answer, Status> {
+        let (request, recall) = self;
+        Ok(here(context, &request.name, recall))
+    }
+
+    async fn send(self, mut client: Client) -> Result<Response<Self::Answer>, Status> {
+        match self {
+            (request, Recall::Show) => client.show_destination(request).await,
+            (request, Recall::Forget) => client.forget_destination(request).await,
+        }
+    }
+}
+
 pub(super) async fn everywhere(
     context: &Context,
-    request: &pb::DestinationRequest,
+    request: pb::DestinationRequest,
     recall: Recall,
+    limit: Duration,
 ) -> pb::DestinationReply {
-    let ask = |node| async move {
-        if node == context.node {
-            return Some(here(context, &request.name, recall));
-        }
-        let mut client = context.dialer.node(node)?;
-        let call = async {
-            match recall {
-                Recall::Show => client.show_destination(request.clone()).await,
-                Recall::Forget => client.forget_destination(request.clone()).await,
-            }
-        };
-        Some(timeout(limits::QUEUE_TIMEOUT, call).await.ok()?.ok()?.into_inner())
-    };
-    let state = context.last_state();
-    let nodes: Vec<_> = state.members.values().filter(|it| it.started).map(|it| it.id).collect();
-    let answers = join_all(nodes.iter().copied().map(ask)).await;
-    let mut all = pb::DestinationReply::default();
-    for (node, answer) in nodes.into_iter().zip(answers) {
-        match answer {
-            Some(answer) => {
-                all.remembered.extend(answer.remembered);
-                all.omitted += answer.omitted;
-            }
-            None => all.silent.push(node),
-        }
+    let answers = context.ask_all(&context.started_members(), &(request, recall), limit).await;
+    let mut all = pb::DestinationReply { silent: answers.silent, ..<_>::default() };
+    for answer in answers.by_node.into_values() {
+        all.remembered.extend(answer.remembered);
+        all.omitted += answer.omitted;
     }
     all
 }

@@ -1,13 +1,11 @@
 //! Lets the node check the DNS against the addresses and certificates of all nodes.
 
-use std::collections::BTreeMap;
-
-use futures::future::join_all;
 use ppsw_proto::control as pb;
-use tokio::time::timeout;
+use tonic::{Response, Status};
 
 use crate::{
-    context::Context,
+    context::{Context, ask::Question},
+    dial::Client,
     hooks::{Appearances, HookError},
     limits,
 };
@@ -23,17 +21,23 @@ pub(super) async fn records(context: &Context, domain: &str) -> Result<String, H
     context.hooks.dns_records(appearances(context).await, domain)
 }
 
+#[derive(Clone)]
+struct AppearanceQuestion;
+
+impl Question for AppearanceQuestion {
+    type Answer = pb::NodeAppearance;
+
+    async fn answer(self, context: &Context) -> Result<Self::Answer, Status> {
+        Ok(context.hooks.appearance()?)
+    }
+
+    async fn send(self, mut client: Client) -> Result<Response<Self::Answer>, Status> {
+        client.appearance(pb::ReportRequest {}).await
+    }
+}
+
 async fn appearances(context: &Context) -> Appearances {
-    let ask = |node| async move {
-        if node == context.node {
-            return context.hooks.appearance().ok();
-        }
-        let mut client = context.dialer.node(node)?;
-        let answer = timeout(limits::QUEUE_TIMEOUT, client.appearance(pb::ReportRequest {})).await;
-        Some(answer.ok()?.ok()?.into_inner())
-    };
-    let state = context.last_state();
-    let nodes: Vec<_> = state.members.values().filter(|it| it.started).map(|it| it.id).collect();
-    let answers = join_all(nodes.iter().copied().map(ask)).await;
-    BTreeMap::from_iter(nodes.into_iter().zip(answers))
+    let nodes = context.started_members();
+    let mut answers = context.ask_all(&nodes, &AppearanceQuestion, limits::QUEUE_TIMEOUT).await;
+    nodes.into_iter().map(|node| (node, answers.by_node.remove(&node))).collect()
 }

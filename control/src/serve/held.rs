@@ -45,7 +45,7 @@ pub(crate) async fn list(
 /// Whether each partition has a leader that answers. Otherwise a listing lacks the messages of some.
 pub(crate) async fn are_all_led(context: &Context) -> bool {
     let state = context.last_state();
-    let reports = context.ask_all(&state).await;
+    let reports = context.reports(&state).await;
     state.partitions.keys().all(|id| group_status(*id, &state, &reports).leader != 0)
 }
 

@@ -83,7 +83,7 @@ pub(crate) async fn readmit(
             return Err(access::has_left(old, &state));
         }
         let running = reach::is_running(&context.dialer, old);
-        let (is_running, reports) = tokio::join!(running, context.ask_all(&state));
+        let (is_running, reports) = tokio::join!(running, context.reports(&state));
         if is_running {
             let address = state.members.get(&old).map_or("its address", |member| &member.control);
             return Err(Status::already_exists(copy_of_running(old, address)));

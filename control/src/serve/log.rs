@@ -1,12 +1,15 @@
 //! Reports about the size of the logs, and what keeps old segments in them.
 
-use futures::future::join_all;
 use ppsw_base::NodeId;
 use ppsw_proto::control::{self as pb, kept_log::Reason};
 use ppsw_spool::queue::{Kept, KeptFor};
-use tokio::time::timeout;
+use tonic::{Response, Status};
 
-use crate::{context::Context, limits};
+use crate::{
+    context::{Context, ask::Question},
+    dial::Client,
+    limits,
+};
 
 /// Reports the log of this node.
 pub(super) fn here(context: &Context) -> pb::NodeLog {
@@ -23,27 +26,23 @@ pub(super) fn here(context: &Context) -> pb::NodeLog {
     }
 }
 
-/// Reports the logs of all members.
-pub(super) async fn everywhere(context: &Context) -> pb::LogReply {
-    let state = context.last_state();
-    let mut reply = pb::LogReply::default();
-    let asked = state.members.keys().map(|node| async { (*node, ask(context, *node).await) });
-    for (node, log) in join_all(asked).await {
-        match log {
-            Some(log) => reply.nodes.push(log),
-            None => reply.silent.push(node),
-        }
+impl Question for pb::LogRequest {
+    type Answer = pb::NodeLog;
+
+    async fn answer(self, context: &Context) -> Result<Self::Answer, Status> {
+        Ok(here(context))
     }
-    reply
+
+    async fn send(self, mut client: Client) -> Result<Response<Self::Answer>, Status> {
+        client.log(self).await
+    }
 }
 
-async fn ask(context: &Context, node: NodeId) -> Option<pb::NodeLog> {
-    if node == context.node {
-        return Some(here(context));
-    }
-    let mut client = context.dialer.node(node)?;
-    let answer = timeout(limits::REPORT_TIMEOUT, client.log(pb::LogRequest {})).await;
-    answer.ok()?.ok().map(tonic::Response::into_inner)
+/// Reports the logs of all members.
+pub(super) async fn everywhere(context: &Context) -> pb::LogReply {
+    let nodes: Vec<NodeId> = context.last_state().members.keys().copied().collect();
+    let answers = context.ask_all(&nodes, &pb::LogRequest {}, limits::REPORT_TIMEOUT).await;
+    pb::LogReply { nodes: answers.by_node.into_values().collect(), silent: answers.silent }
 }
 
 fn kept_to_proto(kept: Kept, now_ms: u64) -> pb::KeptLog {

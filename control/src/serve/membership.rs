@@ -6,11 +6,12 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use ppsw_base::{NodeId, PartitionId, levels::REBUILD_LEVEL};
 use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::group::dormant::{self, Continuation};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tonic::Status;
 
 use crate::{
     context::Context,
+    dial::Client,
     limits,
     pki::Peer,
     reach,
@@ -83,9 +84,10 @@ async fn end_standing_aside(context: &Context, node: NodeId) {
     if node == context.node {
         return context.return_to_service();
     }
-    let Some(mut client) = context.dialer.node(node) else { return };
-    let call = client.return_to_service(pb::ReturnToServiceRequest {});
-    if !matches!(timeout(limits::REPORT_TIMEOUT, call).await, Ok(Ok(_))) {
+    let call = |mut client: Client| async move {
+        client.return_to_service(pb::ReturnToServiceRequest {}).await
+    };
+    if context.dialer.call(node, limits::REPORT_TIMEOUT, call).await.is_err() {
         tracing::debug!(node, "cannot tell the node to stop standing aside");
     }
 }
@@ -152,7 +154,7 @@ async fn check(
 /// Rebuilds the partitions that have no majority without `lost` and the other nodes that are lost for good.
 async fn rebuild_all(context: &Context, lost: NodeId) -> Result<Vec<pb::RebuiltPartition>, Status> {
     let state = context.state();
-    let reports = context.ask_all(&state).await;
+    let reports = context.reports(&state).await;
     let rebuilds = safety::rebuilds(&state, &reports, |node| node == lost || state.is_lost(node));
     if rebuilds.is_empty() {
         return Ok(rebuilds);
@@ -187,11 +189,10 @@ async fn ask_to_rebuild(
     node: NodeId,
     partition: PartitionId,
 ) -> Result<(), String> {
-    let mut client = context.dialer.node(node).ok_or("its address is not known")?;
-    match timeout(REBUILD_TIMEOUT, client.rebuild(pb::RebuildRequest { partition })).await {
-        Ok(answer) => answer.map(drop).map_err(|status| status.message().to_owned()),
-        Err(_) => Err(format!("it has not answered within {REBUILD_TIMEOUT:?}")),
-    }
+    let call =
+        |mut client: Client| async move { client.rebuild(pb::RebuildRequest { partition }).await };
+    let answer = context.dialer.call(node, REBUILD_TIMEOUT, call).await;
+    answer.map(drop).map_err(|status| status.message().to_owned())
 }
 
 /// Makes this node the only voter of a partition. The leader then adds the wanted voters as usual.

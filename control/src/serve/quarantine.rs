@@ -2,14 +2,15 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use futures::{StreamExt as _, stream::FuturesUnordered};
-use ppsw_base::{MessageId, NodeId, Recipient};
+use ppsw_base::{MessageId, Recipient};
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{Partition, QueuedMessage, quarantine_key};
-use tokio::{task::yield_now, time::timeout};
+use tokio::task::yield_now;
+use tonic::{Response, Status};
 
 use crate::{
-    context::Context,
+    context::{Context, ask::Question},
+    dial::Client,
     limits::{self, QUARANTINE_LISTED_MAX as LISTED_MAX},
 };
 
@@ -24,37 +25,29 @@ pub(crate) async fn everywhere(
     context: &Context,
     request: &pb::QuarantineRequest,
 ) -> (pb::QuarantineReply, bool) {
-    let state = context.last_state();
-    let mut replies = FuturesUnordered::new();
-    for node in state.members.keys() {
-        replies.push(at(context, *node, request));
-    }
+    let asking = context.ask_leaders(request, limits::QUEUE_TIMEOUT, |reply| &reply.searched);
+    let (replies, missing) = asking.await;
+    let is_complete = missing.is_empty() && !replies.is_empty();
     let mut all = pb::QuarantineReply::default();
-    while let Some(reply) = replies.next().await {
-        let Some(reply) = reply else { continue };
+    for reply in replies {
         all.addresses.extend(reply.addresses);
         all.messages.extend(reply.messages);
         all.searched.extend(reply.searched);
         all.more |= reply.more;
-        // A node that is down delays nobody once others lead its partitions.
-        if state.partitions.keys().all(|partition| all.searched.contains(partition)) {
-            return (all, true);
-        }
     }
-    (all, false)
+    (all, is_complete)
 }
 
-async fn at(
-    context: &Context,
-    node: NodeId,
-    request: &pb::QuarantineRequest,
-) -> Option<pb::QuarantineReply> {
-    if node == context.node {
-        return Some(here(context, request).await);
+impl Question for pb::QuarantineRequest {
+    type Answer = pb::QuarantineReply;
+
+    async fn answer(self, context: &Context) -> Result<Self::Answer, Status> {
+        Ok(here(context, &self).await)
     }
-    let mut client = context.dialer.node(node)?;
-    let reply = timeout(limits::QUEUE_TIMEOUT, client.quarantine(request.clone())).await;
-    Some(reply.ok()?.ok()?.into_inner())
+
+    async fn send(self, mut client: Client) -> Result<Response<Self::Answer>, Status> {
+        client.quarantine(self).await
+    }
 }
 
 /// Searches the partitions that this node leads.

@@ -9,15 +9,15 @@ use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{Attempt, MessageState, QueuedMessage, RecipientState};
 use prost::Message;
-use tokio::time::timeout;
-use tonic::Status;
+use tonic::{Response, Status};
 
 use super::{
     reasons::{Errors, public_error},
     scan::scan,
 };
 use crate::{
-    context::Context,
+    context::{Context, ask::Question},
+    dial::Client,
     limits,
     listing::item,
     state::{
@@ -174,8 +174,7 @@ pub(crate) async fn summary_of(
     let clock = &context.clock;
     let start = clock.instant();
     let parts = nodes.iter().map(|node| async {
-        let answer = timeout(max_wait, summary_at(context, *node, request.clone())).await;
-        match answer.ok().flatten() {
+        match context.ask(*node, request.clone(), max_wait).await.ok() {
             Some(summary) => (summary, clock.instant().saturating_duration_since(start)),
             None => (pb::QueueSummary { silent: vec![*node], ..<_>::default() }, Duration::ZERO),
         }
@@ -196,22 +195,21 @@ pub(crate) async fn unconfirmed_summaries(
     let replicas = replicas.iter().flat_map(|(node, ids)| ids.iter().map(move |id| (*node, *id)));
     let asked = replicas.map(|(node, partition)| async move {
         let request = pb::QueueRequest { replicas: vec![partition], ..request.clone() };
-        let answer = timeout(max_wait, summary_at(context, node, request)).await;
-        Some((partition, answer.ok()??))
+        Some((partition, context.ask(node, request, max_wait).await.ok()?))
     });
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-async fn summary_at(
-    context: &Context,
-    node: NodeId,
-    request: pb::QueueRequest,
-) -> Option<pb::QueueSummary> {
-    if node == context.node {
-        return summary_here(context, request).await.ok();
+impl Question for pb::QueueRequest {
+    type Answer = pb::QueueSummary;
+
+    async fn answer(self, context: &Context) -> Result<Self::Answer, Status> {
+        summary_here(context, self).await
     }
-    let mut client = context.dialer.node(node)?;
-    Some(client.summarise(request).await.ok()?.into_inner())
+
+    async fn send(self, mut client: Client) -> Result<Response<Self::Answer>, Status> {
+        client.summarise(self).await
+    }
 }
 
 /// Adds up the summaries of several nodes.

@@ -14,6 +14,7 @@ use tonic::Status;
 use super::queue;
 use crate::{
     context::Context,
+    dial::Client,
     limits,
     state::{
         filter::{self, Filter, Pattern, comparable},
@@ -234,11 +235,9 @@ pub(super) async fn cat_anywhere(
     };
     let mut silent = Vec::new();
     for node in context.last_state().members.keys().copied().filter(|node| *node != context.node) {
-        let Some(mut client) = context.dialer.node(node) else { continue };
-        let asked = client.cat(request.clone());
-        match timeout(limits::QUEUE_TIMEOUT, asked).await {
-            Ok(Ok(stream)) => return Ok(with_timeout(stream.into_inner()).boxed()),
-            Ok(Err(status)) if status.code() == tonic::Code::NotFound => answer = status,
+        match cat_at(context, node, request.clone()).await {
+            Ok(chunks) => return Ok(chunks),
+            Err(status) if status.code() == tonic::Code::NotFound => answer = status,
             _ => silent.push(node),
         }
     }
@@ -260,7 +259,7 @@ pub(super) async fn cat_anywhere(
 
 /// Looks for a message in the partitions that no node leads.
 async fn cat_unconfirmed(context: &Arc<Context>, request: &pb::CatRequest) -> Option<Chunks> {
-    let reports = context.ask_all(&context.last_state()).await;
+    let reports = context.reports(&context.last_state()).await;
     for (node, replicas) in queue::replicas_to_ask(context, &reports, 0) {
         let request = pb::CatRequest { replicas, ..request.clone() };
         if node == context.node {
@@ -269,12 +268,21 @@ async fn cat_unconfirmed(context: &Arc<Context>, request: &pb::CatRequest) -> Op
                 Err(_) => continue,
             }
         }
-        let Some(mut client) = context.dialer.node(node) else { continue };
-        if let Ok(Ok(stream)) = timeout(limits::QUEUE_TIMEOUT, client.cat(request)).await {
-            return Some(with_timeout(stream.into_inner()).boxed());
+        if let Ok(chunks) = cat_at(context, node, request).await {
+            return Some(chunks);
         }
     }
     None
+}
+
+async fn cat_at(
+    context: &Context,
+    node: NodeId,
+    request: pb::CatRequest,
+) -> Result<Chunks, Status> {
+    let call = |mut client: Client| async move { client.cat(request).await };
+    let chunks = context.dialer.call(node, limits::QUEUE_TIMEOUT, call).await?;
+    Ok(with_timeout(chunks).boxed())
 }
 
 fn chunks(

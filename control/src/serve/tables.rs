@@ -400,7 +400,7 @@ pub(super) fn get(context: &Context, request: &pb::GetRequest) -> Result<pb::Get
 
 pub(super) async fn tables_status(context: &Arc<Context>) -> pb::TablesStatusReply {
     let state = context.last_state();
-    let reports = context.ask_all(&state).await;
+    let reports = context.reports(&state).await;
     let nodes = state.members.values().map(|member| pb::NodeTables {
         node: member.id,
         name: member.name.clone(),

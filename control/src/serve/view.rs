@@ -99,7 +99,7 @@ pub(crate) async fn status(context: &Context) -> pb::StatusReply {
 /// Returns the status, and a summary of each partition that no node leads.
 async fn look(context: &Context) -> (pb::StatusReply, Vec<pb::QueueSummary>) {
     let state = context.last_state();
-    let reports = context.ask_all(&state).await;
+    let reports = context.reports(&state).await;
     let request = pb::QueueRequest::default();
     let max_wait = limits::REPORT_TIMEOUT;
     let (summaries, probes) = join!(

@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     context::{CommandError, Context},
+    dial::Client,
     hooks::Compiled,
     limits,
     state::{BlobHash, State, is_history},
@@ -187,8 +188,10 @@ pub(super) async fn with_table(
 /// Waits a short time until the members use an edit. Those that are down or slow catch up later.
 async fn until_used_everywhere(context: &Context, state: &State, number: u64) {
     let others = state.staying().filter(|node| *node != context.node).map(|node| async move {
-        let mut client = context.dialer.node(node)?;
-        timeout(USED_TIMEOUT, client.await_edit(pb::AwaitEditRequest { number })).await.ok()
+        let call = |mut client: Client| async move {
+            client.await_edit(pb::AwaitEditRequest { number }).await
+        };
+        context.dialer.call(node, USED_TIMEOUT, call).await.ok()
     });
     tokio::join!(until_used(context, number), join_all(others));
 }

@@ -124,7 +124,7 @@ pub(crate) async fn wait_until_running(
     let (mut running, mut waiting) = (Vec::new(), members);
     while !waiting.is_empty() && elapsed(context, begun) < limits::ACTIVATION_TIMEOUT {
         let asked = waiting.iter().map(|node| async move {
-            let report = context.ask(*node).await.and_then(|report| report.tables);
+            let report = context.report_of(*node).await.and_then(|report| report.tables);
             report.is_some_and(|tables| tables.generation >= generation).then_some(*node)
         });
         running.extend(join_all(asked).await.into_iter().flatten());

@@ -17,13 +17,13 @@ use ppsw_policy::{EnvelopeAddress, Fallback};
 use ppsw_proto::control::{self as pb, FaultKind};
 use tokio::{net::TcpStream, time::timeout};
 
-use super::hooks::Hooks;
+use super::hooks::{Hooks, Services};
 use crate::client::connect::{TcpConnector, is_shared};
 
 #[async_trait]
 impl HealingHooks for Hooks {
     async fn check_services(&self, scanners: &[String]) -> Vec<pb::SelfCheck> {
-        let Some(((front, _), dns)) = self.parts.get().zip(self.dns.get()) else {
+        let Some(Services { front, dns, .. }) = self.services.get() else {
             return Vec::new();
         };
         let Some(running) = self.live.running() else { return Vec::new() };
@@ -41,20 +41,18 @@ impl HealingHooks for Hooks {
     }
 
     fn faults(&self) -> Vec<pb::NodeFault> {
-        let detours = self
-            .parts
-            .get()
-            .into_iter()
-            .flat_map(|(_, deliverer)| deliverer.unreachable_host_faults());
-        detours.chain(self.dns.get().and_then(|dns| dns.fault())).collect()
+        let Some(services) = self.services.get() else { return Vec::new() };
+        let mut faults = services.deliverer.unreachable_host_faults();
+        faults.extend(services.dns.fault());
+        faults
     }
 
     fn detours(&self) -> Vec<pb::Detour> {
-        self.parts.get().map(|(_, deliverer)| deliverer.detours()).unwrap_or_default()
+        self.services.get().map(|it| it.deliverer.detours()).unwrap_or_default()
     }
 
     async fn resolve(&self, request: pb::ResolveRequest) -> Option<Bytes> {
-        self.dns.get()?.answer_peer(&request).await
+        self.services.get()?.dns.answer_peer(&request).await
     }
 
     async fn connect(
@@ -62,11 +60,8 @@ impl HealingHooks for Hooks {
         egress: &pb::Egress,
         to: SocketAddr,
     ) -> io::Result<(TcpStream, String)> {
-        let parts = self.parts.get().zip(self.sources.get());
-        let ((front, _), sources) =
-            parts.ok_or_else(|| io::Error::other("the node is starting"))?;
-        let is_confined = self.dialler.get().is_none_or(|dialler| dialler.is_confined());
-        if is_confined || !is_shared(to) {
+        let Services { front, sources, dialler, .. } = self.started().map_err(io::Error::other)?;
+        if dialler.is_confined() || !is_shared(to) {
             return Err(io::ErrorKind::NetworkUnreachable.into());
         }
         let source = sources

@@ -15,81 +15,95 @@ use ppsw_control::{
     QueueHooks, Recall, SharedStateHooks, StatusHooks, Suspension, Unconfigured, Wanted,
     versions::Files,
 };
+use ppsw_dial::Dialler;
 use ppsw_policy::Configuration;
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{Import, Observer, Partition, QueuedMessage};
-use tokio::sync::watch;
 
 use super::{
     impact::Assessment,
     live::{self, Live},
 };
 use crate::{
-    client::{callout::CalloutClient, sts::StsPolicies},
+    client::callout::CalloutClient,
+    config::Sources,
     deliver::{Deliverer, Programs, reports::tls::TlsSessions},
+    dns::Resolver,
     lists::Lists,
     manage::{dns::DnsChecker, domains::Domains},
     observe::{history::HistoryWriter, maillog::MailLog, search::Searcher, trace::Tracer},
     run::explain::Explainer,
     shared::{
         batv::BatvSenders, broadcast::Broadcast, grace::CurrentGrace, rates,
-        received::ReceivedReports, reputation,
+        received::ReceivedReports, reputation, tickets::Tickets, traffic::Traffic,
     },
     smtp::FrontEnd,
     sys::{blocking, contain::Suspects},
 };
 
-/// Connects the control plane with the parts of this node. Until they are attached, it answers like
+/// The parts of a node that need the control plane, and so start after it.
+pub(super) struct Services {
+    pub(super) front: Arc<FrontEnd>,
+    pub(super) deliverer: Deliverer,
+    pub(super) dns: Arc<Resolver>,
+    pub(super) dialler: Arc<dyn Dialler>,
+    pub(super) sources: Sources,
+    pub(super) log: MailLog,
+    pub(super) explainer: Explainer,
+    pub(super) domains: Domains,
+    pub(super) callouts: Arc<CalloutClient>,
+    pub(super) dns_checker: DnsChecker,
+    pub(super) broadcast: Arc<Broadcast>,
+    pub(super) site: ppsw_manage::Site,
+    pub(super) programs: Programs,
+    pub(super) traffic: Arc<Traffic>,
+}
+
+/// Connects the control plane with the parts of this node. Until its services are attached, it answers like
 /// a node without any work.
-#[derive(Default)]
 pub(super) struct Hooks {
     draining: AtomicBool,
-    pub(super) parts: OnceLock<(Arc<FrontEnd>, Deliverer)>,
-    pub(super) dns: OnceLock<Arc<crate::dns::Resolver>>,
-    pub(super) dialler: OnceLock<Arc<dyn ppsw_dial::Dialler>>,
-    pub(super) sources: OnceLock<crate::config::Sources>,
-    log: OnceLock<MailLog>,
-    explainer: OnceLock<Explainer>,
-    domains: OnceLock<Domains>,
-    pub(super) sts: OnceLock<StsPolicies>,
-    pub(super) callouts: OnceLock<Arc<CalloutClient>>,
-    pub(super) dns_checker: OnceLock<DnsChecker>,
-    pub(super) broadcast: OnceLock<Arc<Broadcast>>,
+    pub(super) services: OnceLock<Services>,
     pub(super) suspects: Suspects,
     pub(super) tagged: BatvSenders,
-    pub(super) tickets: crate::shared::tickets::Tickets,
+    pub(super) tickets: Tickets,
     pub(super) tls_sessions: TlsSessions,
     pub(super) received_reports: ReceivedReports,
     pub(super) live: Live,
     pub(super) grace: CurrentGrace,
     pub(super) lists: Lists,
-    pub(super) site: OnceLock<ppsw_manage::Site>,
     pub(super) tracer: Tracer,
-    pub(super) programs: OnceLock<Programs>,
-    pub(super) searcher: OnceLock<Searcher>,
-    pub(super) traffic: OnceLock<Arc<crate::shared::traffic::Traffic>>,
-    /// Not set if the message history cannot be written.
-    pub(super) history_writer: OnceLock<Arc<HistoryWriter>>,
+    pub(super) searcher: Searcher,
+    /// `None` if the message history cannot be written.
+    history_writer: Option<Arc<HistoryWriter>>,
 }
 
 impl Hooks {
-    pub(super) fn attach(
-        &self,
-        front: Arc<FrontEnd>,
-        deliverer: Deliverer,
-        domains: Domains,
-        configuration: watch::Receiver<Arc<Configuration>>,
-        log: MailLog,
-    ) {
-        let _ = self.log.set(log);
-        let draining = self.draining.load(Ordering::Acquire);
-        front.activity.drain(draining);
-        let explainer = Explainer::new(front.clone(), configuration, self.sts.get().cloned());
-        let local_smtp = self.programs.get().and_then(|programs| programs.local_smtp);
-        let _ = self.explainer.set(explainer.with_local_smtp(local_smtp));
-        let _ = self.domains.set(domains);
-        // Called once, from `node`.
-        let _ = self.parts.set((front, deliverer));
+    pub(super) fn new(searcher: Searcher, history_writer: Option<HistoryWriter>) -> Self {
+        Self {
+            draining: AtomicBool::default(),
+            services: OnceLock::new(),
+            suspects: Suspects::default(),
+            tagged: BatvSenders::default(),
+            tickets: Tickets::default(),
+            tls_sessions: TlsSessions::default(),
+            received_reports: ReceivedReports::default(),
+            live: Live::default(),
+            grace: CurrentGrace::default(),
+            lists: Lists::default(),
+            tracer: Tracer::default(),
+            searcher,
+            history_writer: history_writer.map(Arc::new),
+        }
+    }
+
+    pub(super) fn attach(&self, services: Services) {
+        let services = self.services.get_or_init(|| services);
+        services.front.activity.drain(self.draining.load(Ordering::Acquire));
+    }
+
+    pub(super) fn started(&self) -> Result<&Services, HookError> {
+        self.services.get().ok_or(Starting)
     }
 
     /// Returns the explainer, and the configuration to explain: that of `files`, or else the running one.
@@ -97,7 +111,7 @@ impl Hooks {
         &self,
         files: Option<Files>,
     ) -> Result<(&Explainer, Arc<Configuration>), HookError> {
-        let explainer = self.explainer.get().ok_or(Starting)?;
+        let explainer = &self.started()?.explainer;
         let Some(files) = files else { return Ok((explainer, explainer.running())) };
         let configuration = self.live.configuration(files).await.map_err(|error| match error {
             CompileError::Wrong(lines) => Invalid(lines.join("\n")),
@@ -111,27 +125,27 @@ impl Hooks {
 impl DrainHooks for Hooks {
     fn set_draining(&self, draining: bool) {
         self.draining.store(draining, Ordering::Release);
-        if let Some((front, _)) = self.parts.get() {
+        if let Some(Services { front, .. }) = self.services.get() {
             front.activity.drain(draining);
         }
     }
 
     fn open_transactions(&self) -> usize {
-        self.parts.get().map_or(0, |(front, _)| front.activity.open_transactions())
+        self.services.get().map_or(0, |it| it.front.activity.open_transactions())
     }
 
     fn attempts_in_flight(&self, partition: PartitionId) -> usize {
-        self.parts.get().map_or(0, |(_, deliverer)| deliverer.attempts_in_flight(partition))
+        self.services.get().map_or(0, |it| it.deliverer.attempts_in_flight(partition))
     }
 }
 
 impl StatusHooks for Hooks {
     fn shedding(&self) -> Option<pb::Shedding> {
-        self.parts.get().and_then(|(front, _)| front.shedding())
+        self.services.get().and_then(|it| it.front.shedding())
     }
 
     fn traffic(&self) -> Vec<pb::TrafficSample> {
-        self.traffic.get().map(|traffic| traffic.samples()).unwrap_or_default()
+        self.services.get().map(|it| it.traffic.samples()).unwrap_or_default()
     }
 
     fn unconfigured(&self) -> Unconfigured {
@@ -143,9 +157,9 @@ impl StatusHooks for Hooks {
     }
 
     fn slowed(&self) -> Vec<pb::SlowedDestination> {
-        self.parts
+        self.services
             .get()
-            .map(|(_, deliverer)| deliverer.destinations().slowed_destinations())
+            .map(|it| it.deliverer.destinations().slowed_destinations())
             .unwrap_or_default()
     }
 
@@ -154,7 +168,8 @@ impl StatusHooks for Hooks {
     }
 
     fn certificates(&self) -> Vec<pb::CertificateInfo> {
-        let Some(((front, _), running)) = self.parts.get().zip(self.live.running()) else {
+        let Some((Services { front, .. }, running)) = self.services.get().zip(self.live.running())
+        else {
             return Vec::new();
         };
         let mut all = front.certificates.report(&running.submission_names(), SystemClock.now());
@@ -164,15 +179,14 @@ impl StatusHooks for Hooks {
 
     fn busy_senders(&self) -> pb::BusySenders {
         let busiest = |front: &Arc<FrontEnd>| front.activity.senders.busiest(front.clock.now());
-        self.parts.get().map(|(front, _)| busiest(front)).unwrap_or_default()
+        self.services.get().map(|it| busiest(&it.front)).unwrap_or_default()
     }
 }
 
 #[async_trait]
 impl SharedStateHooks for Hooks {
     fn lend(&self, shares: &[pb::RateShare]) -> pb::BorrowReply {
-        let reply =
-            self.parts.get().map(|(front, _)| rates::lend(&front.eval_context.rates, shares));
+        let reply = self.services.get().map(|it| rates::lend(&it.front.eval_context.rates, shares));
         reply.unwrap_or_default()
     }
 
@@ -180,25 +194,25 @@ impl SharedStateHooks for Hooks {
         if let Some(crashes) = update.crashes.take() {
             self.suspects.learn(&crashes, SystemClock.instant());
         }
-        if let Some(broadcast) = self.broadcast.get() {
+        if let Some(Services { broadcast, .. }) = self.services.get() {
             broadcast.receive(update);
         }
     }
 
     async fn snapshot(&self, topic: &str) -> Option<Vec<pb::ClientNews>> {
-        self.broadcast.get()?.snapshot(topic).await
+        self.services.get()?.broadcast.snapshot(topic).await
     }
 
     fn list_clients(
         &self,
         request: &pb::ListClientsRequest,
     ) -> Result<pb::ListClientsReply, HookError> {
-        let (front, _) = self.parts.get().ok_or(Starting)?;
+        let Services { front, .. } = self.started()?;
         reputation::list(&front.eval_context.clients, request, front.clock.now()).map_err(Invalid)
     }
 
     fn forget_clients(&self, network: &str) -> Result<pb::ForgetClientsReply, HookError> {
-        let (front, _) = self.parts.get().ok_or(Starting)?;
+        let Services { front, .. } = self.started()?;
         reputation::forget(&front.eval_context.clients, network, front.clock.now()).map_err(Invalid)
     }
 }
@@ -206,18 +220,18 @@ impl SharedStateHooks for Hooks {
 #[async_trait]
 impl QueueHooks for Hooks {
     fn expiry(&self, message: &QueuedMessage) -> Option<UnixMs> {
-        self.parts.get().and_then(|(_, deliverer)| deliverer.expiry(message))
+        self.services.get().and_then(|it| it.deliverer.expiry(message))
     }
 
     fn scheduler_state(&self, partition: PartitionId, message: MessageId) -> pb::SchedulerState {
-        match self.parts.get() {
-            Some((_, deliverer)) => deliverer.scheduler_state(partition, message),
+        match self.services.get() {
+            Some(Services { deliverer, .. }) => deliverer.scheduler_state(partition, message),
             None => pb::SchedulerState::Unspecified,
         }
     }
 
     fn why_waiting(&self) -> Box<dyn Fn(MessageId) -> Option<String> + Send + Sync> {
-        let queues = self.parts.get().map(|(_, deliverer)| Arc::clone(deliverer.destinations()));
+        let queues = self.services.get().map(|it| Arc::clone(it.deliverer.destinations()));
         Box::new(move |message| queues.as_ref()?.why_waiting(message))
     }
 
@@ -228,35 +242,27 @@ impl QueueHooks for Hooks {
         recipients: &[u32],
         wanted: &Wanted,
     ) -> Result<(), String> {
-        let (_, deliverer) = self.parts.get().ok_or_else(|| Starting.to_string())?;
+        let Services { deliverer, .. } = self.services.get().ok_or_else(|| Starting.to_string())?;
         deliverer.operate(&partition, message, recipients, wanted).await
     }
 
     fn imported(&self, message: MessageId, import: &Import) {
-        if let Some(log) = self.log.get() {
+        if let Some(Services { log, .. }) = self.services.get() {
             log.imported(message, import);
         }
     }
 
     fn forget_hosts(&self) {
-        if let Some((_, deliverer)) = self.parts.get() {
+        if let Some(Services { deliverer, .. }) = self.services.get() {
             deliverer.list_or_clear_hints("", Recall::Forget);
         }
     }
 
     fn destination(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
         let name = &*ppsw_mail::canonical_address(name.trim_end_matches('.'));
-        let mut found = self
-            .parts
-            .get()
-            .map(|(_, deliverer)| deliverer.list_or_clear_hints(name, recall))
-            .unwrap_or_default();
-        found.extend(
-            self.callouts
-                .get()
-                .map(|callouts| callouts.list_or_clear_hints(name, recall))
-                .unwrap_or_default(),
-        );
+        let Some(services) = self.services.get() else { return Vec::new() };
+        let mut found = services.deliverer.list_or_clear_hints(name, recall);
+        found.extend(services.callouts.list_or_clear_hints(name, recall));
         found
     }
 
@@ -264,11 +270,11 @@ impl QueueHooks for Hooks {
         &self,
         chunks: BoxStream<'static, pb::ProgramPiece>,
     ) -> Result<pb::ProgramEnd, String> {
-        self.programs.get().ok_or_else(|| Starting.to_string())?.serve(chunks).await
+        self.started().map_err(|error| error.to_string())?.programs.serve(chunks).await
     }
 
     fn observer(&self) -> Option<Arc<dyn Observer>> {
-        self.history_writer.get().map(|history_writer| Arc::clone(history_writer) as _)
+        self.history_writer.as_ref().map(|history_writer| Arc::clone(history_writer) as _)
     }
 }
 
@@ -280,7 +286,7 @@ impl ConfigurationHooks for Hooks {
     }
 
     async fn show_user(&self, user: String) -> Result<String, HookError> {
-        let site = self.site.get().ok_or(Starting)?.clone();
+        let site = self.started()?.site.clone();
         blocking::drive(async move { ppsw_manage::show_user(&site, &user).await }).await
     }
 
@@ -289,7 +295,7 @@ impl ConfigurationHooks for Hooks {
         by: String,
         request: pb::ChangeUserRequest,
     ) -> Result<pb::ChangeUserReply, HookError> {
-        let site = self.site.get().ok_or(Starting)?.clone();
+        let site = self.started()?.site.clone();
         blocking::drive(async move { ppsw_manage::change_user(&site, &by, request).await }).await
     }
 
@@ -312,7 +318,7 @@ impl ConfigurationHooks for Hooks {
     ) -> Result<pb::PushImpact, HookError> {
         let new = live::configuration_of(&*new).ok_or(Starting)?;
         let running = self.live.running().ok_or(Starting)?;
-        let log = self.searcher.get().ok_or(Starting)?.mail_log();
+        let log = self.searcher.mail_log();
         let baseline = self.grace.get().and_then(|grace| grace.baseline.clone());
         // The simulation never waits, so it needs a thread of its own.
         let assess = move || {
@@ -349,7 +355,7 @@ impl ConfigurationHooks for Hooks {
     }
 
     fn domains(&self, only: &str) -> Result<Vec<pb::DomainInfo>, HookError> {
-        Ok(self.domains.get().ok_or(Starting)?.list(only))
+        Ok(self.started()?.domains.list(only))
     }
 
     async fn fetch_domain(
@@ -357,7 +363,7 @@ impl ConfigurationHooks for Hooks {
         domain: &str,
         force: bool,
     ) -> Result<pb::FetchDomainReply, HookError> {
-        self.domains.get().ok_or(Starting)?.fetch(domain, force).await.map_err(Refused)
+        self.started()?.domains.fetch(domain, force).await.map_err(Refused)
     }
 
     async fn check_domain(
@@ -365,14 +371,14 @@ impl ConfigurationHooks for Hooks {
         domain: &str,
         mail: bool,
     ) -> Result<pb::CheckDomainReply, HookError> {
-        self.domains.get().ok_or(Starting)?.check(domain, mail).await.map_err(Refused)
+        self.started()?.domains.check(domain, mail).await.map_err(Refused)
     }
 }
 
 #[async_trait]
 impl DiagnosticHooks for Hooks {
     fn appearance(&self) -> Result<pb::NodeAppearance, HookError> {
-        Ok(self.dns_checker.get().ok_or(Starting)?.appearance())
+        Ok(self.started()?.dns_checker.appearance())
     }
 
     async fn check_dns(
@@ -380,11 +386,11 @@ impl DiagnosticHooks for Hooks {
         nodes: Appearances,
         domain: &str,
     ) -> Result<Vec<pb::DnsFinding>, HookError> {
-        self.dns_checker.get().ok_or(Starting)?.check(nodes, domain).await
+        self.started()?.dns_checker.check(nodes, domain).await
     }
 
     async fn has_tlsa(&self, host: &str) -> Result<bool, HookError> {
-        self.dns_checker.get().ok_or(Starting)?.has_tlsa(host).await
+        self.started()?.dns_checker.has_tlsa(host).await
     }
 
     fn reports(&self, domain: &str) -> Vec<pb::ReportedSource> {
@@ -393,7 +399,7 @@ impl DiagnosticHooks for Hooks {
     }
 
     fn dns_records(&self, nodes: Appearances, domain: &str) -> Result<String, HookError> {
-        self.dns_checker.get().ok_or(Starting)?.records(nodes, domain)
+        self.started()?.dns_checker.records(nodes, domain)
     }
 
     async fn route(
@@ -416,7 +422,7 @@ impl DiagnosticHooks for Hooks {
         &self,
         query: &pb::MailLogQuery,
     ) -> Result<BoxStream<'static, pb::MailLogPage>, HookError> {
-        self.searcher.get().ok_or(Starting)?.search(query).map_err(Invalid)
+        self.searcher.search(query).map_err(Invalid)
     }
 
     async fn begin_dry_run(

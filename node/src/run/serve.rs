@@ -11,7 +11,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::{
     Failure, Stop,
     configuration::{configured, reload, warn_of_certificates},
-    hooks::Hooks,
     live::Live,
     lock, machine,
     plane::{come_back, start_or_rejoin},
@@ -41,8 +40,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     observe::metrics::describe();
     own::listens_on(config.listener.iter().map(|listener| listener.address), net::is_of_machine);
     let dns = start::resolver(&config)?;
-    let hooks = Arc::new(Hooks::default());
-    start::history(&config, &hooks);
+    let hooks = Arc::new(start::hooks(&config));
     let _clean_end = hooks.suspects.open(&config.data.join(CRASHES_DIR), &SystemClock);
     let plane = start_or_rejoin(&config, &hooks).await?;
     let mut tasks = Tasks::default();

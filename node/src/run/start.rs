@@ -14,7 +14,8 @@ use tokio::{sync::watch, task::JoinSet};
 use super::{
     Failure,
     configuration::{CurrentRules, warn_of_certificates},
-    hooks::Hooks,
+    explain::Explainer,
+    hooks::{Hooks, Services},
     https,
     load_metrics::NodeLoad,
 };
@@ -41,6 +42,7 @@ use crate::{
     lists::{self, expiry::Expiry},
     manage::{
         certificates,
+        dns::{Addresses, DnsChecker, check_daily},
         domains::{self, Domains},
         table_sources::Sources,
         web,
@@ -141,19 +143,15 @@ pub(super) fn resolver(config: &NodeConfig) -> Result<Arc<Resolver>, Failure> {
     Ok(Arc::new(resolver?))
 }
 
-/// Starts the message history, and the search in it and in the mail log. Without a history, the node
+/// Creates the hooks, with the message history and the search in it and in the mail log. Without a history, the node
 /// only knows less about the messages of others.
-pub(super) fn history(config: &NodeConfig, hooks: &Hooks) {
+pub(super) fn hooks(config: &NodeConfig) -> Hooks {
     let dir = config.data.join(HISTORY_DIR);
     let history = History::open(dir, HISTORY_AGE_MAX, config.check_spool_space)
         .inspect_err(|error| tracing::error!("there is no message history: {error}"))
         .ok();
-    // Each is set once, by this function.
-    let _ = hooks.searcher.set(Searcher::new(&config.log, history.clone()));
-    if let Some(history) = history {
-        let _ =
-            hooks.history_writer.set(Arc::new(HistoryWriter::new(history, Arc::new(SystemClock))));
-    }
+    let searcher = Searcher::new(&config.log, history.clone());
+    Hooks::new(searcher, history.map(|history| HistoryWriter::new(history, Arc::new(SystemClock))))
 }
 
 /// Starts the export to an OpenTelemetry collector, if there is one.
@@ -185,17 +183,33 @@ impl Node<'_> {
         let deliverer = self.deliverer(&outgoing, &keys, &load);
         let front = self.front_end(&outgoing, &keys, certificates, load);
         let rate_file = self.rate_file(&front, tasks);
-        let domains = self.table_updates(&outgoing.web, tasks);
-        self.dns_checks(&front, &outgoing, tasks)?;
-        let (configuration, log) = (self.configuration.clone(), self.log.clone());
-        self.hooks.attach(front.clone(), deliverer.clone(), domains, configuration, log);
+        let traffic = Arc::new(self.traffic());
+        let (cache, broadcast) = self.shared(&front, &deliverer, &outgoing, &traffic, tasks);
+        let pages = self.lists_and_pages(&front, keys, page_keys, outgoing.web.clone(), tasks)?;
+        let explainer =
+            Explainer::new(front.clone(), self.configuration.clone(), Some(outgoing.sts.clone()));
+        self.hooks.attach(Services {
+            front: front.clone(),
+            deliverer: deliverer.clone(),
+            dns: self.dns.clone(),
+            dialler: self.dialler.clone(),
+            sources: self.config.sources(),
+            log: self.log.clone(),
+            explainer: explainer.with_local_smtp(self.config.local_smtp),
+            domains: self.table_updates(&outgoing.web, tasks),
+            callouts: outgoing.callouts.clone(),
+            dns_checker: self.dns_checker(&front, &outgoing)?,
+            broadcast,
+            site: pages.site,
+            programs: self.programs(),
+            traffic,
+        });
         self.plane.spool().reset_outage();
+        tasks.spawn(check_daily(self.plane.clone()));
         self.certificates(&front.certificates, loaded, &outgoing.web, tasks);
         self.smtp(&front, &has_certificates, tasks)?;
-        let cache = self.shared(&front, &deliverer, &outgoing, tasks);
         self.queue_upkeep(&front, &deliverer, &outgoing, tasks);
-        let pages = self.lists_and_pages(&front, keys, page_keys, outgoing.web, tasks)?;
-        self.http(pages, &front.certificates, tasks)?;
+        self.http(pages.router, &front.certificates, tasks)?;
         Ok(Running { front, deliverer, cache, rate_file })
     }
 
@@ -206,10 +220,7 @@ impl Node<'_> {
         tasks: &mut Tasks,
     ) -> Result<Outgoing, Failure> {
         self.dns.compare_with(Arc::new(self.plane.clone()));
-        self.hooks.dns.get_or_init(|| self.dns.clone());
-        self.hooks.sources.get_or_init(|| self.config.sources());
         let direct: Arc<dyn Dialler> = self.dialler.clone();
-        self.hooks.dialler.get_or_init(|| direct.clone());
         let web = HttpsFetcher::new(self.dns.clone(), direct, sts::FETCH)?
             .with_proxy(https::proxy(self.config)?)
             .also_trusting(https::roots(self.config)?)?;
@@ -221,7 +232,6 @@ impl Node<'_> {
             Arc::new(SystemClock),
             ca_file,
         );
-        let _ = self.hooks.sts.set(sts.clone());
         tasks.spawn(sts.clone().refresh());
         let find = Box::new(move |name: &str| certificates.key(name));
         let connector: Arc<dyn Connector> = match self.dialler.is_confined() {
@@ -237,7 +247,6 @@ impl Node<'_> {
             .with_tracer(self.hooks.tracer.clone());
         callouts.take_file(&self.config.data.join(CALLOUTS_FILE));
         let callouts = Arc::new(callouts);
-        let _ = self.hooks.callouts.set(Arc::clone(&callouts));
         let cached = Arc::clone(&callouts);
         tasks.spawn(async move { cached.close_idle_sessions().await });
         Ok(Outgoing { connector, web, tokens, sts, callouts })
@@ -259,11 +268,6 @@ impl Node<'_> {
             .with_grace(hooks.grace.clone())
             .with_sts(outgoing.sts.clone(), hooks.tls_sessions.clone())
             .with_batv_senders(hooks.tagged.clone());
-        let input_dir = config.data.join(PROGRAMS_DIR);
-        let is_confined = self.dialler.is_confined();
-        let programs =
-            Programs { host: self.name(), input_dir, local_smtp: config.local_smtp, is_confined };
-        let _ = hooks.programs.set(programs.clone());
         let parts = DeliveryDeps {
             own_hostname: self.name(),
             queues: Arc::new(plane.spool()),
@@ -272,7 +276,7 @@ impl Node<'_> {
             forward: Arc::new(plane.clone()),
             clock: Arc::new(SystemClock),
             log: self.log.clone(),
-            programs,
+            programs: self.programs(),
             source_addresses: config.sources(),
             load: Arc::clone(load),
             active_rules: {
@@ -301,6 +305,15 @@ impl Node<'_> {
             list_processor: Arc::new(hooks.lists.clone()),
         };
         Deliverer::start(parts, hooks.suspects.clone())
+    }
+
+    fn programs(&self) -> Programs {
+        Programs {
+            host: self.name(),
+            input_dir: self.config.data.join(PROGRAMS_DIR),
+            local_smtp: self.config.local_smtp,
+            is_confined: self.dialler.is_confined(),
+        }
     }
 
     fn front_end(
@@ -350,15 +363,9 @@ impl Node<'_> {
         })
     }
 
-    fn dns_checks(
-        &self,
-        front: &FrontEnd,
-        outgoing: &Outgoing,
-        tasks: &mut Tasks,
-    ) -> Result<(), Failure> {
-        use crate::manage::dns::{Addresses, DnsChecker, check_daily};
+    fn dns_checker(&self, front: &FrontEnd, outgoing: &Outgoing) -> Result<DnsChecker, Failure> {
         let public_web = outgoing.web.clone().also_trusting(rustls::RootCertStore::empty())?;
-        self.hooks.dns_checker.get_or_init(|| DnsChecker {
+        Ok(DnsChecker {
             plane: self.plane.clone(),
             configuration: self.configuration.clone(),
             dns: self.dns.clone(),
@@ -367,9 +374,7 @@ impl Node<'_> {
             public_web: public_web.for_policies(),
             sts_ca_file: self.config.sts_ca_file.clone(),
             addresses: Addresses::of(self.config),
-        });
-        tasks.spawn(check_daily(self.plane.clone()));
-        Ok(())
+        })
     }
 
     /// Starts the updates of tables from web servers and commands.
@@ -461,8 +466,9 @@ impl Node<'_> {
         front: &FrontEnd,
         deliverer: &Deliverer,
         outgoing: &Outgoing,
+        traffic: &Arc<Traffic>,
         tasks: &mut Tasks,
-    ) -> StateCache {
+    ) -> (StateCache, Arc<Broadcast>) {
         let (hooks, clients) = (self.hooks, &front.eval_context.clients);
         let plane = self.plane.clone();
         let pacing = crate::deliver::RateSharing {
@@ -471,7 +477,6 @@ impl Node<'_> {
             public_addresses: self.config.sources().public_addresses(),
             is_alone: Box::new(move || plane.sharing().len() <= 1),
         };
-        let traffic = hooks.traffic.get_or_init(|| Arc::new(self.traffic()));
         let topics: Vec<Arc<dyn Topic>> = vec![
             traffic.clone(),
             Arc::new(front.activity.password_uses.clone()),
@@ -484,7 +489,8 @@ impl Node<'_> {
             Arc::new(hooks.received_reports.clone()),
         ];
         let broadcast = Broadcast::new(self.plane.node(), Arc::new(SystemClock), topics);
-        let broadcast = Arc::clone(hooks.broadcast.get_or_init(|| Arc::new(broadcast)));
+        let broadcast = Arc::new(broadcast);
+        let running = Arc::clone(&broadcast);
         let kept: Vec<Arc<dyn Persistent>> = vec![
             traffic.clone(),
             Arc::new(front.activity.password_uses.clone()),
@@ -503,10 +509,10 @@ impl Node<'_> {
         let (loaded, plane) = (cache.clone(), self.plane.clone());
         tasks.spawn(async move {
             loaded.load().await;
-            tokio::join!(loaded.upkeep(), broadcast.run(&plane));
+            tokio::join!(loaded.upkeep(), running.run(&plane));
         });
         tasks.spawn(rates::share(front.eval_context.rates.clone(), self.plane.clone()));
-        cache
+        (cache, broadcast)
     }
 
     fn rate_file(&self, front: &FrontEnd, tasks: &mut Tasks) -> RateFile {
@@ -586,7 +592,7 @@ impl Node<'_> {
         page_keys: TokenKeys,
         web: HttpsFetcher,
         tasks: &mut Tasks,
-    ) -> Result<axum::Router, Failure> {
+    ) -> Result<web::Pages, Failure> {
         let pages = web::WebDeps {
             plane: self.plane.clone(),
             front: front.clone(),
@@ -597,16 +603,13 @@ impl Node<'_> {
             lists: self.hooks.lists.clone(),
             own_mail: self.own_mail(),
         };
-        if let Some(searcher) = self.hooks.searcher.get() {
-            let configuration = self.configuration.clone();
-            searcher.keep_index(move || configuration.borrow().has_mail_search())?;
-        }
+        let configuration = self.configuration.clone();
+        self.hooks.searcher.keep_index(move || configuration.borrow().has_mail_search())?;
         let pages = web::pages(self.config, pages)?;
-        self.hooks.site.get_or_init(|| pages.site.clone());
         tasks.spawn(pages.upkeep(self.plane.clone()));
         self.hooks.lists.start(lists::ListDeps {
             plane: self.plane.clone(),
-            site: pages.site,
+            site: pages.site.clone(),
             configuration: self.configuration.clone(),
             dns: self.dns.clone(),
             clock: Arc::new(SystemClock),
@@ -616,7 +619,7 @@ impl Node<'_> {
             rates: Arc::clone(&front.eval_context.rates),
             own_mail: self.own_mail(),
         });
-        Ok(pages.router)
+        Ok(pages)
     }
 
     /// Starts the servers for balancers and monitoring, and that with the pages for managers.

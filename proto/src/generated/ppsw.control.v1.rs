@@ -5106,6 +5106,38 @@ impl ClientPeriod {
         }
     }
 }
+/// The least role that may make a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum NeededRole {
+    Admin = 0,
+    /// The call is needed to keep mail flowing, and can be undone or concerns single messages.
+    Operator = 1,
+    /// The call changes nothing, and shows no contents of tables, which include password hashes.
+    Viewer = 2,
+}
+impl NeededRole {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Admin => "ADMIN",
+            Self::Operator => "OPERATOR",
+            Self::Viewer => "VIEWER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ADMIN" => Some(Self::Admin),
+            "OPERATOR" => Some(Self::Operator),
+            "VIEWER" => Some(Self::Viewer),
+            _ => None,
+        }
+    }
+}
 /// Generated client implementations.
 #[cfg(feature = "grpc")]
 pub mod join_client {
