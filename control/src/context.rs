@@ -42,6 +42,7 @@ pub(crate) mod ask;
 pub(crate) mod clock;
 mod command;
 pub(crate) mod condition;
+mod flow;
 pub(crate) mod recall;
 mod role;
 mod survey;
@@ -265,15 +266,13 @@ impl Context {
             .collect();
         let clock_offset_ms = self.clock_check.locked().offset_ms;
         let Unconfigured { lacks_policy, reasons: unconfigured } = self.unconfigured();
+        let mut not_ready: Vec<String> = self.troubles().iter().map(NotReady::to_string).collect();
+        not_ready.extend_from_slice(&unconfigured);
         pb::NodeReport {
             node: self.node,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            not_ready: self
-                .troubles()
-                .iter()
-                .map(NotReady::to_string)
-                .chain(unconfigured.clone())
-                .collect(),
+            flow: Some(self.flow_report(not_ready.is_empty())),
+            not_ready,
             unconfigured,
             lacks_policy,
             open_relays: self.hooks.open_relays(),

@@ -21,6 +21,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::WebPkiClientVerifier,
 };
+use tokio::time::Instant;
 use tonic::{
     Response, Status,
     transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity as TlsIdentity},
@@ -39,6 +40,8 @@ pub(crate) type Client = NodeClient<Channel>;
 pub(crate) struct Dialer {
     cluster: String,
     book: Mutex<PeerAddresses>,
+    /// When each node last answered a call.
+    answered: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 struct PeerAddresses {
@@ -69,7 +72,11 @@ impl Dialer {
             lost: BTreeSet::new(),
             channels: HashMap::new(),
         };
-        Self { cluster: identity.cluster.clone(), book: Mutex::new(book) }
+        Self {
+            cluster: identity.cluster.clone(),
+            book: Mutex::new(book),
+            answered: Mutex::default(),
+        }
     }
 
     /// Uses other certificates for new requests.
@@ -124,7 +131,14 @@ impl Dialer {
         let Ok(reply) = tokio::time::timeout(limit, call(client)).await else {
             return Err(Status::deadline_exceeded(format!("it has not answered within {limit:?}")));
         };
-        Ok(reply?.into_inner())
+        let reply = reply?.into_inner();
+        self.answered.locked().insert(node, Instant::now());
+        Ok(reply)
+    }
+
+    /// Returns the time since the last answer of each node that has ever given one.
+    pub(crate) fn silences(&self) -> BTreeMap<NodeId, Duration> {
+        self.answered.locked().iter().map(|(node, at)| (*node, at.elapsed())).collect()
     }
 
     /// Returns a client that uses this channel.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ppsw_base::UnixMs;
-use ppsw_proto::control::CertificateInfo;
+use ppsw_proto::control::{CertificateInfo, StatusReply};
 
 /// Certificates are reported this long before they expire, as by the alert `PpswCertificateExpires`.
 const NOTICE: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -45,6 +45,25 @@ pub fn subject(info: &CertificateInfo) -> String {
         "domain" => format!("the CA file for the aliases of {name}"),
         _ => format!("the certificate of {name}"),
     }
+}
+
+/// Returns all certificates without the names of operators. Those of a single node come with its number, unless their
+/// name says it.
+pub fn public_certificates(
+    status: &StatusReply,
+) -> impl Iterator<Item = (Option<u64>, CertificateInfo)> + '_ {
+    let reports = status.nodes.iter().filter_map(|node| node.report.as_ref());
+    let of_nodes = reports.flat_map(|report| {
+        let one = |info: &CertificateInfo| {
+            (Some(report.node).filter(|_| info.kind != "node"), info.clone())
+        };
+        report.certificates.iter().map(one)
+    });
+    let shared = status.certificates.iter().map(|info| {
+        let name = if info.kind == "credential" { "of an operator" } else { info.name.as_str() };
+        (None, CertificateInfo { name: name.to_owned(), ..info.clone() })
+    });
+    of_nodes.chain(shared)
 }
 
 #[cfg(test)]

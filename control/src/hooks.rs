@@ -5,6 +5,7 @@ use std::{any::Any, io, net::SocketAddr, sync::Arc};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use jiff::tz::TimeZone;
 use ppsw_base::{
     MessageId, PartitionId, Review, UnixMs,
     people::{Entry, Moment},
@@ -55,8 +56,9 @@ pub trait DrainHooks: Send + Sync + 'static {
 /// The functions by which a node finds its own faults, and does work that another node cannot.
 #[async_trait]
 pub trait HealingHooks: Send + Sync + 'static {
-    /// Tests the resolver, the required scanners that have failed here, and those with these names.
-    async fn check_services(&self, _scanners: &[String]) -> Vec<pb::SelfCheck> {
+    /// Tests the resolver, the scanners that have failed here, and those with these names. Returns the results that are
+    /// compared with those of the peers, if the node has any.
+    async fn check_services(&self, _scanners: &[String], _has_peers: bool) -> Vec<pb::SelfCheck> {
         Vec::new()
     }
     /// Returns the faults that mail has revealed. Strangers can cause these, so the node does not stand aside for them.
@@ -89,6 +91,18 @@ pub trait StatusHooks: Send + Sync + 'static {
     /// Returns the mail of all nodes in the last day, as far as this one knows it.
     fn traffic(&self) -> Vec<pb::TrafficSample> {
         Vec::new()
+    }
+    /// Sums up the mail of all nodes in a period, as far as this one knows it.
+    fn traffic_in(&self, _period: pb::traffic_request::Period) -> pb::TrafficReply {
+        pb::TrafficReply::default()
+    }
+    /// Returns the recent results of the steps on which mail depends.
+    fn flow_steps(&self) -> Vec<pb::StepReport> {
+        Vec::new()
+    }
+    /// Returns the time zone of the organisation.
+    fn time_zone(&self) -> TimeZone {
+        TimeZone::UTC
     }
     /// Returns what the node refuses because of its load, if anything.
     fn shedding(&self) -> Option<pb::Shedding>;

@@ -5,6 +5,7 @@
 //!
 //! * [`pki`], [`token`]: certificates and join tokens;
 //! * [`state`]: the state machine of the control group, and what follows from its state. It does no I/O;
+//! * [`flow`], [`report`]: the verdict on the flow of mail, and the results of commands. They do no I/O either;
 //! * [`identity`], `credential`, [`kept`], `dial`, `reach`: the files of nodes and operators, and connections to other nodes;
 //! * `context`: data that all parts of a running node share, with its version store and event log. It starts nothing;
 //! * `reconcile`, [`versions`], `events`, `serve`: the parts that run;
@@ -22,6 +23,7 @@ mod error;
 mod events;
 pub mod expiry;
 mod files;
+pub mod flow;
 mod hooks;
 pub mod https;
 pub mod identity;
@@ -37,11 +39,13 @@ mod reach;
 mod reconcile;
 mod recover;
 mod rejoin;
+pub mod report;
 pub mod requeue;
 pub mod secrets;
 mod serve;
 pub mod slowed;
 pub mod state;
+mod tally;
 pub mod token;
 mod tunnel;
 pub mod versions;
@@ -60,8 +64,13 @@ pub use hooks::{
 pub use plane::Plane;
 pub use recover::{Recovered, recover};
 pub use rejoin::{QuarantinedLogs, finish_rejoin, rejoin, set_aside};
-pub use serve::{rates::MailRates, view::ClusterView};
+pub use serve::{
+    operator::{Operated, Operator},
+    rates::MailRates,
+    view::ClusterView,
+};
 pub use state::{
-    ActiveRules, Locks, Order, Pattern, Suspension, Verb, Wanted, lock_text, no_leader,
+    ActiveRules, Cause, Locks, Order, Pattern, Suspension, Verb, Wanted, lock_text, no_leader,
     unknown_partitions,
 };
+pub use tally::Tally;

@@ -60,6 +60,7 @@ pub fn item(
         reason,
         score: quarantine.and_then(|quarantine| quarantine.score).map(|s| f64::from(s) / 100.0),
         unconfirmed: false,
+        omitted_recipients: 0,
         scheduler_state: pb::SchedulerState::Unspecified.into(),
     }
 }

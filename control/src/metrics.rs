@@ -18,6 +18,10 @@ pub(crate) fn describe() {
         "ppsw_automatic_handovers_total",
         "Times that this node has stood aside because of a fault."
     );
+    describe_gauge!(
+        "ppsw_mail_flow_level",
+        "0 if mail is flowing, 1 if something needs attention, 2 if mail is affected. Reported by the control group's leader, or by its voters while it has none. NaN on other nodes."
+    );
     describe_gauge!("ppsw_witness", "1 if this node is a witness.");
     describe_gauge!(
         "ppsw_clock_offset_seconds",

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 
-const PROTOS: [&str; 9] = [
+const PROTOS: [&str; 10] = [
     include_str!("../proto/certificates.proto"),
     include_str!("../proto/control.proto"),
     include_str!("../proto/credentials.proto"),
+    include_str!("../proto/flow.proto"),
     include_str!("../proto/https.proto"),
     include_str!("../proto/journal.proto"),
     include_str!("../proto/mail_log.proto"),

@@ -404,6 +404,11 @@ impl Node {
         line?.trim().parse().ok()
     }
 
+    /// A page waits for silent nodes, and then for their probes.
+    pub(super) fn status_page(number: u16) -> Option<String> {
+        Some(get_within(number, "/", Duration::from_secs(8)).ok()?.1)
+    }
+
     pub(super) fn metrics(number: u16) -> Option<String> {
         Some(get(number, "/metrics").ok()?.1)
     }
@@ -466,9 +471,13 @@ transports {{ smtp "smtp" port=2525; }}
 
 /// Status and body of an HTTP request to a node.
 fn get(number: u16, path: &str) -> std::io::Result<(u16, String)> {
+    get_within(number, path, Duration::from_secs(2))
+}
+
+fn get_within(number: u16, path: &str, limit: Duration) -> std::io::Result<(u16, String)> {
     let address = network::node(number, HTTP);
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(1))?;
-    stream.set_read_timeout(Some(Duration::from_secs(2)))?;
+    stream.set_read_timeout(Some(limit))?;
     stream.set_write_timeout(Some(Duration::from_secs(2)))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
     let mut answer = Vec::new();

@@ -21,6 +21,7 @@ use super::{
     scanner,
     sink::{self, Refusal, Shared},
     sites, summarise,
+    verdicts::{self, Observer},
 };
 use crate::{
     checker::Fault,
@@ -117,10 +118,13 @@ fn round(
         round,
         load: Load::start(&run.shared, round, run.seed, SIZE, Mix::Light { dead_share }),
         aside: None,
+        fault_time_min: if run.compares_verdicts { verdicts::FAULT_TIME } else { Duration::ZERO },
         times: Vec::new(),
         violations: Vec::new(),
     };
+    let observer = run.observer(round, SIZE);
     steps(&mut trial)?;
+    trial.violations.extend(observer.into_iter().flat_map(Observer::finish));
     let Trial { load, aside, mut times, violations, .. } = trial;
     let rejected = load.rejected();
     let pauses = load.stop();
@@ -163,6 +167,7 @@ struct Trial<'a> {
     load: Load,
     /// The node that has to stand aside.
     aside: Option<u16>,
+    fault_time_min: Duration,
     times: Vec<String>,
     violations: Vec<String>,
 }
@@ -276,6 +281,7 @@ impl Trial<'_> {
         ailment.confine_to(sick, self.cluster, self.network, self.shared)?;
         self.defer_all(false);
         watch(self);
+        sleep((begin + self.fault_time_min).saturating_sub(self.shared.now()));
         ailment.confine_to(&[], self.cluster, self.network, self.shared)?;
         let fault = Fault {
             name: ailment.to_string(),
@@ -381,7 +387,7 @@ fn expire(cluster: &Cluster, age: Duration) -> Result<(), HarnessError> {
 }
 
 /// Every message needs the resolver and the scanner. Bounces need neither, so that they are seen.
-fn policy() -> String {
+pub(super) fn policy() -> String {
     format!(
         r#"
 qualify_domain "{live}"

@@ -24,6 +24,7 @@ mod sites;
 mod speed;
 mod staff;
 mod supervisor;
+mod verdicts;
 mod wan;
 
 use std::{
@@ -48,6 +49,7 @@ use network::Network;
 use schedule::Plan;
 use sink::Shared;
 use staff::Staff;
+use verdicts::Observer;
 
 /// How long after the faults everything that was acknowledged must have arrived, and the queue must
 /// be empty.
@@ -90,6 +92,9 @@ pub(crate) struct RealArgs {
     pub(crate) compare: Option<u64>,
     #[command(flatten)]
     pub(crate) healing: healing::HealingArgs,
+    /// Compare the status page with what happens to a light load. Without --sick or --sites, round N has only the Nth kind of fault.
+    #[arg(long, conflicts_with_all = ["only", "speed", "compare"])]
+    pub(crate) verdicts: bool,
     /// Stop processes for up to a minute.
     #[arg(long)]
     pub(crate) long: bool,
@@ -151,6 +156,7 @@ fn harness(args: &RealArgs, network: Network, dir: &Path) -> Result<Report, Harn
         carriers: Carriers::default(),
         cluster: None,
         made: 0,
+        compares_verdicts: args.verdicts,
     };
     if let Some(count) = args.compare {
         return comparison::run(&mut run, count);
@@ -216,6 +222,9 @@ fn programs(args: &RealArgs) -> Result<Programs, HarnessError> {
 
 /// Plans a round. With `--only`, it has the next fault of that name in the schedule.
 fn planned(args: &RealArgs, round: u64) -> Result<Plan, HarnessError> {
+    if args.verdicts {
+        return Ok(schedule::single(args.seed, round, verdicts::FAULT_TIME));
+    }
     let Some(only) = &args.only else { return Ok(schedule::plan(args.seed, round, args.long)) };
     let found = |plan: &Plan| {
         let mut faults = plan.faults.iter().filter(|fault| {
@@ -249,6 +258,7 @@ struct Run<'a> {
     cluster: Option<Cluster>,
     /// Number of clusters created so far.
     made: u32,
+    compares_verdicts: bool,
 }
 
 impl Run<'_> {
@@ -266,7 +276,14 @@ impl Run<'_> {
         self.shared.set_calm(false);
         // Witnesses have the highest numbers.
         let serving = (1..=plan.nodes).rfind(|node| !self.network.is_witness(*node)).unwrap_or(0);
-        let mix = if plan.reverts() { Mix::Ordinary } else { Mix::WithCases };
+        let observer = self.observer(round, plan.nodes);
+        let mix = if self.compares_verdicts {
+            Mix::Light { dead_share: 0.0 }
+        } else if plan.reverts() {
+            Mix::Ordinary
+        } else {
+            Mix::WithCases
+        };
         let load = Load::start(&self.shared, round, self.seed, serving, mix);
         let staff = Staff::start(&self.shared, cluster.remote(), serving);
         let nemesis = Nemesis::new(
@@ -278,6 +295,7 @@ impl Run<'_> {
             self.seed,
         );
         let mut outcome = nemesis.run(plan, READY_MAX)?;
+        outcome.violations.extend(observer.into_iter().flat_map(Observer::finish));
         self.shared.set_calm(true);
         let pauses = load.stop();
         self.drain(round, &mut cluster, &mut outcome)?;
@@ -310,7 +328,12 @@ impl Run<'_> {
     }
 
     fn create(&mut self, nodes: u16) -> Result<Cluster, HarnessError> {
-        self.create_with(nodes, &cluster::policy(), "")
+        let policy = if self.compares_verdicts { healing::policy() } else { cluster::policy() };
+        self.create_with(nodes, &policy, "")
+    }
+
+    fn observer(&self, round: u64, nodes: u16) -> Option<Observer> {
+        self.compares_verdicts.then(|| Observer::start(&self.shared, round, nodes))
     }
 
     /// `settings` are lines for each `ppswd.toml`.

@@ -122,6 +122,16 @@ pub(super) fn plan(seed: u64, round: u64, long: bool) -> Plan {
     Plan { nodes, faults }
 }
 
+/// Plans a round with only one kind of fault, which lasts this long unless it is an incident.
+pub(super) fn single(seed: u64, round: u64, length: Duration) -> Plan {
+    let kind = ((round - 1) % u64::from(KINDS)) as u32;
+    let mut fault = planned(kind, 3, false, &mut StdRng::seed_from_u64(seed.wrapping_add(round)));
+    if kind < COMBINED_KINDS {
+        fault.length = length;
+    }
+    Plan { nodes: 3, faults: vec![fault] }
+}
+
 /// The kinds from `COMBINED_KINDS` on are incidents, which have a round to themselves.
 const KINDS: u32 = 19;
 const COMBINED_KINDS: u32 = 16;

@@ -30,7 +30,7 @@ pub(crate) use dns::DnsCommand;
 pub(crate) use groups::with_grouped_help;
 pub(crate) use log::LogFilter;
 pub(crate) use postfix::ImportCommand;
-pub(crate) use queue::{Filter, QueueCommand, Selection};
+pub(crate) use queue::{Filter, Grouping, QueueCommand, Selection};
 pub(crate) use rehearsal::{
     PolicyCommand, PolicyTest, Replay, Route, Session, SoftBounce, Unpushed,
 };
@@ -71,9 +71,16 @@ pub(crate) struct Args {
     pub(crate) command: Command,
 }
 
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum TrafficPeriod {
+    Day,
+    Week,
+    Month,
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Show nodes, partitions and their leaders.
+    /// Say whether mail is flowing, and show nodes, partitions and their leaders.
     Status {
         /// Show the size of each node's log instead, and what keeps old segments from being deleted.
         #[arg(long)]
@@ -84,6 +91,12 @@ pub(crate) enum Command {
         /// Number of refreshes, one per second [default: 1 with --json or if not on a terminal].
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
         count: Option<u32>,
+    },
+    /// Show the mail of a period by outcome and reason of refusal, with the busiest senders and destinations.
+    Traffic {
+        /// The period, which ends now.
+        #[arg(long, value_enum, default_value = "day")]
+        period: TrafficPeriod,
     },
     /// List or remove nodes.
     #[command(alias = "nodes")]

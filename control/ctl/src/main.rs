@@ -71,7 +71,7 @@ use std::{
 };
 
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
-use ppsw_control::client;
+use ppsw_control::{client, report::Report};
 use tonic::Code;
 
 use crate::args::{
@@ -194,6 +194,16 @@ fn write_line(text: fmt::Arguments<'_>) {
     exit_unless_written(writeln!(out, "{text}").and_then(|()| out.flush()));
 }
 
+/// Prints the result of a command.
+fn print(report: &impl Report, as_json: bool) {
+    if as_json {
+        // A `Value` sorts its keys, as released versions have printed them.
+        say!("{}", serde_json::json!(report));
+    } else {
+        write_bytes(terminal::without_overrides(&report.to_string()).as_bytes());
+    }
+}
+
 fn write_bytes(bytes: &[u8]) {
     let mut out = io::stdout().lock();
     exit_unless_written(out.write_all(bytes).and_then(|()| out.flush()));
@@ -285,6 +295,7 @@ async fn operate(args: Args) -> Result<(), Failure> {
     match args.command {
         Command::Status { log: true } => log::log(&mut admin, json).await,
         Command::Status { log: false } => status::status(&mut admin, json).await,
+        Command::Traffic { period } => status::traffic(&mut admin, period, json).await,
         Command::Node { command } => match command {
             NodeCommand::List => status::nodes(&mut admin, json).await,
             NodeCommand::Remove { node, reason, force, timeout } => {
@@ -315,6 +326,9 @@ async fn operate(args: Args) -> Result<(), Failure> {
         Command::Ca { command } => credentials::ca(&mut admin, command, json).await,
         Command::Queue { command } => match *command {
             QueueCommand::Summary(filter) => queue::summary(&mut admin, filter, json).await,
+            QueueCommand::Groups { by, filter } => {
+                queue::groups(&mut admin, by, filter, json).await
+            }
             QueueCommand::List(filter) => queue::list(&mut admin, filter, json).await,
             QueueCommand::Show { id } => queue::show(&mut admin, &id, json).await,
             QueueCommand::Cat { id } => queue::cat(&mut admin, id).await,

@@ -34,6 +34,7 @@ impl<'a> Operation<'a> {
                 (Verb::Redirect { to: to.clone() }, selection)
             }
             QueueCommand::Summary(_)
+            | QueueCommand::Groups { .. }
             | QueueCommand::List(_)
             | QueueCommand::Show { .. }
             | QueueCommand::Cat { .. }

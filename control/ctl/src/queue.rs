@@ -5,11 +5,13 @@ use ppsw_base::units::counted;
 use ppsw_control::{
     Pattern,
     listing::{address, item_json, item_lines, scheduler_state},
+    report::QueueGroups,
     slowed::Slowed,
     state,
 };
 use ppsw_proto::control::{
-    CatRequest, QueueFilter, QueueItem, QueueRequest, QueueSummary, StatusRequest,
+    BrowseRequest, CatRequest, QueueFilter, QueueItem, QueueRequest, QueueSummary, StatusRequest,
+    browse_request,
 };
 use serde_json::{Value, json};
 
@@ -17,7 +19,7 @@ use crate::{
     Failure,
     address::Admin,
     age::{Age, now_ms, rfc3339, span},
-    args::Filter,
+    args::{Filter, Grouping},
     gaps::{Gaps, LeadersBefore},
     mail_log, status,
 };
@@ -108,6 +110,30 @@ fn slowed_json(slowed: &Slowed) -> Value {
         "waiting": one.waiting,
         "empty_in_seconds": slowed.empty_in().map(|time| time.as_secs()),
     })
+}
+
+pub(crate) async fn groups(
+    admin: &mut Admin,
+    by: Grouping,
+    filter: Filter,
+    as_json: bool,
+) -> Result<(), Failure> {
+    let (before, filter) = prepare(admin, filter).await?;
+    let mut request = BrowseRequest { filter: Some(filter), ..<_>::default() };
+    request.set_grouping(match by {
+        Grouping::Destination => browse_request::Grouping::Destination,
+        Grouping::Sender => browse_request::Grouping::Sender,
+        Grouping::Reason => browse_request::Grouping::Reason,
+    });
+    let report = QueueGroups::from(admin.browse(request).await?.into_inner());
+    crate::print(&report, as_json);
+    if !report.missing_partitions.is_empty() {
+        // This knows why they are missing, unless that is over already.
+        before.gaps(admin, 0, &[]).await.check()?;
+    }
+    let missing =
+        report.missing_partitions.iter().map(|id| format!("partition {id} was not searched"));
+    Failure::if_unknown(&missing.collect::<Vec<_>>())
 }
 
 pub(crate) async fn list(admin: &mut Admin, filter: Filter, as_json: bool) -> Result<(), Failure> {
@@ -265,6 +291,8 @@ pub(crate) async fn prepare(
         user: text(filter.user),
         client: text(filter.client),
         state: filter.state,
+        cause: filter.cause.map(|cause| cause.to_string()),
+        received_until_ms: None,
         older_than_ms,
         younger_than_ms,
         node,

@@ -1,18 +1,23 @@
-//! `status` and `node list`.
+//! `status`, `traffic` and `node list`.
 
 use std::collections::BTreeSet;
 
 use comfy_table::{Table, presets};
 use ppsw_base::{Clock as _, SystemClock};
-use ppsw_control::{expiry, kept, no_leader, state::Survival, unknown_partitions};
+use ppsw_control::{
+    expiry, kept, no_leader,
+    report::{Flow, Traffic},
+    state::Survival,
+    unknown_partitions,
+};
 use ppsw_healing::fitness;
 use ppsw_proto::control::{
     BusySender, BusySenders, CertificateInfo, GroupStatus, NodeStatus, StandingRule, StatusReply,
-    StatusRequest,
+    StatusRequest, TrafficRequest, traffic_request::Period,
 };
 use serde_json::{Value, json};
 
-use crate::{Failure, address::Admin, age::rfc3339, impact, names};
+use crate::{Failure, address::Admin, age::rfc3339, args::TrafficPeriod, impact, names};
 
 /// A smaller offset may be an error of the measurement.
 const CLOCK_OFFSET_SHOWN_MS: u64 = 3_000;
@@ -23,6 +28,9 @@ pub(crate) async fn status(admin: &mut Admin, as_json: bool) -> Result<(), Failu
     if as_json {
         say!("{}", to_json(&status));
         return Failure::if_unknown(&unknown);
+    }
+    if let Some(verdict) = status.flow.clone() {
+        say!("{}", Flow::from(verdict));
     }
     say!("cluster {}, as seen by node {}", status.cluster, status.asked);
     say!("{}", node_table(&status));
@@ -37,6 +45,21 @@ pub(crate) async fn status(admin: &mut Admin, as_json: bool) -> Result<(), Failu
     }
     warn_of_control(&status);
     Failure::if_unknown(&unknown)
+}
+
+pub(crate) async fn traffic(
+    admin: &mut Admin,
+    period: TrafficPeriod,
+    as_json: bool,
+) -> Result<(), Failure> {
+    let period = match period {
+        TrafficPeriod::Day => Period::Day,
+        TrafficPeriod::Week => Period::Week,
+        TrafficPeriod::Month => Period::Month,
+    };
+    let reply = admin.traffic(TrafficRequest { period: period.into() }).await?;
+    crate::print(&Traffic::from(reply.into_inner()), as_json);
+    Ok(())
 }
 
 pub(crate) async fn nodes(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
@@ -134,6 +157,7 @@ fn to_json(status: &StatusReply) -> Value {
     json!({
         "cluster": status.cluster,
         "asked": status.asked,
+        "flow": status.flow.clone().map(Flow::from),
         "nodes": nodes_json(status),
         "partitions": status.partitions.iter().map(group_json).collect::<Value>(),
         "control": status.control.as_ref().map(group_json),

@@ -43,6 +43,8 @@ pub(crate) struct Condition {
     pub(crate) doubts: Vec<pb::SelfCheck>,
     /// The scanners that are tested, and until when.
     pub(crate) scanners: BTreeMap<String, Instant>,
+    /// Whether this node was ready when it last looked, and since when.
+    pub(super) readiness: Option<(bool, Instant)>,
 }
 
 impl Condition {

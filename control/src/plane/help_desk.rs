@@ -1,4 +1,6 @@
-//! The operators' commands that the web pages offer to users and to the help desk.
+//! The operators' commands that the web pages offer to users, to the help desk and in the console.
+
+use std::sync::Arc;
 
 use futures::stream::BoxStream;
 use ppsw_base::levels::{ACCOUNTS_LEVEL, QUARANTINE_LEVEL};
@@ -10,12 +12,18 @@ use super::Plane;
 use crate::{
     error::PlaneError,
     hooks::Compiled,
-    serve::{held, quarantine, search, users},
+    serve::{held, operator::Operator, quarantine, search, users},
     state::operate::Wanted,
     versions::{VersionError, people},
 };
 
 impl Plane {
+    /// Returns the commands of the role `operator`, for somebody whom the caller has admitted.
+    #[must_use]
+    pub fn operator(&self, name: String) -> Operator {
+        Operator { context: Arc::clone(&self.context), name }
+    }
+
     /// Searches the mail logs of all nodes.
     ///
     /// # Errors

@@ -49,10 +49,8 @@ impl Progress {
 async fn round(context: &Context, progress: &mut Progress) {
     let peers = context.peers();
     let watched: Vec<String> = context.condition.locked().scanners.keys().cloned().collect();
-    let services = async {
-        // These results mean something only in comparison.
-        if peers.is_empty() { Vec::new() } else { context.hooks.check_services(&watched).await }
-    };
+    context.note_readiness(context.not_ready().is_empty());
+    let services = context.hooks.check_services(&watched, !peers.is_empty());
     let disk = timeout(limits::SELF_CHECK_TIMEOUT, context.groups.probe_disk());
     let now = context.clock.instant();
     let since = now.checked_sub(ENTRIES_COUNT_FOR).unwrap_or(now);

@@ -45,6 +45,8 @@ const UNREACHABLE_MISSES: u32 = 2;
 pub(crate) async fn run(context: Arc<Context>) {
     let mut monitor = HealthMonitor::default();
     let stop = context.stop.clone();
+    let mut leaderless_rounds = 0_u64;
+    metrics::gauge!("ppsw_mail_flow_level").set(f64::NAN);
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -55,6 +57,13 @@ pub(crate) async fn run(context: Arc<Context>) {
             // Only the leader reports these gauges.
             update_gauges(&State::default(), &Reports::default());
             metrics::gauge!("ppsw_survivable_node_losses").set(f64::NAN);
+            // Without a leader, the verdict matters most, so then every voter gives its own.
+            leaderless_rounds = if context.control.is_led() { 0 } else { leaderless_rounds + 1 };
+            if leaderless_rounds == 0 || !is_voter(&context) {
+                metrics::gauge!("ppsw_mail_flow_level").set(f64::NAN);
+            } else if leaderless_rounds.is_multiple_of(PROBE_INTERVAL.as_secs()) {
+                stop.run_until_cancelled(judge_flow(&context)).await;
+            }
             continue;
         }
         let state = context.state();
@@ -88,10 +97,22 @@ pub(crate) async fn run(context: Arc<Context>) {
         let now = context.clock.instant();
         if monitor.probed.is_none_or(|at| now.saturating_duration_since(at) >= PROBE_INTERVAL) {
             monitor.probed = Some(now);
-            let survival = Survival::of(&context.survey(&state).await);
+            let survival = Survival::of(&judge_flow(&context).await);
             metrics::gauge!("ppsw_survivable_node_losses").set(survival.nodes as f64);
         }
     }
+}
+
+fn is_voter(context: &Context) -> bool {
+    context.control.status().voters.contains(&context.node)
+}
+
+/// Surveys the cluster, and publishes the verdict as a metric.
+async fn judge_flow(context: &Context) -> pb::StatusReply {
+    let status = context.with_verdict(context.survey(&context.last_state()).await);
+    let level = status.flow.as_ref().map_or(f64::NAN, |verdict| verdict.level.into());
+    metrics::gauge!("ppsw_mail_flow_level").set(level);
+    status
 }
 
 fn update_gauges(state: &State, reports: &Reports) {

@@ -8,7 +8,7 @@ use ppsw_proto::control::{self as pb, admin_server::Admin, command::Change};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    certificates, credentials, destination, dkim, domains, explain, log,
+    browse, certificates, credentials, destination, dkim, domains, explain, log,
     membership::{self, unknown},
     operate, pages, queue, search, standing, tables, users, view, watch,
 };
@@ -87,6 +87,20 @@ impl Admin for Service {
         Ok(Response::new(queue::merge([led].into_iter().chain(rest).collect())))
     }
 
+    async fn browse(
+        &self,
+        request: Request<pb::BrowseRequest>,
+    ) -> Result<Response<pb::BrowseReply>, Status> {
+        browse::everywhere(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn traffic(
+        &self,
+        request: Request<pb::TrafficRequest>,
+    ) -> Result<Response<pb::TrafficReply>, Status> {
+        Ok(Response::new(self.0.hooks.traffic_in(request.get_ref().period())))
+    }
+
     type OperateStream = BoxStream<'static, Result<pb::OperatePage, Status>>;
 
     async fn operate(
@@ -95,12 +109,7 @@ impl Admin for Service {
     ) -> Result<Response<Self::OperateStream>, Status> {
         let by = caller(&request);
         let role = peer(&request)?.role;
-        let request = pb::OperateRequest { by, ..request.into_inner() };
-        // Checked here, so that a mistake causes one error instead of one for each node.
-        self.0.filter(request.filter.clone())?;
-        access::may_want(role, &Wanted::new(&request)?)?;
-        let nodes = self.asked(request.filter.as_ref())?;
-        let pages = operate::everywhere(&self.0, nodes, request);
+        let pages = self.operate_as(by, role, request.into_inner())?;
         Ok(Response::new(pages.map(Ok).boxed()))
     }
 
@@ -132,7 +141,7 @@ impl Admin for Service {
         &self,
         _: Request<pb::ListStandingRequest>,
     ) -> Result<Response<pb::ListStandingReply>, Status> {
-        Ok(Response::new(pb::ListStandingReply { rules: standing::list(&self.0) }))
+        Ok(Response::new(pb::ListStandingReply { rules: self.0.standing_rules() }))
     }
 
     async fn cancel_standing(
@@ -695,6 +704,21 @@ impl Admin for Service {
 }
 
 impl Service {
+    /// Applies a verb to queued messages, if the role allows it.
+    pub(super) fn operate_as(
+        &self,
+        by: String,
+        role: pki::Role,
+        request: pb::OperateRequest,
+    ) -> Result<BoxStream<'static, pb::OperatePage>, Status> {
+        let request = pb::OperateRequest { by, ..request };
+        // Checked here, so that a mistake causes one error instead of one for each node.
+        self.0.filter(request.filter.clone())?;
+        access::may_want(role, &Wanted::new(&request)?)?;
+        let nodes = self.asked(request.filter.as_ref())?;
+        Ok(operate::everywhere(&self.0, nodes, request))
+    }
+
     /// Returns the nodes that a queue request is for, if they all understand it.
     fn asked(&self, filter: Option<&pb::QueueFilter>) -> Result<Vec<NodeId>, Status> {
         let settings = self.0.state().settings;

@@ -1,6 +1,7 @@
 //! The gRPC server of a node. Its services are for Raft groups, other nodes, operators and joining machines.
 
 mod admin;
+mod browse;
 mod certificates;
 mod credentials;
 mod destination;
@@ -15,6 +16,7 @@ mod log;
 mod membership;
 mod node;
 mod operate;
+pub(crate) mod operator;
 mod pages;
 pub(crate) mod quarantine;
 pub(crate) mod queue;

@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{destination, join, log, membership, operate, quarantine, queue, standing, watch};
 use crate::{
-    context::Context,
+    context::{Context, ask::Question as _},
     hooks::Recall,
     import, limits, outcome,
     pki::{
@@ -128,6 +128,13 @@ impl Node for Service {
         request: Request<pb::QueueRequest>,
     ) -> Result<Response<pb::QueueSummary>, Status> {
         queue::summary_here(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn browse(
+        &self,
+        request: Request<pb::BrowseRequest>,
+    ) -> Result<Response<pb::BrowseReply>, Status> {
+        request.into_inner().answer(&self.0).await.map(Response::new)
     }
 
     async fn quarantine(

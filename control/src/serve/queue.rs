@@ -106,32 +106,46 @@ fn only_waits_for_its_turn(recipient: &Attempt, now: UnixMs) -> bool {
     recipient.state == RecipientState::New || was_paused && is_due
 }
 
+/// Returns a function that describes a message with what only its leader knows.
+pub(super) fn describer(
+    context: &Context,
+) -> impl Fn(PartitionId, &QueuedMessage) -> pb::QueueItem + Send + use<> {
+    let node = context.node;
+    let now = context.now();
+    let locks = context.state().locks.clone();
+    let hooks = Arc::clone(&context.hooks);
+    let why_waiting = hooks.why_waiting();
+    move |partition, message| {
+        let lock = locks.of(&message.envelope.origin.authenticated, now);
+        let given_up_ms = hooks.expiry(message).map_or(0, |expiry| expiry.0);
+        let mut item = item(message, partition, node, lock);
+        if let Some(why) = why_waiting(message.id) {
+            for (shown, recipient) in item.recipients.iter_mut().zip(&message.recipients) {
+                if only_waits_for_its_turn(recipient, now) {
+                    shown.last_error.clone_from(&why);
+                }
+            }
+        }
+        item.set_scheduler_state(hooks.scheduler_state(partition, message.id));
+        pb::QueueItem { given_up_ms, ..item }
+    }
+}
+
 /// Streams the matching messages that this node reports, oldest first in each partition.
 pub(crate) async fn pages_here(
     context: &Context,
     request: pb::QueueRequest,
 ) -> Result<impl Stream<Item = pb::QueuePage> + Send + use<>, Status> {
     let filter = context.filter(request.filter.clone())?;
-    let (node, now, locks) = (context.node, context.now(), context.state().locks.clone());
-    let (hooks, why_waiting) = (Arc::clone(&context.hooks), context.hooks.why_waiting());
+    let describe = describer(context);
     let items = stream::iter(sources(context, &request).await)
         .flat_map(|Source { partition, unconfirmed, messages }| {
             scan(messages).map(move |message| (partition, unconfirmed, message))
         })
         .filter(move |(.., message)| ready(filter.matches(message)))
-        .map(move |(partition, unconfirmed, message)| {
-            let lock = locks.of(&message.envelope.origin.authenticated, now);
-            let given_up_ms = hooks.expiry(&message).map_or(0, |expiry| expiry.0);
-            let mut item = item(&message, partition, node, lock);
-            if let Some(why) = why_waiting(message.id) {
-                for (shown, recipient) in item.recipients.iter_mut().zip(&message.recipients) {
-                    if only_waits_for_its_turn(recipient, now) {
-                        shown.last_error.clone_from(&why);
-                    }
-                }
-            }
-            item.set_scheduler_state(hooks.scheduler_state(partition, message.id));
-            pb::QueueItem { given_up_ms, unconfirmed, ..item }
+        .map(move |(partition, unconfirmed, message)| pb::QueueItem {
+            unconfirmed,
+            ..describe(partition, &message)
         });
     Ok(stream::unfold(items.fuse().boxed(), |mut items| async move {
         let mut page = pb::QueuePage::default();

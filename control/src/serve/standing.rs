@@ -117,6 +117,8 @@ fn checked(order: pb::OperateRequest, context: &Context) -> Result<pb::OperateRe
     let now_only = !filter.ids.is_empty()
         || filter.node != 0
         || filter.state.is_some()
+        || filter.cause.is_some()
+        || filter.received_until_ms.is_some()
         || filter.older_than_ms.is_some()
         || filter.younger_than_ms.is_some();
     if now_only {
@@ -127,15 +129,9 @@ fn checked(order: pb::OperateRequest, context: &Context) -> Result<pb::OperateRe
     Ok(order)
 }
 
-/// Returns the rules that have not expired.
-pub(crate) fn list(context: &Context) -> Vec<pb::StandingRule> {
-    let (state, now) = (context.last_state(), context.now().0);
-    state.standing.values().filter(|rule| now < rule.until_ms).cloned().collect()
-}
-
 /// Returns the rule for soft bounce, if that is in force.
 pub(crate) fn soft_bounce(context: &Context) -> Option<pb::StandingRule> {
-    list(context).into_iter().find(|rule| rule.soft_bounce)
+    context.standing_rules().into_iter().find(|rule| rule.soft_bounce)
 }
 
 pub(super) async fn cancel(
@@ -166,7 +162,7 @@ pub(super) async fn cancel(
             || sheds
             || (request.soft_bounce && rule.soft_bounce)
     };
-    let mut rules = list(context);
+    let mut rules = context.standing_rules();
     rules.retain(meant);
     let stands = |id: &&u64| !rules.iter().any(|rule| rule.id == **id);
     if let Some(missing) = request.ids.iter().find(stands) {

@@ -114,7 +114,6 @@ async fn look(context: &Context) -> (pb::StatusReply, Vec<pb::QueueSummary>) {
     }
     let status = pb::StatusReply {
         cluster: context.identity().cluster.clone(),
-        asked: context.node,
         settings: Some(pb::Settings {
             voters: u32::try_from(state.voters()).unwrap_or(u32::MAX),
             replace_after_ms: u64::try_from(state.replace_after().as_millis()).unwrap_or(u64::MAX),
@@ -122,12 +121,10 @@ async fn look(context: &Context) -> (pb::StatusReply, Vec<pb::QueueSummary>) {
         }),
         removed: state.removed.values().cloned().collect(),
         soft_bounce: standing::soft_bounce(context),
-        push_grace: context.last_state().grace(context.now()).cloned(),
-        certificates: context.shared_certificates(),
         busy: Some(busy_senders(&reports)),
         ..known
     };
-    (status, summaries.into_iter().map(|(_, summary)| summary).collect())
+    (context.with_verdict(status), summaries.into_iter().map(|(_, summary)| summary).collect())
 }
 
 /// Returns how long a view lives, by the time that it took. Waiting for a silent node does not count.
@@ -150,7 +147,7 @@ async fn collect(context: &Context) -> (ClusterView, Duration) {
         queue: queue::merge(summaries),
         rates: None,
         traffic: context.hooks.traffic(),
-        standing: standing::list(context),
+        standing: context.standing_rules(),
         version: state.versions.active,
         generation: state.versions.generation,
     };

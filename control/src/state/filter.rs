@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use ppsw_base::{MessageId, UnixMs, levels::QUEUE_FILTER_LEVEL};
+use ppsw_base::{
+    MessageId, UnixMs,
+    levels::{CONSOLE_LEVEL, QUEUE_FILTER_LEVEL},
+};
 use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{Attempt, MessageState, QueuedMessage, RecipientState};
@@ -10,10 +13,12 @@ use tonic::Status;
 
 use super::{Locks, require_level};
 
+mod cause;
 mod client;
 mod conditions;
 mod pattern;
 
+pub use cause::Cause;
 use client::Client;
 pub use pattern::Pattern;
 pub(crate) use pattern::comparable;
@@ -30,6 +35,7 @@ pub(crate) struct Filter {
     user: Option<Pattern>,
     client: Option<Client>,
     state: Option<StateCondition>,
+    cause: Option<Cause>,
     /// Latest time of reception.
     before: Option<UnixMs>,
     /// Earliest time of reception.
@@ -75,6 +81,9 @@ impl Filter {
             "failed" => Some(StateCondition::Recipient(RecipientState::Failed)),
             other => return Err(Status::invalid_argument(unknown_state(other))),
         };
+        let cause = filter.cause.as_deref().map(str::parse).transpose();
+        let cause = cause.map_err(|why| Status::invalid_argument(format!("--cause: {why}")))?;
+        let until = filter.received_until_ms.map(UnixMs);
         let ids = filter.ids.iter().map(|text| {
             text.parse().map_err(|_| {
                 Status::invalid_argument(format!(
@@ -89,7 +98,8 @@ impl Filter {
             user: pattern(filter.user),
             client: filter.client.filter(|text| !text.is_empty()).map(|text| Client::new(&text)),
             state,
-            before: age(filter.older_than_ms),
+            cause,
+            before: age(filter.older_than_ms).into_iter().chain(until).min(),
             after: age(filter.younger_than_ms),
             ids: ids.collect::<Result<_, Status>>()?,
             locks: Locks::default(),
@@ -126,8 +136,8 @@ impl Filter {
                     message.recipients.iter().any(|r| r.state == *state)
                 }
             })
-            && (self.recipient.is_none() && self.domain.is_none()
-                || message.recipients.iter().any(|r| self.matches_recipient(r)))
+            && (self.recipient.is_none() && self.domain.is_none() && self.cause.is_none()
+                || message.recipients.iter().any(|r| self.matches_recipient(message, r)))
     }
 
     fn state_of(&self, message: &QueuedMessage) -> MessageState {
@@ -147,7 +157,7 @@ impl Filter {
                 Some(StateCondition::Recipient(state)) => attempt.state == *state,
                 _ => true,
             };
-            attempt.is_open() && state && self.matches_recipient(attempt)
+            attempt.is_open() && state && self.matches_recipient(message, attempt)
         };
         let numbered = (0_u32..).zip(&message.recipients);
         let meant: Vec<u32> =
@@ -155,10 +165,19 @@ impl Filter {
         (!meant.is_empty()).then_some(meant)
     }
 
-    fn matches_recipient(&self, attempt: &Attempt) -> bool {
+    /// Returns why an open recipient waits.
+    pub(crate) fn cause(&self, message: &QueuedMessage, recipient: &Attempt) -> Cause {
+        let lock = self.locks.of(&message.envelope.origin.authenticated, self.now);
+        Cause::of(message, recipient, lock.is_some())
+    }
+
+    fn matches_recipient(&self, message: &QueuedMessage, attempt: &Attempt) -> bool {
         let address = &attempt.recipient.address;
         self.recipient.as_ref().is_none_or(|p| p.matches(address))
             && self.domain.as_ref().is_none_or(|p| p.matches(AddrSpec::new(address).domain()))
+            && self
+                .cause
+                .is_none_or(|cause| attempt.is_open() && self.cause(message, attempt) == cause)
     }
 }
 
@@ -216,6 +235,9 @@ pub(crate) fn read(filter: Option<pb::QueueFilter>) -> Result<pb::QueueFilter, S
 /// # Errors
 /// The step that the operator must take first.
 pub fn understood(filter: &pb::QueueFilter, settings: &pb::Settings) -> Result<(), String> {
+    if filter.cause.is_some() || filter.received_until_ms.is_some() {
+        return require_level(settings, CONSOLE_LEVEL);
+    }
     let newer = filter.user.is_some() || filter.client.is_some();
     if newer { require_level(settings, QUEUE_FILTER_LEVEL) } else { Ok(()) }
 }

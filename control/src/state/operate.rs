@@ -147,7 +147,8 @@ fn check_choice(filter: Option<&pb::QueueFilter>, all: bool) -> Result<(), Statu
     let older = |ms: Option<u64>| ms.filter(|ms| *ms > 0);
     let is_none = |filter: &pb::QueueFilter| {
         let older_than_ms = older(filter.older_than_ms);
-        pb::QueueFilter { older_than_ms, ..filter.clone() } == pb::QueueFilter::default()
+        pb::QueueFilter { older_than_ms, received_until_ms: None, ..filter.clone() }
+            == pb::QueueFilter::default()
     };
     if filter.is_none_or(is_none) && !all {
         return Err(Status::invalid_argument(

@@ -41,6 +41,15 @@ impl From<WriteError> for PageError {
     }
 }
 
+impl From<HookError> for PageError {
+    fn from(error: HookError) -> Self {
+        match error {
+            HookError::Starting | HookError::Unavailable(_) => Self::Unavailable(error.to_string()),
+            HookError::Invalid(why) | HookError::Refused(why) => Self::Form(why),
+        }
+    }
+}
+
 impl From<PageError> for HookError {
     fn from(error: PageError) -> Self {
         match error {

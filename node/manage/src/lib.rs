@@ -1,5 +1,5 @@
 //! Web pages (`/manage`) on which managers look after their own mail domains and lists, and access to the same tables for
-//! their programs. `me` has the pages of every user, and `help_desk` those of the help desk.
+//! their programs. `me` has the pages of every user, `help_desk` those of the help desk, and `console` those of operators.
 //!
 //! From the bottom up: `document`, `entry`, `person`, `sheet`, `upload` and `history` read and write texts; `rights` says who manages what;
 //! [`Cluster`] and [`Services`] are what the pages need from their node; `session` knows who sends a request, and `body` limits it; `draft` is a change that is not
@@ -8,6 +8,7 @@
 mod batch;
 mod body;
 mod cluster;
+mod console;
 mod digest;
 mod document;
 mod domains;
@@ -43,6 +44,7 @@ mod review;
 mod rights;
 mod scripts;
 mod search;
+mod selection;
 mod services;
 mod session;
 mod sheet;
@@ -71,6 +73,7 @@ pub use history::trim as trim_history;
 pub use members::{count_bounces, set_member};
 pub use oidc::{Provider, Web};
 pub use oidc_claims::UserClaim;
+pub use pages::verdict::verdict;
 pub use services::{Actor, Notice, Searched, Services, Unavailable};
 pub use site::{Client, ReverseProxy, Settings, Site, SiteDeps};
 pub use users::{abridged, change_user, show_user};
@@ -127,9 +130,19 @@ pub fn router(site: Site) -> Router {
             "/manage/helpdesk/create",
             get(help_desk::create::page).post(help_desk::create::create),
         );
+    let console = Router::new()
+        .route("/manage/console", get(console::overview::page))
+        .route("/manage/console/unlock", post(console::overview::unlock))
+        .route("/manage/console/queue", get(console::queue::page).post(console::actions::carry_out))
+        .route("/manage/console/queue/confirm", get(console::actions::ask))
+        .route(
+            "/manage/console/destinations",
+            get(console::destinations::page).post(console::destinations::change),
+        )
+        .route("/manage/console/traffic", get(console::overview::traffic));
     body::SMALL
         .limit(signing_in.merge(public))
-        .merge(body::MEDIUM.limit(personal))
+        .merge(body::MEDIUM.limit(personal.merge(console)))
         .merge(body::LARGE.limit(signed_in))
         .fallback(|| async { error::PageError::NoPage })
         .layer(middleware::from_fn_with_state(site.clone(), organisation::provide))

@@ -1,7 +1,7 @@
 //! The interface between a node and the pages of users and of the help desk.
 
 use async_trait::async_trait;
-use ppsw_control::Wanted;
+use ppsw_control::{Operator, Wanted};
 use ppsw_policy::rate::Rate;
 use ppsw_proto::control::{MailLogQuery, QuarantineReply, QuarantineRequest, UserLock};
 use ppsw_search::Collected;
@@ -20,6 +20,10 @@ pub trait Services: Send + Sync {
         recipient: Option<&str>,
         wanted: &Wanted,
     ) -> Result<bool, Unavailable>;
+    /// Returns the commands of the role `operator`, under this name. `None` if the pages run without a control plane.
+    fn operator(&self, _name: String) -> Option<Operator> {
+        None
+    }
     /// Whether all members have a feature level.
     fn supports(&self, level: u32) -> bool;
     /// Returns the locks that have not ended.
@@ -67,4 +71,5 @@ pub struct Notice {
 pub enum Actor<'a> {
     User(&'a str),
     HelpDesk(&'a str),
+    Operator(&'a str),
 }

@@ -46,7 +46,7 @@ pub use acl::{
     author::Ownership,
     callout::{CalloutOptions, ReversePath},
     check::{Check, Checks, FilterResult, Finding},
-    connection::{ClientCertificate, Connection, DkimSwitch, Service, Transaction},
+    connection::{ClientCertificate, Connection, DkimSwitch, Service, Transaction, Unverified},
     context::LoadMetrics,
     decision::{Decision, Edit, EnvelopeAddress, Stage, Submission, Verdict},
     evaluate::{ContentNeeds, PartReader},

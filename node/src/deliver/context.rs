@@ -39,6 +39,7 @@ use crate::{
     client::{connect::Connector, tokens::Tokens},
     config::Sources,
     observe::{
+        flow::FlowRecords,
         maillog::{AddressEvent, ArrivalEvent, MailLog, OperatorEvent},
         otlp,
         trace::Tracer,
@@ -119,6 +120,7 @@ pub(crate) struct DeliveryContext {
     pub(crate) is_stopping: AtomicBool,
     pub(crate) logged_deliveries: LoggedDeliveries,
     pub(crate) outages: Outages,
+    pub(crate) flow: FlowRecords,
     /// Counts the changes of routes and suspensions, after which waiting mail is routed again.
     pub(crate) route_generation: AtomicU64,
 }

@@ -27,7 +27,7 @@ use super::{
     },
     transports::smtp::Transmitter,
 };
-use crate::sys::contain::Suspects;
+use crate::{observe::flow::FlowRecords, sys::contain::Suspects};
 
 /// Delivers the messages of the partitions that this node leads. Clones share it.
 #[derive(Clone)]
@@ -81,6 +81,7 @@ impl Deliverer {
             is_stopping: AtomicBool::new(false),
             logged_deliveries: LoggedDeliveries::default(),
             route_generation: AtomicU64::new(0),
+            flow: FlowRecords::default(),
         };
         Self {
             dispatcher: Dispatcher::new(context, suspects),
@@ -117,6 +118,10 @@ impl Deliverer {
     /// Describes the hosts that this node reaches only through others.
     pub(crate) fn unreachable_host_faults(&self) -> Vec<ppsw_proto::control::NodeFault> {
         self.dispatcher.context.transmitter.unreachable_host_faults()
+    }
+
+    pub(crate) fn flow(&self) -> &FlowRecords {
+        &self.dispatcher.context.flow
     }
 
     pub(crate) fn detours(&self) -> Vec<ppsw_proto::control::Detour> {

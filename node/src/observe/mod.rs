@@ -2,6 +2,7 @@
 //! and the HTTP endpoints for balancers and monitoring.
 
 pub mod agent_check;
+pub(crate) mod flow;
 pub(crate) mod history;
 pub mod http;
 pub mod maillog;
@@ -9,3 +10,4 @@ pub(crate) mod metrics;
 pub mod otlp;
 pub(crate) mod search;
 pub mod trace;
+pub(crate) mod traffic;

@@ -13,31 +13,35 @@ use ppsw_control::{
     limits::{SECOND_CONNECT_TIMEOUT, SELF_CHECK_TIMEOUT},
 };
 use ppsw_filter::Facts;
-use ppsw_policy::{EnvelopeAddress, Fallback};
-use ppsw_proto::control::{self as pb, FaultKind};
+use ppsw_policy::{Configuration, EnvelopeAddress, Fallback, Filter, Protocol};
+use ppsw_proto::control::{self as pb, FaultKind, FlowStep};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::hooks::{Hooks, Services};
-use crate::client::connect::{TcpConnector, is_shared};
+use crate::{
+    client::connect::{TcpConnector, is_shared},
+    smtp::FrontEnd,
+};
 
 #[async_trait]
 impl HealingHooks for Hooks {
-    async fn check_services(&self, scanners: &[String]) -> Vec<pb::SelfCheck> {
+    async fn check_services(&self, scanners: &[String], has_peers: bool) -> Vec<pb::SelfCheck> {
         let Some(Services { front, dns, .. }) = self.services.get() else {
             return Vec::new();
         };
         let Some(running) = self.live.running() else { return Vec::new() };
-        let names = dns.check(&running.options().qualify_domain);
-        let facts = facts(&front.host_name);
-        let mut scans = Vec::new();
-        for (name, filter) in running.used_filters() {
-            let is_suspected = scanners.contains(&filter.name) || front.filters.has_failed(filter);
-            if is_suspected && filter.unavailable != Fallback::Accept {
-                scans.push(check(FaultKind::Scanner, name, front.filters.works(filter, &facts)));
+        let domain = &running.options().qualify_domain;
+        let names = async {
+            if has_peers {
+                return dns.check(domain).await;
             }
-        }
-        let (names, scans) = tokio::join!(names, join_all(scans));
-        [names, scans].concat()
+            dns.check_alone(domain).await;
+            Vec::new()
+        };
+        let (names, scans) = tokio::join!(names, check_filters(front, &running, scanners));
+        let failed = Vec::from_iter(dns.is_broken().then(String::new));
+        front.activity.flow.tested(FlowStep::Resolver, &failed, front.clock.instant());
+        if has_peers { [names, scans].concat() } else { Vec::new() }
     }
 
     fn faults(&self) -> Vec<pb::NodeFault> {
@@ -73,9 +77,54 @@ impl HealingHooks for Hooks {
     }
 }
 
-async fn check(kind: FaultKind, subject: &str, test: impl Future<Output = bool>) -> pb::SelfCheck {
-    let passed = timeout(SELF_CHECK_TIMEOUT, test).await.unwrap_or(false);
-    pb::SelfCheck { kind: kind.into(), subject: subject.to_owned(), passed }
+/// Tests the filters that have failed here, or that peers suspect. Returns the results of those that mail needs.
+async fn check_filters(
+    front: &FrontEnd,
+    policy: &Configuration,
+    suspected: &[String],
+) -> Vec<pb::SelfCheck> {
+    let facts = facts(&front.host_name);
+    let mut filters = policy.used_filters();
+    filters
+        .retain(|_, filter| suspected.contains(&filter.name) || front.filters.has_failed(filter));
+    let mut tests = Vec::new();
+    for filter in filters.values() {
+        tests.push(timeout(SELF_CHECK_TIMEOUT, front.filters.works(filter, &facts)));
+    }
+    let results = join_all(tests).await;
+
+    let mut checks = Vec::new();
+    let mut failed_required = Vec::new();
+    let mut failed_optional = Vec::new();
+    for (filter, result) in filters.values().zip(results) {
+        let passed = result.unwrap_or(false);
+        let failure = (!passed).then(|| describe(filter));
+        if filter.unavailable == Fallback::Accept {
+            failed_optional.extend(failure);
+            continue;
+        }
+        failed_required.extend(failure);
+        checks.push(pb::SelfCheck {
+            kind: FaultKind::Scanner.into(),
+            subject: filter.name.clone(),
+            passed,
+        });
+    }
+    let now = front.clock.instant();
+    front.activity.flow.tested(FlowStep::RequiredFilter, &failed_required, now);
+    front.activity.flow.tested(FlowStep::OptionalFilter, &failed_optional, now);
+    checks
+}
+
+/// Names a filter as the policy declares it.
+fn describe(filter: &Filter) -> String {
+    let program = match filter.protocol {
+        Protocol::Clamd => "clamd",
+        Protocol::Spamd => "spamd",
+        Protocol::Rspamd => "rspamd",
+        Protocol::Milter => "milter",
+    };
+    format!("{program} {:?}", filter.name)
 }
 
 /// Describes a message from this machine to its postmaster.

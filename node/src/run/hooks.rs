@@ -8,6 +8,7 @@ use std::sync::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use jiff::tz::TimeZone;
 use ppsw_base::{Clock as _, MessageId, PartitionId, SystemClock, UnixMs};
 use ppsw_control::{
     Appearances, CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun,
@@ -146,6 +147,21 @@ impl StatusHooks for Hooks {
 
     fn traffic(&self) -> Vec<pb::TrafficSample> {
         self.services.get().map(|it| it.traffic.samples()).unwrap_or_default()
+    }
+
+    fn traffic_in(&self, period: pb::traffic_request::Period) -> pb::TrafficReply {
+        let hours = self.services.get().map(|it| &it.traffic.hours);
+        hours.map(|hours| hours.summary(period, SystemClock.now())).unwrap_or_default()
+    }
+
+    fn flow_steps(&self) -> Vec<pb::StepReport> {
+        let Some(services) = self.services.get() else { return Vec::new() };
+        let now = SystemClock.instant();
+        [services.front.activity.flow.report(now), services.deliverer.flow().report(now)].concat()
+    }
+
+    fn time_zone(&self) -> TimeZone {
+        self.live.running().map_or(TimeZone::UTC, |it| it.options().organisation.zone.clone())
     }
 
     fn unconfigured(&self) -> Unconfigured {

@@ -196,7 +196,7 @@ impl Node<'_> {
             sources: self.config.sources(),
             log: self.log.clone(),
             explainer: explainer.with_local_smtp(self.config.local_smtp),
-            domains: self.table_updates(&outgoing.web, tasks),
+            domains: self.table_updates(&front, &outgoing.web, tasks),
             callouts: outgoing.callouts.clone(),
             dns_checker: self.dns_checker(&front, &outgoing)?,
             broadcast,
@@ -378,7 +378,7 @@ impl Node<'_> {
     }
 
     /// Starts the updates of tables from web servers and commands.
-    fn table_updates(&self, web: &HttpsFetcher, tasks: &mut Tasks) -> Domains {
+    fn table_updates(&self, front: &FrontEnd, web: &HttpsFetcher, tasks: &mut Tasks) -> Domains {
         let domains = Domains::new(domains::DomainDeps {
             plane: self.plane.clone(),
             configuration: self.configuration.clone(),
@@ -396,6 +396,7 @@ impl Node<'_> {
             plane: self.plane.clone(),
             configuration: self.configuration.clone(),
             own: self.own_mail(),
+            flow: front.activity.flow.clone(),
             clock: Arc::new(SystemClock),
             host_name: self.name(),
         };
@@ -492,6 +493,7 @@ impl Node<'_> {
         let broadcast = Arc::new(broadcast);
         let running = Arc::clone(&broadcast);
         let kept: Vec<Arc<dyn Persistent>> = vec![
+            traffic.hours.clone(),
             traffic.clone(),
             Arc::new(front.activity.password_uses.clone()),
             Arc::new(clients.clone()),
@@ -524,18 +526,23 @@ impl Node<'_> {
 
     fn traffic(&self) -> Traffic {
         let (spool, log) = (self.plane.spool(), self.log.clone());
-        Traffic::new(self.plane.node(), Arc::new(SystemClock), move || {
-            let led = spool.partitions().into_iter().filter(|it| it.group().leads());
-            let pb::Totals { delivered, deferred, .. } = crate::deliver::totals();
-            pb::TrafficSample {
-                accepted: ppsw_spool::queue::accepted_total(),
-                delivered,
-                deferred,
-                rejected: log.rejections(),
-                queued: led.map(|partition| partition.len() as u64).sum(),
-                ..pb::TrafficSample::default()
-            }
-        })
+        Traffic::new(
+            self.plane.node(),
+            Arc::new(SystemClock),
+            self.log.traffic().clone(),
+            move || {
+                let led = spool.partitions().into_iter().filter(|it| it.group().leads());
+                let pb::Totals { delivered, deferred, .. } = crate::deliver::totals();
+                pb::TrafficSample {
+                    accepted: ppsw_spool::queue::accepted_total(),
+                    delivered,
+                    deferred,
+                    rejected: log.rejections(),
+                    queued: led.map(|partition| partition.len() as u64).sum(),
+                    ..pb::TrafficSample::default()
+                }
+            },
+        )
     }
 
     /// Starts the TLS and DMARC reports, and the expiry and rechecks of held mail.

@@ -14,4 +14,5 @@ pub(crate) mod received;
 pub(crate) mod reputation;
 pub(crate) mod tickets;
 pub(crate) mod traffic;
+pub(crate) mod traffic_hours;
 mod worker;

@@ -14,7 +14,12 @@ use prost::Message as _;
 use super::{
     broadcast::{PAGE_RECORDS, Topic},
     cache::{Persistent, Record},
+    traffic_hours::TrafficHours,
 };
+use crate::observe::traffic::TrafficCounters;
+
+/// Hours in one page of a snapshot. Each has up to 5 KB.
+const PAGE_HOURS: usize = 100;
 
 const MINUTE_MS: u64 = 60_000;
 
@@ -32,16 +37,19 @@ pub(crate) struct Traffic {
     measure: Box<dyn Fn() -> pb::TrafficSample + Send + Sync>,
     measured: Mutex<pb::TrafficSample>,
     samples: Mutex<Samples>,
+    pub(crate) hours: Arc<TrafficHours>,
 }
 
 impl Traffic {
     pub(crate) fn new(
         node: NodeId,
         clock: Arc<dyn Clock>,
+        counters: TrafficCounters,
         measure: impl Fn() -> pb::TrafficSample + Send + Sync + 'static,
     ) -> Self {
         let (measured, samples) = Default::default();
-        Self { node, clock, measure: Box::new(measure), measured, samples }
+        let hours = Arc::new(TrafficHours::new(node, counters, clock.now()));
+        Self { node, clock, measure: Box::new(measure), measured, samples, hours }
     }
 
     pub(crate) fn samples(&self) -> Vec<pb::TrafficSample> {
@@ -88,24 +96,37 @@ impl Topic for Traffic {
             queued: old.queued.max(now.queued),
             ..old
         };
-        if new == old {
-            return pb::ClientNews::default();
+        let traffic_hours = Vec::from_iter(self.hours.take_update(self.clock.now()));
+        let mut update = pb::ClientNews { traffic_hours, ..<_>::default() };
+        if new != old {
+            samples.insert((minute, self.node), new);
+            update.traffic.push(new);
         }
-        samples.insert((minute, self.node), new);
-        pb::ClientNews { traffic: vec![new], ..pb::ClientNews::default() }
+        update
     }
 
     fn learn(&self, update: &mut pb::ClientNews, now: UnixMs) {
         self.add(std::mem::take(&mut update.traffic), now);
+        for record in std::mem::take(&mut update.traffic_hours) {
+            self.hours.add(&record, now);
+        }
     }
 
     fn snapshot(&self) -> Vec<pb::ClientNews> {
-        let page = |page: &[_]| pb::ClientNews { traffic: page.to_vec(), ..<_>::default() };
-        self.samples().chunks(PAGE_RECORDS).map(page).collect()
+        let mut pages = Vec::new();
+        for samples in self.samples().chunks(PAGE_RECORDS) {
+            pages.push(pb::ClientNews { traffic: samples.to_vec(), ..<_>::default() });
+        }
+        let mut hours = self.hours.since(0).peekable();
+        while hours.peek().is_some() {
+            let traffic_hours = hours.by_ref().take(PAGE_HOURS).collect();
+            pages.push(pb::ClientNews { traffic_hours, ..<_>::default() });
+        }
+        pages
     }
 
-    fn merge(&self, page: pb::ClientNews, now: UnixMs) {
-        self.add(page.traffic, now);
+    fn merge(&self, mut page: pb::ClientNews, now: UnixMs) {
+        self.learn(&mut page, now);
     }
 
     fn snapshots_needed(&self) -> usize {
@@ -146,8 +167,13 @@ mod tests {
         let total = Arc::clone(&accepted);
         let measure =
             move || pb::TrafficSample { accepted: total.load(Ordering::Relaxed), ..<_>::default() };
-        let one = Traffic::new(1, Arc::new(SystemClock), measure);
-        let other = Traffic::new(2, Arc::new(SystemClock), pb::TrafficSample::default);
+        let one = Traffic::new(1, Arc::new(SystemClock), TrafficCounters::default(), measure);
+        let other = Traffic::new(
+            2,
+            Arc::new(SystemClock),
+            TrafficCounters::default(),
+            pb::TrafficSample::default,
+        );
         let early = one.take_update();
         assert_eq!(one.take_update(), pb::ClientNews::default(), "an idle node says nothing");
         accepted.store(5, Ordering::Relaxed);

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     auth::sign::Keys,
-    observe::trace::Tracer,
+    observe::{flow::FlowRecords, trace::Tracer},
     shared::{batv::BatvSenders, cache::Persistent, password_uses::PasswordUses, tickets::Tickets},
 };
 
@@ -121,6 +121,7 @@ pub struct Activity {
     pub(crate) password_uses: PasswordUses,
     /// The number of recipients of each sender.
     pub(crate) senders: Senders,
+    pub(crate) flow: FlowRecords,
     /// Limits the connections of balancers that have not sent their PROXY header yet.
     pub(super) unnamed: Arc<Semaphore>,
     pub(super) admission: Arc<Admission>,
@@ -140,6 +141,7 @@ impl Default for Activity {
             tickets: Tickets::default(),
             password_uses: PasswordUses::default(),
             senders: Senders::default(),
+            flow: FlowRecords::default(),
             unnamed: Arc::new(Semaphore::new(PROXY_HEADERS_PENDING_MAX)),
             admission: Arc::default(),
             pressure: Pressure::default(),

@@ -76,5 +76,7 @@ pub const REINJECTION_LEVEL: u32 = 7;
 /// DKIM keys of RSA with fewer than 2,048 bits.
 pub const SHORT_RSA_LEVEL: u32 = 7;
 
+/// The grouping of the queue, and the conditions `cause` and `received_until_ms` of its filters.
+pub const CONSOLE_LEVEL: u32 = 8;
 /// Join tokens with the address of a node.
 pub const TOKEN_ADDRESS_LEVEL: u32 = 8;

@@ -334,6 +334,278 @@ pub struct RetireCaReply {
     #[prost(string, tag = "1")]
     pub authority: ::prost::alloc::string::String,
 }
+/// The recent results of a step on one node. The times are ages, because the node's clock may be wrong.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StepReport {
+    #[prost(enumeration = "FlowStep", tag = "1")]
+    pub step: i32,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "3")]
+    pub success_age_ms: ::core::option::Option<u64>,
+    /// Absent unless the step is failing.
+    #[prost(message, optional, tag = "4")]
+    pub failures: ::core::option::Option<FailureStreak>,
+}
+/// Failures without a success between them.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FailureStreak {
+    #[prost(uint64, tag = "1")]
+    pub first_age_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub last_age_ms: u64,
+    /// No single client, recipient or foreign domain explains them.
+    #[prost(bool, tag = "3")]
+    pub is_conclusive: bool,
+    /// Anybody may read this, so it contains no mail address.
+    #[prost(string, tag = "4")]
+    pub detail: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FlowReport {
+    #[prost(message, repeated, tag = "1")]
+    pub steps: ::prost::alloc::vec::Vec<StepReport>,
+    /// For how long the node has been ready, or not ready.
+    #[prost(uint64, tag = "2")]
+    pub readiness_age_ms: u64,
+    /// For how long its most overdue message has been waiting to enter the scheduler.
+    #[prost(uint64, tag = "3")]
+    pub overdue_ms: u64,
+}
+/// The answer to "Is mail flowing?".
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FlowVerdict {
+    #[prost(enumeration = "flow_verdict::Level", tag = "1")]
+    pub level: i32,
+    #[prost(string, tag = "2")]
+    pub sentence: ::prost::alloc::string::String,
+    /// These two are empty while all is well.
+    #[prost(string, tag = "3")]
+    pub next_step: ::prost::alloc::string::String,
+    /// The name of an entry in docs/runbook.md.
+    #[prost(string, tag = "4")]
+    pub runbook: ::prost::alloc::string::String,
+    /// Further problems, the most severe first.
+    #[prost(string, repeated, tag = "5")]
+    pub others: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Nested message and enum types in `FlowVerdict`.
+pub mod flow_verdict {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Level {
+        Flowing = 0,
+        /// Mail flows, but something needs attention.
+        Warning = 1,
+        /// Mail is affected.
+        Critical = 2,
+    }
+    impl Level {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Flowing => "LEVEL_FLOWING",
+                Self::Warning => "LEVEL_WARNING",
+                Self::Critical => "LEVEL_CRITICAL",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "LEVEL_FLOWING" => Some(Self::Flowing),
+                "LEVEL_WARNING" => Some(Self::Warning),
+                "LEVEL_CRITICAL" => Some(Self::Critical),
+                _ => None,
+            }
+        }
+    }
+}
+/// The mail of one process in one hour.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TrafficHour {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// A random number that identifies the process.
+    #[prost(uint64, tag = "2")]
+    pub run: u64,
+    /// Since 1970.
+    #[prost(uint64, tag = "3")]
+    pub hour: u64,
+    /// Of two records with the same three numbers above, that with the higher revision is newer.
+    #[prost(uint64, tag = "4")]
+    pub revision: u64,
+    #[prost(message, optional, tag = "5")]
+    pub outcomes: ::core::option::Option<Outcomes>,
+    /// Each of these has only the highest counts.
+    #[prost(message, repeated, tag = "6")]
+    pub refusals: ::prost::alloc::vec::Vec<NamedCount>,
+    #[prost(message, repeated, tag = "7")]
+    pub senders: ::prost::alloc::vec::Vec<NamedCount>,
+    #[prost(message, repeated, tag = "8")]
+    pub destinations: ::prost::alloc::vec::Vec<NamedCount>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Outcomes {
+    /// Messages.
+    #[prost(uint64, tag = "1")]
+    pub accepted: u64,
+    /// Attempts, by address.
+    #[prost(uint64, tag = "2")]
+    pub delivered: u64,
+    #[prost(uint64, tag = "3")]
+    pub deferred: u64,
+    #[prost(uint64, tag = "4")]
+    pub failed: u64,
+    /// Commands and messages.
+    #[prost(uint64, tag = "5")]
+    pub refused: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NamedCount {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrafficRequest {
+    #[prost(enumeration = "traffic_request::Period", tag = "1")]
+    pub period: i32,
+}
+/// Nested message and enum types in `TrafficRequest`.
+pub mod traffic_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Period {
+        Day = 0,
+        Week = 1,
+        /// 30 days.
+        Month = 2,
+    }
+    impl Period {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Day => "PERIOD_DAY",
+                Self::Week => "PERIOD_WEEK",
+                Self::Month => "PERIOD_MONTH",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "PERIOD_DAY" => Some(Self::Day),
+                "PERIOD_WEEK" => Some(Self::Week),
+                "PERIOD_MONTH" => Some(Self::Month),
+                _ => None,
+            }
+        }
+    }
+}
+/// The mail of all nodes in a period that ends with the current hour.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TrafficReply {
+    #[prost(uint64, tag = "1")]
+    pub start_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub interval_ms: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub outcomes: ::prost::alloc::vec::Vec<TrafficSeries>,
+    #[prost(message, repeated, tag = "4")]
+    pub refusals: ::prost::alloc::vec::Vec<TrafficSeries>,
+    #[prost(message, repeated, tag = "5")]
+    pub senders: ::prost::alloc::vec::Vec<NamedCount>,
+    #[prost(message, repeated, tag = "6")]
+    pub destinations: ::prost::alloc::vec::Vec<NamedCount>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TrafficSeries {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// One for each interval, the oldest first.
+    #[prost(uint64, repeated, tag = "2")]
+    pub counts: ::prost::alloc::vec::Vec<u64>,
+}
+/// Something that must work for mail to flow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FlowStep {
+    Unspecified = 0,
+    /// Accepting mail. The name says from whom: `the Internet`, `our hosts` or `our users`. It is empty for other personalities.
+    Accept = 1,
+    /// Asking Dovecot or saslauthd about a password.
+    Login = 2,
+    /// A filter without which mail is deferred or held.
+    RequiredFilter = 3,
+    /// A filter without which mail is accepted.
+    OptionalFilter = 4,
+    Resolver = 5,
+    TableSource = 6,
+    /// Delivering to a server for our own domains.
+    Store = 7,
+    /// Delivering to all other domains together.
+    Outbound = 8,
+}
+impl FlowStep {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "FLOW_STEP_UNSPECIFIED",
+            Self::Accept => "FLOW_STEP_ACCEPT",
+            Self::Login => "FLOW_STEP_LOGIN",
+            Self::RequiredFilter => "FLOW_STEP_REQUIRED_FILTER",
+            Self::OptionalFilter => "FLOW_STEP_OPTIONAL_FILTER",
+            Self::Resolver => "FLOW_STEP_RESOLVER",
+            Self::TableSource => "FLOW_STEP_TABLE_SOURCE",
+            Self::Store => "FLOW_STEP_STORE",
+            Self::Outbound => "FLOW_STEP_OUTBOUND",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FLOW_STEP_UNSPECIFIED" => Some(Self::Unspecified),
+            "FLOW_STEP_ACCEPT" => Some(Self::Accept),
+            "FLOW_STEP_LOGIN" => Some(Self::Login),
+            "FLOW_STEP_REQUIRED_FILTER" => Some(Self::RequiredFilter),
+            "FLOW_STEP_OPTIONAL_FILTER" => Some(Self::OptionalFilter),
+            "FLOW_STEP_RESOLVER" => Some(Self::Resolver),
+            "FLOW_STEP_TABLE_SOURCE" => Some(Self::TableSource),
+            "FLOW_STEP_STORE" => Some(Self::Store),
+            "FLOW_STEP_OUTBOUND" => Some(Self::Outbound),
+            _ => None,
+        }
+    }
+}
 /// The aliases of a domain are fetched from now on, or from another place.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetHttpsDomain {
@@ -2093,6 +2365,8 @@ pub struct ClientNews {
     pub password_uses: ::prost::alloc::vec::Vec<PasswordUse>,
     #[prost(message, repeated, tag = "75")]
     pub traffic: ::prost::alloc::vec::Vec<TrafficSample>,
+    #[prost(message, repeated, tag = "76")]
+    pub traffic_hours: ::prost::alloc::vec::Vec<TrafficHour>,
     /// With `paces`: the public source addresses in the node's configuration.
     #[prost(string, repeated, tag = "90")]
     pub public_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -2755,6 +3029,9 @@ pub struct NodeReport {
     /// The ways in which the policy that it runs is an open relay.
     #[prost(string, repeated, tag = "101")]
     pub open_relays: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Absent from version 0.4.0 and older ones.
+    #[prost(message, optional, tag = "102")]
+    pub flow: ::core::option::Option<FlowReport>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeFault {
@@ -3109,6 +3386,12 @@ pub struct QueueFilter {
     /// Address, network or verified name.
     #[prost(string, optional, tag = "10")]
     pub client: ::core::option::Option<::prost::alloc::string::String>,
+    /// These two from feature level 8 on. Why a recipient waits: `new`, `held`, `spam`, `locked`, `suspended`, `other`, or a status code.
+    #[prost(string, optional, tag = "11")]
+    pub cause: ::core::option::Option<::prost::alloc::string::String>,
+    /// Excludes the mail that has arrived since an operator saw the count.
+    #[prost(uint64, optional, tag = "12")]
+    pub received_until_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueRequest {
@@ -3173,6 +3456,142 @@ pub struct HeldSpam {
     #[prost(string, optional, tag = "7")]
     pub owner: ::core::option::Option<::prost::alloc::string::String>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BrowseRequest {
+    #[prost(message, optional, tag = "1")]
+    pub filter: ::core::option::Option<QueueFilter>,
+    #[prost(enumeration = "browse_request::Grouping", tag = "2")]
+    pub grouping: i32,
+    /// Lists this many messages, at most 100, beginning after the id `after`.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+    #[prost(string, optional, tag = "4")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// Nested message and enum types in `BrowseRequest`.
+pub mod browse_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Grouping {
+        None = 0,
+        Destination = 1,
+        /// By the authenticated user, or else by the sender.
+        Sender = 2,
+        Reason = 3,
+    }
+    impl Grouping {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::None => "GROUPING_NONE",
+                Self::Destination => "GROUPING_DESTINATION",
+                Self::Sender => "GROUPING_SENDER",
+                Self::Reason => "GROUPING_REASON",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "GROUPING_NONE" => Some(Self::None),
+                "GROUPING_DESTINATION" => Some(Self::Destination),
+                "GROUPING_SENDER" => Some(Self::Sender),
+                "GROUPING_REASON" => Some(Self::Reason),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BrowseReply {
+    #[prost(uint64, tag = "1")]
+    pub messages: u64,
+    #[prost(uint64, tag = "2")]
+    pub recipients: u64,
+    /// The largest groups, in that order.
+    #[prost(message, repeated, tag = "3")]
+    pub groups: ::prost::alloc::vec::Vec<QueueGroup>,
+    #[prost(message, repeated, tag = "4")]
+    pub items: ::prost::alloc::vec::Vec<QueueItem>,
+    /// Between nodes: the partitions that were searched by their leader.
+    #[prost(uint32, repeated, tag = "5")]
+    pub searched: ::prost::alloc::vec::Vec<u32>,
+    /// For operators: those that were not.
+    #[prost(uint32, repeated, tag = "6")]
+    pub missing: ::prost::alloc::vec::Vec<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueGroup {
+    #[prost(enumeration = "queue_group::Condition", tag = "1")]
+    pub condition: i32,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub messages: u64,
+    #[prost(uint64, tag = "4")]
+    pub oldest_ms: u64,
+    /// Why the oldest message waits.
+    #[prost(string, tag = "5")]
+    pub why: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `QueueGroup`.
+pub mod queue_group {
+    /// The field of `QueueFilter` that selects the group.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Condition {
+        Domain = 0,
+        Sender = 1,
+        User = 2,
+        Cause = 3,
+    }
+    impl Condition {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Domain => "CONDITION_DOMAIN",
+                Self::Sender => "CONDITION_SENDER",
+                Self::User => "CONDITION_USER",
+                Self::Cause => "CONDITION_CAUSE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "CONDITION_DOMAIN" => Some(Self::Domain),
+                "CONDITION_SENDER" => Some(Self::Sender),
+                "CONDITION_USER" => Some(Self::User),
+                "CONDITION_CAUSE" => Some(Self::Cause),
+                _ => None,
+            }
+        }
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueuePage {
     #[prost(message, repeated, tag = "1")]
@@ -3235,6 +3654,9 @@ pub struct QueueItem {
     /// Its state in the leader's scheduler. Older nodes leave this out.
     #[prost(enumeration = "SchedulerState", tag = "76")]
     pub scheduler_state: i32,
+    /// In a `BrowseReply`: the matching recipients that are not listed.
+    #[prost(uint64, tag = "77")]
+    pub omitted_recipients: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueRecipient {
@@ -4283,6 +4705,9 @@ pub struct StatusReply {
     /// All nodes that answered together.
     #[prost(message, optional, tag = "70")]
     pub busy: ::core::option::Option<BusySenders>,
+    /// Absent from version 0.4.0 and older ones.
+    #[prost(message, optional, tag = "90")]
+    pub flow: ::core::option::Option<FlowVerdict>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeStatus {
@@ -5821,6 +6246,28 @@ pub mod node_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Node", "Summarise"));
             self.inner.unary(req, path, codec).await
         }
+        /// From feature level 8 on.
+        pub async fn browse(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BrowseRequest>,
+        ) -> std::result::Result<tonic::Response<super::BrowseReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Node/Browse",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Node", "Browse"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Finds held spam by its recipients. From feature level 7 on.
         pub async fn quarantine(
             &mut self,
@@ -6518,6 +6965,11 @@ pub mod node_server {
             &self,
             request: tonic::Request<super::QueueRequest>,
         ) -> std::result::Result<tonic::Response<super::QueueSummary>, tonic::Status>;
+        /// From feature level 8 on.
+        async fn browse(
+            &self,
+            request: tonic::Request<super::BrowseRequest>,
+        ) -> std::result::Result<tonic::Response<super::BrowseReply>, tonic::Status>;
         /// Finds held spam by its recipients. From feature level 7 on.
         async fn quarantine(
             &self,
@@ -7331,6 +7783,49 @@ pub mod node_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SummariseSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Node/Browse" => {
+                    #[allow(non_camel_case_types)]
+                    struct BrowseSvc<T: Node>(pub Arc<T>);
+                    impl<T: Node> tonic::server::UnaryService<super::BrowseRequest>
+                    for BrowseSvc<T> {
+                        type Response = super::BrowseReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BrowseRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Node>::browse(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BrowseSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -9249,6 +9744,49 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("ppsw.control.v1.Admin", "Summarise"));
             self.inner.unary(req, path, codec).await
         }
+        /// Counts, groups and lists the messages that `Operate` would change. From feature level 8 on.
+        pub async fn browse(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BrowseRequest>,
+        ) -> std::result::Result<tonic::Response<super::BrowseReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Admin/Browse",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Admin", "Browse"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn traffic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TrafficRequest>,
+        ) -> std::result::Result<tonic::Response<super::TrafficReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/ppsw.control.v1.Admin/Traffic",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("ppsw.control.v1.Admin", "Traffic"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Does something with messages; whoever leads their partition does it.
         pub async fn operate(
             &mut self,
@@ -10355,6 +10893,15 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::QueueRequest>,
         ) -> std::result::Result<tonic::Response<super::QueueSummary>, tonic::Status>;
+        /// Counts, groups and lists the messages that `Operate` would change. From feature level 8 on.
+        async fn browse(
+            &self,
+            request: tonic::Request<super::BrowseRequest>,
+        ) -> std::result::Result<tonic::Response<super::BrowseReply>, tonic::Status>;
+        async fn traffic(
+            &self,
+            request: tonic::Request<super::TrafficRequest>,
+        ) -> std::result::Result<tonic::Response<super::TrafficReply>, tonic::Status>;
         /// Server streaming response type for the Operate method.
         type OperateStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::OperatePage, tonic::Status>,
@@ -11863,6 +12410,92 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SummariseSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Admin/Browse" => {
+                    #[allow(non_camel_case_types)]
+                    struct BrowseSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::BrowseRequest>
+                    for BrowseSvc<T> {
+                        type Response = super::BrowseReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BrowseRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::browse(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BrowseSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/ppsw.control.v1.Admin/Traffic" => {
+                    #[allow(non_camel_case_types)]
+                    struct TrafficSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::TrafficRequest>
+                    for TrafficSvc<T> {
+                        type Response = super::TrafficReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TrafficRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::traffic(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TrafficSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

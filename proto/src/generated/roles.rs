@@ -27,6 +27,8 @@
     ("Status", NeededRole::Viewer),
     ("Queue", NeededRole::Viewer),
     ("Summarise", NeededRole::Viewer),
+    ("Browse", NeededRole::Viewer),
+    ("Traffic", NeededRole::Viewer),
     ("Operate", NeededRole::Operator),
     ("Drain", NeededRole::Operator),
     ("Undrain", NeededRole::Operator),

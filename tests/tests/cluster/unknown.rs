@@ -68,7 +68,7 @@ fn node_that_starts_alone_shows_its_copy_of_the_queue_as_unconfirmed() {
     let page = wait_for("the status page", PATIENCE, || http_get(http, "/")).1;
     assert!(page.contains("partition 1 has no majority: nodes 1, 3 are down"), "{page}");
     assert!(page.contains("3 of these messages are unconfirmed"), "{page}");
-    assert!(!page.contains("The queue is empty") && !page.contains("healthy"), "{page}");
+    assert!(!page.contains("The queue is empty") && !page.contains("Mail is flowing"), "{page}");
     let leaderless = cluster.figure(2, "ppsw_raft_leaderless", "");
     assert_eq!(leaderless, Some(4.0), "the control group and three partitions");
 

@@ -9,6 +9,7 @@
 )]
 
 mod conditions;
+mod console;
 mod dns_check;
 mod explain;
 mod grace;

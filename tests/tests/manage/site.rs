@@ -31,14 +31,22 @@ pub(crate) struct Site {
 
 impl Site {
     pub(crate) fn start() -> Self {
-        let cluster = Cluster::start_with(&["--nodes", "1"]);
+        Self::start_on(1)
+    }
+
+    fn start_on(nodes: u64) -> Self {
+        let cluster = Cluster::start_with(&["--nodes", &nodes.to_string()]);
         let config = cluster.dir().join("config");
         fs::remove_dir_all(&config).unwrap();
         Self { cluster, config }
     }
 
     pub(crate) fn from_example(name: &str) -> Self {
-        let site = Self::start();
+        Self::from_example_on(name, 1)
+    }
+
+    pub(crate) fn from_example_on(name: &str, nodes: u64) -> Self {
+        let site = Self::start_on(nodes);
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy").join(name);
         let copied = Command::new("cp").arg("-r").arg(source).arg(&site.config).status();
         assert!(copied.unwrap().success());

@@ -148,8 +148,8 @@ fn status_page_fits_on_phone_and_desktop() {
     let ages = texts(&browser, "#ages tbody tr");
     assert!(ages[0].starts_with("less than 10 min 124"), "{ages:?}");
     let health = texts(&browser, "#health").concat();
-    assert!(health.contains("node 2 is drained"), "{health}");
-    assert!(health.contains("123 of 124 messages are deferred"), "{health}");
+    assert!(health.contains("(node 2) has been drained since"), "{health}");
+    assert_eq!(texts(&browser, "#backlog"), ["123 of 124 messages are deferred."]);
     assert!(texts(&browser, "#certificates").concat().contains("Next to expire: the "));
     assert!(nodes.iter().all(|node| node.contains("iB")), "no free space: {nodes:?}");
 
@@ -190,11 +190,11 @@ fn status_page_reports_a_hanging_node_without_delay() {
         assert_eq!(status, 200);
         (body, start.elapsed())
     };
-    assert!(page().0.contains("healthy"), "{}", page().0);
+    wait_for("a green page", PATIENCE, || page().0.contains("Mail is flowing.").then_some(()));
     cluster.stop_node(3);
     let slowest = wait_for("node 3 to be silent on the page", PATIENCE, || {
         let (body, took) = page();
-        body.contains("node 3 is down").then_some(took)
+        body.contains("(node 3) has been down since").then_some(took)
     });
     assert!(slowest < patient(Duration::from_secs(4)), "{slowest:?}");
     // Requests within a short time get the same cached view.
@@ -205,5 +205,7 @@ fn status_page_reports_a_hanging_node_without_delay() {
     let most = start.elapsed().as_secs() / 3 + 2;
     assert!(views as u64 <= most, "{views} views in {:?}", start.elapsed());
     cluster.continue_node(3);
-    wait_for("node 3 on the page again", PATIENCE, || page().0.contains("healthy").then_some(()));
+    wait_for("node 3 on the page again", PATIENCE, || {
+        page().0.contains("Mail is flowing.").then_some(())
+    });
 }

@@ -23,8 +23,8 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 const RELOAD_PAUSE: Duration = Duration::from_millis(500);
 
 /// Sizes of screens in CSS pixels.
-const PHONE: (u32, u32) = (390, 844);
-const DESK: (u32, u32) = (1_100, 900);
+pub(crate) const PHONE: (u32, u32) = (390, 844);
+pub(crate) const DESK: (u32, u32) = (1_100, 900);
 
 fn pictures() -> PathBuf {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/manage-pages");
@@ -126,10 +126,10 @@ impl Visitor {
         ));
     }
 
-    /// Presses the only button or link with this text.
+    /// Presses the only button, link or box with this text.
     pub(crate) fn presses(&self, text: &str) {
         let script = format!(
-            "const all = [...document.querySelectorAll('button, a')].filter(e => e.innerText.trim() === {}); \
+            "const all = [...document.querySelectorAll('button, a, .check label')].filter(e => e.innerText.trim() === {}); \
              if (all.length === 1) setTimeout(() => all[0].click()); return all.length",
             json!(text)
         );

@@ -3,7 +3,7 @@
 use clap::Command;
 
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Watch the cluster and find mail", &["status", "top", "events", "log", "trace"]),
+    ("Watch the cluster and find mail", &["status", "top", "traffic", "events", "log", "trace"]),
     (
         "Control the flow of mail",
         &["queue", "suspend", "resume", "soft-bounce", "shed", "destination", "clients"],

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args as ClapArgs, Subcommand, builder::NonEmptyStringValueParser as NonEmpty};
-use ppsw_control::Pattern;
+use ppsw_control::{Cause, Pattern};
 
 use crate::age;
 
@@ -11,6 +11,14 @@ use crate::age;
 pub(crate) enum QueueCommand {
     /// Count recipients by domain.
     Summary(Filter),
+    /// Show the 50 largest groups of waiting messages, and why the oldest message of each waits.
+    Groups {
+        /// What the messages of a group have in common. Authenticated senders are grouped by their login.
+        #[arg(long, value_enum, default_value = "destination")]
+        by: Grouping,
+        #[command(flatten)]
+        filter: Filter,
+    },
     /// List messages and their recipients.
     List(Filter),
     /// Show the details of a message, or how it ended.
@@ -44,7 +52,14 @@ pub(crate) enum QueueCommand {
     },
 }
 
-/// The messages that a command changes. With --recipient or --domain, `bounce`, `drop` and `redirect` change only the matching
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum Grouping {
+    Destination,
+    Sender,
+    Reason,
+}
+
+/// The messages that a command changes. With --recipient, --domain or --cause, `bounce`, `drop` and `redirect` change only the matching
 /// recipients.
 #[derive(Clone, Debug, Default, ClapArgs)]
 pub(crate) struct Selection {
@@ -91,6 +106,9 @@ pub(crate) struct Filter {
     /// State: `new` before the first attempt, `deferred` after a failed one, or `held`.
     #[arg(long, value_parser = ["new", "deferred", "held"])]
     pub(crate) state: Option<String>,
+    /// Why a recipient waits: `new`, `held`, `spam`, `locked`, `suspended`, `other`, or a status code such as 4.4.1.
+    #[arg(long)]
+    pub(crate) cause: Option<Cause>,
     /// Older than this (`2h`), or younger (`-5m`).
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = age::age)]
     pub(crate) age: Option<age::Age>,

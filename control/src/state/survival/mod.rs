@@ -106,6 +106,11 @@ impl Survival {
         Self::of(&status)
     }
 
+    /// Whether too few voters of a group work.
+    pub(crate) fn is_stopped(&self, group: u32) -> bool {
+        self.stopped.contains(&group)
+    }
+
     /// Whether any one site may be lost. `None` if no node names a site.
     #[must_use]
     pub fn any_site(&self) -> Option<bool> {

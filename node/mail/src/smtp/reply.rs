@@ -146,6 +146,19 @@ impl Reply {
         self.code
     }
 
+    /// Returns the enhanced code.
+    pub fn status(&self) -> Option<ppsw_base::Status> {
+        ppsw_base::Status::parse(self.enhanced?.as_str())
+    }
+
+    /// Returns both codes, as in `550 5.1.1`.
+    pub fn codes(&self) -> String {
+        match &self.enhanced {
+            Some(enhanced) => format!("{} {}", self.code, enhanced.as_str()),
+            None => self.code.to_string(),
+        }
+    }
+
     /// Returns the text without the codes.
     pub fn text(&self) -> &str {
         &self.text

@@ -1,5 +1,6 @@
 //! The pages as HTML. maud escapes every text.
 
+pub(crate) mod console;
 pub(crate) mod create;
 pub(crate) mod delivery;
 pub(crate) mod dns;
@@ -25,6 +26,7 @@ pub(crate) mod sign_in;
 pub(crate) mod subscribe;
 pub(crate) mod users;
 mod validity;
+pub(crate) mod verdict;
 
 use std::sync::LazyLock;
 
@@ -67,6 +69,7 @@ pub(crate) struct Visitor {
     pub(crate) key: String,
     has_own_pages: bool,
     is_help_desk: bool,
+    is_operator: bool,
 }
 
 impl Visitor {
@@ -78,6 +81,7 @@ impl Visitor {
             has_own_pages: configuration.account(&user.name).is_some()
                 && UserPage::ALL.into_iter().any(|page| configuration.offers(page)),
             is_help_desk: configuration.is_help_desk(&user.name),
+            is_operator: configuration.may_use_console(&user.name),
         }
     }
 
@@ -107,6 +111,7 @@ pub(crate) fn page(title: &str, visitor: Option<&Visitor>, content: Markup) -> R
                     @if let Some(visitor) = visitor {
                         @if visitor.has_own_pages { a href="/manage/me" { "My account" } }
                         @if visitor.is_help_desk { a href="/manage/helpdesk" { "Help desk" } }
+                        @if visitor.is_operator { a href="/manage/console" { "Console" } }
                         form method="post" action="/manage/sign-out" {
                             (visitor.key_field())
                             span.who { bdi { (visitor.name) } }

@@ -93,7 +93,7 @@ impl Services for Memory {
     }
 
     fn audit(&self, actor: Actor<'_>, text: &str) {
-        let (Actor::User(name) | Actor::HelpDesk(name)) = actor;
+        let (Actor::User(name) | Actor::HelpDesk(name) | Actor::Operator(name)) = actor;
         self.services.lock().unwrap().audit.push(format!("{name} {text}"));
     }
 }

@@ -27,6 +27,9 @@ pub(crate) const PASSWORDS: &str = "users/passwd";
 /// The table whose keys are the members of the help desk.
 pub(crate) const HELP_DESK: &str = "users/helpdesk";
 
+/// The table whose keys may use the console.
+pub(crate) const CONSOLE: &str = "users/console";
+
 /// The personality in the envelope of a notice that goes to a user's mailbox in spite of their
 /// forwarding.
 pub const MAILBOX_NOTICE: &str = "mailbox-notice";

@@ -87,6 +87,8 @@ pub struct Connection {
     pub is_relay_host: bool,
     /// Set by a rule, for the current message.
     pub dkim_signing: Option<DkimSwitch>,
+    /// Set if the last verification of an address has failed temporarily.
+    pub unverified: Option<Unverified>,
     /// The actions that `check` rules have left for later stages.
     pub pending_actions: Pending,
     pub strictness: Strictness,
@@ -94,6 +96,13 @@ pub struct Connection {
 
 /// Variables with this prefix belong to a message, as in Exim.
 pub(super) const MESSAGE_VARIABLE: &str = "acl_m";
+
+/// An address that cannot be verified at the moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unverified {
+    Sender,
+    Recipient,
+}
 
 impl Connection {
     /// Puts the usual login into the key of a rate, so that all names of a user share one count.
@@ -132,6 +141,7 @@ impl Connection {
             queue_length: None,
             is_relay_host: false,
             dkim_signing: None,
+            unverified: None,
             pending_actions: Pending::default(),
             strictness: Strictness::default(),
         }

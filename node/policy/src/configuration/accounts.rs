@@ -4,7 +4,7 @@ use ppsw_mail::AddrSpec;
 
 use super::{Configuration, simulated::Good};
 use crate::{
-    accounts::{Account, ApplicationPassword, HELP_DESK, UserPage, secret_hash},
+    accounts::{Account, ApplicationPassword, CONSOLE, HELP_DESK, UserPage, secret_hash},
     language::{
         list::{Matcher, Subject},
         personality::{LOCAL, Role},
@@ -113,10 +113,18 @@ impl Configuration {
 
     #[must_use]
     pub fn is_help_desk(&self, user: &str) -> bool {
+        self.is_appointed(user, HELP_DESK)
+    }
+
+    #[must_use]
+    pub fn may_use_console(&self, user: &str) -> bool {
+        self.is_appointed(user, CONSOLE)
+    }
+
+    fn is_appointed(&self, user: &str, table: &str) -> bool {
         let names = self.account(user).map(|account| self.login_names(&account));
         let mut names = names.iter().flatten().map(String::as_str).chain([user]);
-        names.any(|name| self.tables().get(HELP_DESK, name).is_some())
-            && self.may_use(user, HELP_DESK)
+        names.any(|name| self.tables().get(table, name).is_some()) && self.may_use(user, table)
     }
 
     /// Whether any web page searches the mail log.

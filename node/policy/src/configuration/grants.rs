@@ -9,7 +9,7 @@ use ppsw_mail::AddrSpec;
 
 use super::Configuration;
 use crate::{
-    accounts::{Account, HELP_DESK},
+    accounts::{Account, CONSOLE, HELP_DESK},
     acl::author::SEND_AS,
     route::{
         Routes,
@@ -54,7 +54,7 @@ pub(super) fn grantee(routes: Routes<'_>, name: &str) -> String {
 
 /// Returns the names to which a table grants something, each with its grant.
 pub(super) fn grants_in<'a>(tables: &'a Tables, table: &'a str) -> Vec<(&'a str, String)> {
-    if table == HELP_DESK || table == SEND_AS {
+    if [CONSOLE, HELP_DESK, SEND_AS].contains(&table) {
         return tables.entries(table).map(|(name, ..)| (name, table.to_owned())).collect();
     }
     match table.rsplit_once('/') {

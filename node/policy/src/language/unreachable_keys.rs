@@ -18,8 +18,8 @@ use crate::{
 };
 
 /// The tables in which the nodes look up logins, whatever the policy does with them.
-const READ_BY_NODES: [&str; 4] =
-    ["users/passwd", "users/send_as", "users/settings", "users/helpdesk"];
+const READ_BY_NODES: [&str; 5] =
+    ["users/passwd", "users/send_as", "users/settings", "users/helpdesk", "users/console"];
 
 impl Uses {
     /// Notes that a list of this kind contains a table.

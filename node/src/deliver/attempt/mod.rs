@@ -7,6 +7,7 @@
 pub(crate) mod containment;
 pub(crate) mod dsn_options;
 pub(crate) mod duplicates;
+mod flow;
 pub(crate) mod grace;
 pub(crate) mod lease;
 pub(crate) mod loops;
@@ -38,6 +39,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
 use self::{
+    flow::FlowRecorder,
     lease::Lease,
     plan::{Plan, due_recipients, partial_plan, plan},
     progress::{Progress, transmit},
@@ -157,6 +159,7 @@ async fn plan_transmit_and_record(
             .await
         }
     };
+    FlowRecorder { context, replica, message: &message }.routing(&plan, routing);
     let review =
         progress.add_waiting_results(context, &context.attempt_context(&message, routing), &plan);
     let ended = record_results(context, replica, &message, routing, &plan, progress).await;

@@ -12,6 +12,7 @@ use ppsw_spool::queue::{QueuedMessage, Replica};
 
 use super::{
     dsn_options::{reported_name, sender_for},
+    flow::FlowRecorder,
     lease::Lease,
     partial::PartialOutcomes,
     plan::{Address, Delivery},
@@ -127,6 +128,7 @@ pub(crate) async fn run(
         }
     };
     permit.report_answers(&mut sent);
+    FlowRecorder { context, replica, message }.transaction(delivery, is_own, &sent);
     TransactionResult::Sent(sent)
 }
 

@@ -33,6 +33,16 @@ pub(super) struct Findings {
     pub(super) invented: Vec<IpAddr>,
 }
 
+/// What is known about whether the servers work at all.
+#[derive(Debug, Default)]
+pub(super) struct Outage {
+    /// A question has got no answer since the last check.
+    pub(super) is_suspected: bool,
+    /// The servers have confirmed the root zone before. Those of a closed network never do.
+    has_had_root: bool,
+    is_confirmed: bool,
+}
+
 pub(super) fn answer_of(response: &Response) -> Answer {
     let (code, has_records) = match response {
         Ok(response) => (response.response_code, !response.answers.is_empty()),
@@ -53,14 +63,8 @@ pub(super) fn addresses_in(response: &Response) -> impl Iterator<Item = IpAddr> 
 impl Resolver {
     /// Asks this node's servers for the root zone, for one of our domains, and for a name that cannot exist.
     pub(crate) async fn check(&self, domain: &str) -> Vec<SelfCheck> {
-        let root = Query::query(Name::root(), RecordType::NS);
-        let ours =
-            name::parse(domain).map_or_else(|| root.clone(), |it| Query::query(it, RecordType::MX));
-        let (root, ours, missing) = tokio::join!(
-            self.ask_in_time(root),
-            self.ask_in_time(ours),
-            self.ask_for_missing_name()
-        );
+        let ((root, ours), missing) =
+            tokio::join!(self.ask_for_known_names(domain), self.ask_for_missing_name());
         // DNS firewalls refuse questions about the root zone, which no mail needs.
         let is_root_refused =
             matches!(root, Err(NetError::Dns(DnsError::ResponseCode(ResponseCode::Refused))));
@@ -84,6 +88,35 @@ impl Resolver {
         let fails = ours == Answer::Failure || root == Answer::Failure && !is_root_refused;
         *self.findings.locked() = Findings { denies, fails, is_dead, invented };
         results
+    }
+
+    /// Checks the servers of a node without peers, if there is a reason to. This changes no answer.
+    pub(crate) async fn check_alone(&self, domain: &str) {
+        let is_suspected = std::mem::take(&mut self.outage.locked().is_suspected);
+        if is_suspected || self.is_broken() {
+            drop(self.ask_for_known_names(domain).await);
+        }
+    }
+
+    /// Whether the last check has found neither the root zone nor our own domain.
+    pub(crate) fn is_broken(&self) -> bool {
+        self.outage.locked().is_confirmed
+    }
+
+    /// Returns the responses for the root zone and for one of our domains, and notes whether they show an outage.
+    async fn ask_for_known_names(&self, domain: &str) -> (Response, Response) {
+        let root = Query::query(Name::root(), RecordType::NS);
+        let ours =
+            name::parse(domain).map_or_else(|| root.clone(), |it| Query::query(it, RecordType::MX));
+        let (root, ours) = tokio::join!(self.ask_in_time(root), self.ask_in_time(ours));
+        let mut outage = self.outage.locked();
+        outage.has_had_root |= matches!(answer_of(&root), Answer::Records | Answer::NoRecord);
+        outage.is_confirmed = match (answer_of(&root), answer_of(&ours)) {
+            (Answer::Failure, Answer::Failure) => true,
+            (Answer::NoName, Answer::NoName) => outage.has_had_root,
+            _ => false,
+        };
+        (root, ours)
     }
 
     /// Returns the addresses that our servers give now for a name that cannot exist.

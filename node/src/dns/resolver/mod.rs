@@ -23,7 +23,7 @@ use hickory_resolver::{
         },
     },
 };
-use ppsw_base::{Clock as _, SystemClock};
+use ppsw_base::{Clock as _, MutexExt as _, SystemClock};
 use ppsw_policy::{
     dns::{Dane, Dns, DnsError, Mx},
     limits::{HOST_ADDRESSES_MAX, MX_HOSTS_MAX},
@@ -69,6 +69,7 @@ pub struct Resolver {
     /// Owners of signed MX records, by domain.
     signed_mx: Texts,
     findings: Mutex<checks::Findings>,
+    outage: Mutex<checks::Outage>,
     comparisons: peers::Comparisons,
 }
 
@@ -132,6 +133,7 @@ impl Resolver {
             certificates: Answers::new("TLSA", dane::heap_bytes),
             signed_mx: Answers::new("MX", String::len),
             findings: Mutex::default(),
+            outage: Mutex::default(),
             comparisons: peers::Comparisons::default(),
         }
     }
@@ -225,6 +227,9 @@ impl Resolver {
             let error = DnsError::Temporary("no answer in time".to_owned());
             Err(Missing { error, time: Duration::ZERO })
         });
+        if matches!(answer, Err(Missing { error: DnsError::Temporary(_), .. })) {
+            self.outage.locked().is_suspected = true;
+        }
         answer.or_else(|missing| of_localhost(&name, kind, missing))
     }
 

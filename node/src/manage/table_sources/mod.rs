@@ -28,6 +28,7 @@ use crate::{
     config::TableSourceConfig,
     deliver::reports::own_mail::OwnMail,
     manage::domains::{Notification, Writer},
+    observe::flow::{Continues, Evidence, Failure, FlowRecords},
     shared::leader::OnLeader,
     sys::blocking,
 };
@@ -47,6 +48,7 @@ pub(crate) struct Sources {
     pub(crate) plane: Plane,
     pub(crate) configuration: watch::Receiver<Arc<Configuration>>,
     pub(crate) own: OwnMail,
+    pub(crate) flow: FlowRecords,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) host_name: String,
 }
@@ -77,7 +79,9 @@ impl Sources {
         let table = &source.table;
         loop {
             job.turn_or(|| told.clear()).await;
-            let (trouble, why) = match self.update(source).await {
+            let result = self.update(source).await;
+            self.record(table, result.is_ok());
+            let (trouble, why) = match result {
                 Ok(Skipped { count: 0, .. }) => {
                     told.clear();
                     continue;
@@ -102,6 +106,18 @@ impl Sources {
                 }
             }
         }
+    }
+
+    fn record(&self, table: &str, has_succeeded: bool) {
+        let now = self.clock.instant();
+        if has_succeeded {
+            return self.flow.succeeded(pb::FlowStep::TableSource, table, now);
+        }
+        // The next leader runs the command itself.
+        let plane = self.plane.clone();
+        let continues: Continues = Box::new(move || plane.leads_control());
+        let failure = Failure { continues: Some(continues), ..Evidence::Proof.into() };
+        self.flow.failed(pb::FlowStep::TableSource, table, failure, now);
     }
 
     /// Runs the command, and replaces the table if it has changed.

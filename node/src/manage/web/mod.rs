@@ -12,6 +12,7 @@ use axum::{
     Router,
     extract::Request,
     middleware::{Next, from_fn},
+    routing::get,
 };
 use ppsw_control::{Compiled, Plane};
 use ppsw_manage::{Provider, ReverseProxy, Settings, Site, UserClaim};
@@ -24,6 +25,7 @@ use crate::{
     config::{ManageConfig, NodeConfig},
     deliver::reports::own_mail::OwnMail,
     lists::Lists,
+    observe::http::runbook,
     shared::leader::OnLeader,
     smtp::{FrontEnd, Login},
     sys::{blocking, files},
@@ -123,8 +125,10 @@ pub(crate) fn pages(config: &NodeConfig, parts: WebDeps) -> io::Result<Pages> {
         Site::new(ppsw_manage::SiteDeps { cluster: Arc::new(node), keys, settings, provider });
     // Nearly every page reads or compares whole tables.
     let elsewhere = from_fn(|request: Request, next: Next| blocking::drive(next.run(request)));
-    let router =
-        ppsw_manage::router(site.clone()).route_layer(elsewhere).merge(stores::router(stores));
+    let router = ppsw_manage::router(site.clone())
+        .route_layer(elsewhere)
+        .merge(stores::router(stores))
+        .route("/manage/runbook/{entry}", get(runbook::serve));
     Ok(Pages { router, site })
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::StreamExt as _;
-use ppsw_control::{PlaneError, Wanted};
+use ppsw_control::{Operator, PlaneError, Wanted};
 use ppsw_mail::message::OwnMessage;
 use ppsw_manage::{Actor, Notice, Searched, Services, Unavailable};
 use ppsw_policy::{accounts::MAILBOX_NOTICE, rate::Rate};
@@ -49,6 +49,10 @@ impl Services for Node {
     ) -> Result<bool, Unavailable> {
         let operated = self.plane.operate(id.to_owned(), recipient.map(str::to_owned), wanted);
         operated.await.map_err(unavailable)
+    }
+
+    fn operator(&self, name: String) -> Option<Operator> {
+        Some(self.plane.operator(name))
     }
 
     fn supports(&self, level: u32) -> bool {
@@ -102,6 +106,7 @@ impl Services for Node {
     fn audit(&self, actor: Actor<'_>, text: &str) {
         match actor {
             Actor::User(user) => self.own_mail.log.account(user, text),
+            Actor::Operator(by) => self.own_mail.log.console(by, text),
             Actor::HelpDesk(by) => self.own_mail.log.help_desk(by, text),
         }
     }

@@ -8,6 +8,7 @@
 mod listen;
 mod page;
 mod process;
+pub(crate) mod runbook;
 mod series;
 mod serve;
 
@@ -78,6 +79,7 @@ pub fn router(handle: PrometheusHandle, ready: Readiness, views: Views) -> Route
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
+        .route("/runbook/{entry}", get(runbook::serve))
         .route("/", get(status_page))
         .with_state(Endpoints { handle, ready, views })
 }

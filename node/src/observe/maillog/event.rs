@@ -59,6 +59,8 @@ pub(super) enum Event {
     Note { peer: Client, text: String },
     /// A member of the help desk has searched or changed something on the web pages.
     Helpdesk { by: String, text: String },
+    /// An operator has changed something in the console.
+    Console { by: String, text: String },
     /// A user has changed something on their own web pages.
     Account { user: String, text: String },
     /// Number of events that were lost because the writer was too slow.

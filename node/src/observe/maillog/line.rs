@@ -66,6 +66,7 @@ pub(super) fn main_line(line: &mut String, event: &Event) {
         }
         Event::Note { peer, text } => format!("{} Warning: {}", host_of(peer), clean(text)),
         Event::Helpdesk { by, text } => format!("help desk: {} {}", word(by), clean(text)),
+        Event::Console { by, text } => format!("console: {} {}", word(by), clean(text)),
         Event::Account { user, text } => format!("account: {} {}", word(user), clean(text)),
         Event::Lost { count } => format!("{count} log lines lost: the log's disk is too slow"),
     };

@@ -34,7 +34,10 @@ use writer::{Entry, LogFile, Signals, Writer};
 
 pub use event::{Accounts, Client};
 
-use crate::observe::otlp::{self, Spans};
+use crate::observe::{
+    otlp::{self, Spans},
+    traffic::TrafficCounters,
+};
 
 /// Maximum number of events that wait for the writer, because a slow disk must not stop mail. The
 /// 50,000 members of a mailing list cause as many events at once, each of half a kilobyte.
@@ -55,6 +58,7 @@ pub struct MailLog {
     events: mpsc::Sender<Entry>,
     signals: Arc<Signals>,
     spans: Spans,
+    traffic: TrafficCounters,
 }
 
 /// Handle of the writer thread.
@@ -173,7 +177,8 @@ impl MailLog {
         };
         let thread = thread::Builder::new().name("maillog".into()).spawn(move || writer.run())?;
         let spans = Spans::default();
-        Ok((Self { node, clock, events: sender, signals, spans }, LogThread { thread }))
+        let traffic = TrafficCounters::default();
+        Ok((Self { node, clock, events: sender, signals, spans, traffic }, LogThread { thread }))
     }
 
     /// Also gives arrivals and deliveries to a collector of traces.
@@ -212,6 +217,7 @@ impl MailLog {
             commit: arrival.commit,
             about: arrival.about,
         });
+        self.traffic.accepted(envelope);
         self.put(Event::Arrival(arrival_of(arrival)));
     }
 
@@ -253,6 +259,7 @@ impl MailLog {
         queue_time: Duration,
         delivery_time: Duration,
     ) {
+        self.traffic.delivered(event.address);
         self.put(Event::Delivery(Delivery {
             attempt: attempt(event, None),
             further,
@@ -264,11 +271,13 @@ impl MailLog {
 
     /// Logs a permanent failure (`**`).
     pub fn failed(&self, event: &AddressEvent<'_>) {
+        self.traffic.failed();
         self.put(Event::Failure(attempt(event, None)));
     }
 
     /// Logs a deferral (`==`).
     pub fn deferred(&self, event: &AddressEvent<'_>, next_due: UnixMs) {
+        self.traffic.deferred();
         self.put(Event::Deferral(attempt(event, Some(next_due))));
     }
 
@@ -309,6 +318,7 @@ impl MailLog {
     /// Logs that a command, message or connection was refused.
     pub fn rejected(&self, event: RejectionEvent<'_>) {
         self.signals.rejections.fetch_add(1, Ordering::Relaxed);
+        self.traffic.refused(event.stage, event.reply);
         self.put(Event::Rejection(Rejection {
             peer: event.peer,
             stage: event.stage,
@@ -359,6 +369,11 @@ impl MailLog {
         self.put(Event::Helpdesk { by: by.to_owned(), text: text.to_owned() });
     }
 
+    /// Logs an action in the console.
+    pub fn console(&self, by: &str, text: &str) {
+        self.put(Event::Console { by: by.to_owned(), text: text.to_owned() });
+    }
+
     /// Logs a change that a user has made on their own pages.
     pub fn account(&self, user: &str, text: &str) {
         self.put(Event::Account { user: user.to_owned(), text: text.to_owned() });
@@ -369,9 +384,14 @@ impl MailLog {
         self.signals.rejections.load(Ordering::Relaxed)
     }
 
+    /// Returns the counts of the events that concern mail.
+    pub(crate) const fn traffic(&self) -> &TrafficCounters {
+        &self.traffic
+    }
+
     fn put(&self, event: Event) {
         let has_room = self.events.capacity() > LOG_QUEUE_AUDIT_RESERVE
-            || matches!(event, Event::Helpdesk { .. });
+            || matches!(event, Event::Helpdesk { .. } | Event::Console { .. });
         let record = Record { time: self.clock.now(), event };
         if !has_room || self.events.try_send(Entry::Event(record)).is_err() {
             self.signals.lost.fetch_add(1, Ordering::Relaxed);
@@ -513,7 +533,8 @@ mod tests {
         let clock = Arc::new(SystemClock);
         let signals = Arc::default();
         let spans = Spans::default();
-        let log = MailLog { node: 7, clock, events, signals, spans };
+        let log =
+            MailLog { traffic: TrafficCounters::default(), node: 7, clock, events, signals, spans };
         (0..2_000).for_each(|counter| arrival(&log, counter));
         log.help_desk("hal", "looked at the user uma");
         assert_eq!(log.signals.lost.load(Ordering::Relaxed), 1_990);

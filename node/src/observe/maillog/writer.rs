@@ -112,7 +112,7 @@ impl Writer {
         } else {
             json.push(b'\n');
         }
-        if matches!(event, Event::Helpdesk { .. }) {
+        if matches!(event, Event::Helpdesk { .. } | Event::Console { .. }) {
             self.audit.follow();
             self.audit.append(&json[start..]);
         }

@@ -21,11 +21,13 @@ use ppsw_mail::smtp::reply::{self, Reply};
 use ppsw_policy::{
     Configuration, accounts::ApplicationPassword, passwords::BadHash, tables::line::folded,
 };
+use ppsw_proto::control::FlowStep;
 use zeroize::Zeroizing;
 
 use scram::{Challenged, First};
 
 use super::front_end::FrontEnd;
+use crate::observe::flow::Evidence;
 
 /// Longest user name, in octets: RFC 4616 §2 asks for 255.
 const USER_BYTES_MAX: usize = 255;
@@ -299,7 +301,17 @@ impl Credentials {
                 }
             };
             // Boxed, so that it does not enlarge the future of every session.
-            match Box::pin(check()).await {
+            let answer = Box::pin(check()).await;
+            let server = if options.saslauthd.is_some() { "saslauthd" } else { "Dovecot" };
+            let flow = &front.activity.flow;
+            let now = front.clock.instant();
+            match answer {
+                Answer::Unavailable => {
+                    flow.failed(FlowStep::Login, server, Evidence::Ours.into(), now)
+                }
+                Answer::Right(_) | Answer::Wrong => flow.succeeded(FlowStep::Login, server, now),
+            }
+            match answer {
                 // Another spelling of a name must not get around its entry in the table.
                 Answer::Right(name) if policy.password_hash(&name).is_some() => Answer::Wrong,
                 answer => answer,

@@ -78,6 +78,7 @@ impl Session {
             let begun = self.front.clock.instant();
             receiving.commit(envelope.clone()).await?;
             commit = self.since(begun);
+            self.record_acceptance();
             let client = self.dialogue.connection.client.ip();
             if original.is_none() {
                 self.front.activity.senders.count(self.front.clock.now(), client, &envelope);

@@ -13,6 +13,7 @@ mod decide;
 mod envelope;
 mod extensions;
 mod facts;
+mod flow;
 mod greeting;
 mod inspection;
 mod milters;

@@ -76,6 +76,7 @@ impl Session {
         message_id: &str,
     ) {
         metrics::counter!("ppsw_smtp_rejects_total", "stage" => rejection.stage).increment(1);
+        self.record_refusal(rejection);
         let reply = self.soften(rejection.reply.clone());
         let rejection = Rejection { reply: &reply, ..*rejection };
         let policy = self.policy();

@@ -54,6 +54,8 @@ pub(crate) const CASES: &[Case] = &[
     ("domains-unset", tables::domains_unset),
     ("queue-list", queue::list),
     ("queue-summary", queue::summary),
+    ("queue-groups", queue::groups),
+    ("traffic", queue::traffic),
     ("queue-show", queue::show),
     ("queue-cat", queue::cat),
     ("queue-hold", queue::hold),

@@ -239,3 +239,18 @@ pub(crate) fn user_unlock(stage: &mut Stage) {
     assert_eq!(lock[0]["user"], "anna");
     stage.human(1, &["user", "unlock", "anna"], &["anna is not locked", "ppswctl user list"]);
 }
+
+pub(crate) fn groups(stage: &mut Stage) {
+    stage.human(0, &["queue", "groups"], &["3  domain example.org", "3 messages for 6 recipients"]);
+    let fields = ["messages", "recipients", "groups", "missing_partitions"];
+    let by_sender = stage.json(0, &["queue", "groups", "--by", "sender"], &fields);
+    assert_eq!(by_sender["groups"][0]["condition"], "sender");
+    assert_eq!(stage.json(0, &["queue", "groups", "--cause", "spam"], &fields)["messages"], 0);
+}
+
+pub(crate) fn traffic(stage: &mut Stage) {
+    stage.human(0, &["traffic"], &["accepted", "Busiest senders"]);
+    let fields = ["start", "interval_seconds", "outcomes", "refusals", "senders", "destinations"];
+    let week = stage.json(0, &["traffic", "--period", "week"], &fields);
+    assert_eq!(week["outcomes"][0]["counts"].as_array().unwrap().len(), 28);
+}

@@ -85,6 +85,8 @@ pub(crate) const TRIALS: &[Trial] = {
         trial("events", "--since 1h --for 10s", Viewer, Shows("leader")),
         trial("trace", "--for 1s", Administrator, Shows("")),
         trial("log", "--id {id}", Viewer, Shows("sender@example.org")),
+        trial("traffic", "", Viewer, Shows("accepted")),
+        trial("queue groups", "", Viewer, Partly("0 messages")),
         trial("queue summary", "", Viewer, Partly("messages are unconfirmed")),
         trial("queue list", "", Viewer, Partly("<sender@example.org> *** unconfirmed ***")),
         trial("queue show", "{id}", Viewer, Partly("sender@example.org")),

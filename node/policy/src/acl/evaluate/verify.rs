@@ -8,6 +8,7 @@ use super::{
     super::{
         callout::CalloutOptions,
         condition::Verify,
+        connection::Unverified,
         context::{Request, Verification},
         dns_list::{DnsList, Subject},
         tolerance::Tolerance,
@@ -73,6 +74,8 @@ impl Evaluation<'_> {
                 (Truth::Later, Some(why), false)
             }
         };
+        let address = if is_sender { Unverified::Sender } else { Unverified::Recipient };
+        self.connection.unverified = (truth == Truth::Later).then_some(address);
         self.reason = reason;
         (truth, by_host)
     }

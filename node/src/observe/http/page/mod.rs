@@ -3,7 +3,6 @@
 
 mod certificates;
 mod charts;
-mod health;
 mod nodes;
 mod queue;
 mod senders;
@@ -13,10 +12,8 @@ use std::{sync::LazyLock, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
-use ppsw_control::ClusterView;
+use ppsw_control::{ClusterView, report::Flow};
 use sha2::{Digest, Sha256};
-
-use self::health::Health;
 
 /// How often browsers reload the status page. All of them get the same cached view.
 pub(super) const PAGE_REFRESH: Duration = Duration::from_secs(10);
@@ -36,7 +33,7 @@ pub(super) static POLICY: LazyLock<String> = LazyLock::new(|| {
 
 /// Renders the page. `reasons` are those of `/readyz` and current; the view may be a few seconds old.
 pub(super) fn render(reasons: &[String], view: &ClusterView, refreshes: bool) -> String {
-    let health = Health::of(view);
+    let flow = view.status.flow.clone().map(Flow::from);
     let cluster = words::name(&view.status.cluster);
     let page = html! {
         (DOCTYPE)
@@ -45,7 +42,7 @@ pub(super) fn render(reasons: &[String], view: &ClusterView, refreshes: bool) ->
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta name="robots" content="noindex";
-                title { (health.word()) " · " (cluster) " · ppswitch" }
+                title { (flow.as_ref().map_or("unknown", |flow| flow.level)) " · " (cluster) " · ppswitch" }
                 style { (PreEscaped(STYLE)) }
             }
             body {
@@ -61,7 +58,7 @@ pub(super) fn render(reasons: &[String], view: &ClusterView, refreshes: bool) ->
                     }
                 }
                 main {
-                    (health.markup())
+                    @if let Some(flow) = &flow { (ppsw_manage::verdict(flow, "runbook")) }
                     h2 { "Queue" } (queue::tiles(view))
                     section #traffic { h2 { "Traffic" } (charts::markup(&view.traffic, view.taken.0)) }
                     section #destinations { h2 { "Queue by destination" } (queue::destinations(view)) }

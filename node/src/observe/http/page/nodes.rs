@@ -5,10 +5,7 @@ use ppsw_base::units::format_size;
 use ppsw_control::{ClusterView, kept, state::Survival};
 use ppsw_proto::control::{GroupStatus, NodeStatus, drain_progress::Phase};
 
-use super::{
-    health::{node_label, severity},
-    words,
-};
+use super::words;
 
 /// Maximum number of nodes, and of groups, on the status page. Clusters are smaller, and a phone
 /// shows no more.
@@ -45,7 +42,7 @@ fn row(node: &NodeStatus, view: &ClusterView, survival: &Survival) -> Markup {
                 @if !member.site.is_empty() { div.note { "site " (words::name(&member.site)) } }
             }
             td {
-                span class={ "chip " (severity(node).class()) } { (node_label(node)) }
+                span class={ "chip " (colour(node)) } { (node_label(node)) }
                 @for note in notes.iter().take(PAGE_REASONS_MAX) { div.note { (note) } }
                 @if more > 0 { div.note { "and " (more) " more" } }
             }
@@ -185,4 +182,30 @@ pub(super) fn group_name(id: u32) -> String {
 
 fn numbers(nodes: &[u64]) -> String {
     nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Label for the state of a node.
+fn node_label(node: &NodeStatus) -> &'static str {
+    match node.state.as_str() {
+        "down" => "down",
+        "up" if node.report.as_ref().is_some_and(|report| !report.not_ready.is_empty()) => {
+            "not ready"
+        }
+        "up" if node.member.as_ref().is_some_and(|member| member.witness) => "witness",
+        "up" => "ready",
+        "draining" => "draining",
+        "drained" => "drained",
+        "removing" => "being removed",
+        "joined" => "never started",
+        _ => "unknown",
+    }
+}
+
+/// Returns the colour of a node's state, as a CSS class.
+fn colour(node: &NodeStatus) -> &'static str {
+    match node_label(node) {
+        "ready" | "witness" => "good",
+        "down" => "bad",
+        _ => "warn",
+    }
 }

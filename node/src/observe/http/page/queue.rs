@@ -28,7 +28,7 @@ const OLD_MS: u64 = 24 * 3600 * 1000;
 const DEFERRED_USUAL_SHARE: u64 = 100;
 
 /// Warns if many messages are deferred.
-pub(super) fn backlog(queue: &QueueSummary) -> Option<String> {
+fn backlog(queue: &QueueSummary) -> Option<String> {
     let deferred = queue.deferred.unwrap_or_default();
     let old = queue.ages.iter().filter(|age| age.from_ms >= OLD_MS);
     let old: u64 = old.map(|age| age.messages).sum();
@@ -67,6 +67,8 @@ pub(super) fn tiles(view: &ClusterView) -> Markup {
                 " Undeliverable bounces: " (words::count(queue.bounces)) "."
             }
         }
+        @if let Some(text) = backlog(queue) { p.note #backlog { (text) "." } }
+        @for node in &queue.silent { p.note { "Node " (node) " did not report its queue in time, so the totals exclude it." } }
         @if is_incomplete(view) {
             p.note {
                 "Some partitions are unknown. " (words::count(queue.unconfirmed))

@@ -1,5 +1,5 @@
 use ppsw_base::UnixMs;
-use ppsw_control::MailRates;
+use ppsw_control::{MailRates, flow};
 use ppsw_proto::control::{
     AgeSummary, BusySender, BusySenders, CertificateInfo, DiskSpace, DomainSummary, Drain,
     DrainProgress, GroupStatus, Member, NodeReport, NodeStatus, OperateRequest, QueueSummary, Shed,
@@ -11,9 +11,22 @@ use super::{nodes::PAGE_NODES_MAX, queue::PAGE_DESTINATIONS_MAX, *};
 const NOW: u64 = 1_795_944_269_000;
 const HOUR: u64 = 3_600_000;
 
+/// Renders a view with its verdict.
+fn render(reasons: &[String], view: &ClusterView, refreshes: bool) -> String {
+    let mut judged = view.clone();
+    judged.status.flow = Some(flow::verdict(&flow::Facts {
+        status: &view.status,
+        standing: &view.standing,
+        last_heard: &<_>::default(),
+        now: view.taken,
+        zone: &jiff::tz::TimeZone::UTC,
+    }));
+    super::render(reasons, &judged, refreshes)
+}
+
 fn node(id: u64, not_ready: &[&str]) -> NodeStatus {
     NodeStatus {
-        member: Some(Member { id, name: format!("relay{id}"), ..Member::default() }),
+        member: Some(Member { id, name: format!("relay{id}"), started: true, ..Member::default() }),
         state: "up".to_owned(),
         report: Some(NodeReport {
             node: id,
@@ -21,6 +34,7 @@ fn node(id: u64, not_ready: &[&str]) -> NodeStatus {
             not_ready: not_ready.iter().map(|reason| (*reason).to_owned()).collect(),
             started_ms: NOW - 2 * HOUR,
             tables: Some(TablesReport { version: 4, generation: 7, ..TablesReport::default() }),
+            flow: Some(<_>::default()),
             ..NodeReport::default()
         }),
         ..NodeStatus::default()
@@ -66,7 +80,10 @@ fn view() -> ClusterView {
 #[test]
 fn healthy_cluster_is_shown_as_such() {
     let page = render(&[], &view(), true);
-    assert!(page.contains(r#"class="health good"><strong>healthy</strong></div>"#), "{page}");
+    assert!(
+        page.contains(r#"class="health healthy"><strong>Mail is flowing.</strong></div>"#),
+        "{page}"
+    );
     assert!(page.contains("node 2 (relay2)") && page.contains("2026-11-29 09:24:29 UTC"), "{page}");
     assert!(page.contains("partition 1; control group"), "{page}");
     assert!(page.contains("version 4, generation 7") && !page.contains("behind"), "{page}");
@@ -111,13 +128,11 @@ fn problems_are_sorted_by_severity() {
     ];
     let page = render(&["this node is drained".to_owned()], &view, true);
     let at = |text: &str| page.find(text).unwrap_or_else(|| panic!("{text} is not in {page}"));
-    // Two of three voters answer.
-    let unknown = at("partition 3 has no leader at the moment. Its contents are unknown");
-    assert!(unknown < at("node 3 is down"));
-    assert!(at("node 3 is down") < at("node 1 is drained"));
-    assert!(at("node 1 is drained") < at("node 2 did not report its queue"));
-    assert!(!page.contains("node 3 did not report"), "it is down");
-    at(r#"health bad"><strong>critical"#);
+    assert!(at("stops all of it") < at("node 3 is down"));
+    assert!(at("node 3 is down") < at("node 1 has been drained since 09:23 UTC"));
+    at("partition 3 has no leader at the moment");
+    at("Node 2 did not report its queue");
+    at(r#"health critical"><strong>No mail"#);
     at("drain requested 1\u{a0}min ago");
     at("do not stop it: ");
     assert!(!page.contains("safe to stop"), "node 3 is down: {page}");
@@ -165,7 +180,7 @@ fn destinations_say_why_mail_waits() {
 }
 
 #[test]
-fn many_deferred_messages_are_a_warning() {
+fn many_deferred_messages_are_noted_without_an_alarm() {
     let warned = |deferred, messages, old| {
         let mut view = view();
         let (new, day) = (messages - old, 24 * HOUR);
@@ -177,8 +192,8 @@ fn many_deferred_messages_are_a_warning() {
             ..QueueSummary::default()
         };
         let page = render(&[], &view, true);
-        let warned = page.contains(" messages are deferred</li>");
-        assert_eq!(warned, !page.contains("<strong>healthy"), "{page}");
+        let warned = page.contains(" messages are deferred.");
+        assert!(page.contains("Mail is flowing."), "{page}");
         warned
     };
     assert!(warned(3_307, 3_307, 0) && warned(3_307, 3_307, 3_307));
@@ -210,7 +225,8 @@ fn certificates_that_expire_first_are_shown() {
     let page = render(&[], &view, true);
     let lines = "<li>the certificate of mx.example expires in 5 days (nodes 1, 3)</li>\
                  <li>the credential of an operator expires in 20 days</li>";
-    assert_eq!(page.matches(lines).count(), 2, "in the headline and below: {page}");
+    assert!(page.contains(lines), "{page}");
+    assert!(page.contains("Mail is flowing, but the certificate of mx.example expires"), "{page}");
     assert!(!page.contains("anna"), "{page}");
 }
 
@@ -249,7 +265,7 @@ fn unknown_partitions_are_not_shown_as_empty() {
     let page = render(&[], &view, true);
     for text in [
         "<li>the control group has no majority: nodes 1, 2 are down</li>",
-        "partition 2 has no majority: nodes 1, 2 are down. Its contents are unknown",
+        "partition 2 has no majority: nodes 1, 2 are down",
         "31 of these messages are unconfirmed, and there may be more",
         "Unknown.",
     ] {

@@ -1,0 +1,65 @@
+//! Collects the facts from which [`crate::flow`] makes its verdict.
+
+use std::time::Instant;
+
+use ppsw_base::{MutexExt as _, UnixMs};
+use ppsw_proto::control as pb;
+
+use super::Context;
+use crate::flow::{self, Facts};
+
+impl Context {
+    /// Returns the standing rules that have not expired.
+    pub(crate) fn standing_rules(&self) -> Vec<pb::StandingRule> {
+        let state = self.last_state();
+        let now = self.now().0;
+        state.standing.values().filter(|rule| now < rule.until_ms).cloned().collect()
+    }
+
+    /// Completes a survey of the nodes with what this one knows about the cluster, and with the verdict.
+    pub(crate) fn with_verdict(&self, survey: pb::StatusReply) -> pb::StatusReply {
+        let now = self.now();
+        let status = pb::StatusReply {
+            asked: self.node,
+            push_grace: self.last_state().grace(now).cloned(),
+            certificates: self.shared_certificates(),
+            ..survey
+        };
+        let silences = self.dialer.silences().into_iter();
+        let last_heard = silences.map(|(node, silence)| {
+            (node, UnixMs(now.0.saturating_sub(silence.as_millis() as u64)))
+        });
+        let verdict = flow::verdict(&Facts {
+            status: &status,
+            standing: &self.standing_rules(),
+            last_heard: &last_heard.collect(),
+            now,
+            zone: &self.hooks.time_zone(),
+        });
+        pb::StatusReply { flow: Some(verdict), ..status }
+    }
+
+    /// Notes whether this node is ready, and returns since when that has been so.
+    pub(crate) fn note_readiness(&self, is_ready: bool) -> Instant {
+        let readiness = &mut self.condition.locked().readiness;
+        readiness.take_if(|(was_ready, _)| *was_ready != is_ready);
+        readiness.get_or_insert_with(|| (is_ready, self.clock.instant())).1
+    }
+
+    pub(super) fn flow_report(&self, is_ready: bool) -> pb::FlowReport {
+        let since = self.note_readiness(is_ready);
+        // The time of a message that is due at once lies before its arrival, and an outage is no backlog.
+        let readiness_age = self.clock.instant().saturating_duration_since(since);
+        let due = self
+            .led()
+            .iter()
+            .filter_map(|partition| Some(partition.next_due()?.max(partition.oldest_queued()?)))
+            .min();
+        let overdue = due.map(|due| self.now().since(due).min(readiness_age)).unwrap_or_default();
+        pb::FlowReport {
+            steps: self.hooks.flow_steps(),
+            readiness_age_ms: readiness_age.as_millis() as u64,
+            overdue_ms: overdue.as_millis() as u64,
+        }
+    }
+}

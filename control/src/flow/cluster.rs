@@ -1,0 +1,192 @@
+//! The problems of nodes and of their groups.
+
+use std::collections::BTreeSet;
+
+use ppsw_base::NodeId;
+use ppsw_proto::control as pb;
+
+use super::facts::{Advice, Facts, Problem};
+use crate::state::{Survival, no_leader, placement::has_majority};
+
+/// A message that was accepted this recently proves that a majority stores mail, whatever a probe has found.
+const ACCEPTED_RECENTLY_MS: u64 = 10_000;
+
+const MAJORITY: Advice = Advice {
+    next_step: "Start the nodes that are down, or repair the network between them. Delete no data.",
+    runbook: "PpswMajorityLost",
+};
+const DOWN: Advice = Advice {
+    next_step: "Start the node or repair its network, and stop no other node until it is back.",
+    runbook: "PpswNodeDown",
+};
+const LEADERLESS: Advice = Advice {
+    next_step: "An election takes a few seconds. If this lasts longer, check the network between the nodes.",
+    runbook: "PpswGroupWithoutLeader",
+};
+const NOT_READY: Advice = Advice {
+    next_step: "Run `ppswctl status`, whose notes say what each node lacks.",
+    runbook: "PpswNoMail",
+};
+const DISK_LOW: Advice = Advice {
+    next_step: "Free some space on the disk, but delete nothing in the node's data directory.",
+    runbook: "PpswDiskLow",
+};
+const DRAINED: Advice = Advice {
+    next_step: "When the work on the node is done, run `ppswctl undrain`.",
+    runbook: "PpswDrainedLong",
+};
+const REMOVING: Advice = Advice {
+    next_step: "Wait until the node has left. `ppswctl node list` shows the progress.",
+    runbook: "PpswRemovalStuck",
+};
+const FAULT: Advice = Advice {
+    next_step: "Repair the fault on the machine. The node notices that by itself.",
+    runbook: "PpswNodeFault",
+};
+const DEFECT: Advice = Advice {
+    next_step: "Check the disks of the nodes and the network between them, and stop no node.",
+    runbook: "PpswNoSpareNode",
+};
+const DIVERGED: Advice = Advice {
+    next_step: "Run `ppswctl status`, which says whether the kept copy still has mail.",
+    runbook: "PpswLogsDiverged",
+};
+const OLDER: Advice = Advice {
+    next_step: "Finish the upgrade. Until then, test that node with a message.",
+    runbook: "PpswNoMail",
+};
+
+/// Finds the nodes that take no mail, and the groups that cannot work.
+pub(super) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
+    let survival = Survival::of(facts.status);
+    let mut problems = Vec::from_iter(outage(facts, &survival));
+    let is_last_chance = problems.is_empty() && survival.nodes == 0;
+    for (member, node) in facts.members() {
+        if node.report.is_some() || node.removal.is_some() || !member.started {
+            continue;
+        }
+        let name = facts.name(member.id);
+        let heard = facts.last_heard.get(&member.id).map(|at| at.0);
+        let mut text = match heard.or_else(|| node.away.map(|away| away.since_ms)) {
+            Some(since_ms) => format!("{name} has been down since {}", facts.time(since_ms)),
+            None => format!("{name} is down"),
+        };
+        // During an election, nothing is known about the next failure.
+        if is_last_chance && facts.status.partitions.iter().all(|group| group.leader != 0) {
+            text += ". One more failure would stop it";
+        }
+        problems.push(DOWN.warning(text));
+    }
+    problems.extend(facts.members().filter_map(|(member, node)| absence(facts, member, node)));
+    for group in &facts.status.partitions {
+        let Some(why) = no_leader(group, facts.status) else { continue };
+        problems.push(match lacks_majority(facts, group) {
+            true => MAJORITY.critical(format!("Queued mail is not being delivered, because {why}")),
+            false => LEADERLESS.warning(why),
+        });
+    }
+    let control = facts.status.control.as_ref().and_then(|group| no_leader(group, facts.status));
+    problems.extend(control.map(|why| LEADERLESS.warning(why)));
+    problems
+}
+
+/// Explains why no node accepts mail, if none does.
+fn outage(facts: &Facts<'_>, survival: &Survival) -> Option<Problem> {
+    if facts.relays().any(|report| report.not_ready.is_empty()) {
+        return stalled_commits(facts, survival);
+    }
+    let ages = facts.relays().filter_map(|report| Some(report.flow.as_ref()?.readiness_age_ms));
+    let headline = match ages.min() {
+        Some(age_ms) => format!("No mail is accepted since {}", facts.time_ago(age_ms)),
+        None => "No mail is accepted".to_owned(),
+    };
+    let silent = facts.members().filter(|(member, node)| member.started && node.report.is_none());
+    let silent: Vec<NodeId> = silent.map(|(member, _)| member.id).collect();
+    let has_lost_majority = facts.status.partitions.iter().any(|it| lacks_majority(facts, it));
+    if has_lost_majority && !silent.is_empty() {
+        // The others may form a majority on the far side of a broken link.
+        let asked = facts.name(facts.status.asked);
+        let silent = facts.names(&silent);
+        let text = format!("{headline}, as far as {asked} can tell: it cannot reach {silent}");
+        return Some(MAJORITY.critical(text));
+    }
+    let Some(report) = facts.relays().next() else { return Some(MAJORITY.critical(headline)) };
+    let name = facts.name(report.node);
+    let text = format!("{headline}: no node is ready ({name}: {})", report.not_ready.join("; "));
+    Some(advice_for(report).critical(text))
+}
+
+/// Finds nodes that lead their partitions, but whose disks or links keep them from storing anything.
+fn stalled_commits(facts: &Facts<'_>, survival: &Survival) -> Option<Problem> {
+    let flows = facts.relays().filter_map(|report| report.flow.as_ref());
+    let steps = flows.flat_map(|flow| &flow.steps).filter(|it| it.step() == pb::FlowStep::Accept);
+    let last_success = steps.filter_map(|step| step.success_age_ms).min();
+    if last_success.is_some_and(|age_ms| age_ms < ACCEPTED_RECENTLY_MS)
+        || !facts.status.partitions.iter().all(|group| survival.is_stopped(group.id))
+    {
+        return None;
+    }
+    let (node, defect) =
+        facts.members().find_map(|(it, _)| Some((it.id, survival.defects(it.id).pop()?)))?;
+    let name = facts.name(node);
+    let text = format!("No mail is accepted, because too few nodes can store it: {name} {defect}");
+    Some(DEFECT.critical(text))
+}
+
+fn lacks_majority(facts: &Facts<'_>, group: &pb::GroupStatus) -> bool {
+    let answering = facts.members().filter(|(_, node)| node.report.is_some());
+    let up: BTreeSet<NodeId> = answering.map(|(member, _)| member.id).collect();
+    let voters = if group.voters.is_empty() { &group.wanted } else { &group.voters };
+    group.leader == 0 && !voters.is_empty() && !has_majority(voters, &up)
+}
+
+/// Explains why a node that is not down takes no mail.
+fn absence(facts: &Facts<'_>, member: &pb::Member, node: &pb::NodeStatus) -> Option<Problem> {
+    let name = facts.name(member.id);
+    if node.removal.is_some() {
+        return Some(REMOVING.warning(format!("{name} is being removed")));
+    }
+    if !member.started {
+        return Some(DOWN.warning(format!("{name} has joined and never started")));
+    }
+    let report = node.report.as_ref()?;
+    if let Some(drain) = &node.drain {
+        let since = facts.time(drain.since_ms);
+        return Some(DRAINED.warning(format!("{name} has been {} since {since}", node.state)));
+    }
+    if report.not_ready.is_empty() {
+        return None;
+    }
+    let text = format!("{name} is not ready: {}", report.not_ready.join("; "));
+    Some(advice_for(report).warning(text))
+}
+
+fn advice_for(report: &pb::NodeReport) -> Advice {
+    if report.disk.is_some_and(|disk| disk.low) { DISK_LOW } else { NOT_READY }
+}
+
+/// Finds the faults of nodes that answer.
+pub(super) fn faults(facts: &Facts<'_>) -> Vec<Problem> {
+    let survival = Survival::of(facts.status);
+    let mut problems = Vec::new();
+    for (member, node) in facts.members() {
+        let Some(report) = &node.report else { continue };
+        let name = facts.name(member.id);
+        // Scanners are among the steps.
+        for fault in report.faults.iter().filter(|it| it.kind() != pb::FaultKind::Scanner) {
+            problems.push(FAULT.warning(format!("{name} {}", fault.text)));
+        }
+        for defect in survival.defects(member.id) {
+            problems.push(DEFECT.warning(format!("{name} {defect}")));
+        }
+        if !report.kept.is_empty() {
+            let text = format!("{name} has kept committed entries that its leader lacked");
+            problems.push(DIVERGED.warning(text));
+        }
+        if report.flow.is_none() && !member.witness {
+            let text = format!("{name} runs an older version, which does not report on its mail");
+            problems.push(OLDER.warning(text));
+        }
+    }
+    problems
+}

@@ -1,0 +1,41 @@
+//! The one answer to "Is mail flowing?", for `ppswctl status`, the status page, the console and the metric. Pure.
+//!
+//! Anybody may read the status page, so no sentence contains a mail address or an operator's words.
+
+mod cluster;
+mod facts;
+mod rules;
+mod steps;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+
+use ppsw_proto::control::{FlowVerdict, flow_verdict::Level};
+
+pub use self::{facts::Facts, rules::certificate_warnings};
+
+/// Judges a cluster.
+#[must_use]
+pub fn verdict(facts: &Facts<'_>) -> FlowVerdict {
+    let mut problems = cluster::problems(facts);
+    problems.extend(steps::problems(facts));
+    problems.extend(cluster::faults(facts));
+    problems.extend(rules::problems(facts));
+    // The sort is stable, so a cause stays ahead of its effects.
+    problems.sort_by_key(|problem| Reverse(problem.level));
+    let Some((first, others)) = problems.split_first() else {
+        return FlowVerdict { sentence: "Mail is flowing.".to_owned(), ..<_>::default() };
+    };
+    let sentence = match first.level {
+        Level::Critical => format!("{}.", first.text),
+        Level::Warning | Level::Flowing => format!("Mail is flowing, but {}.", first.text),
+    };
+    FlowVerdict {
+        level: first.level.into(),
+        sentence,
+        next_step: first.advice.next_step.to_owned(),
+        runbook: first.advice.runbook.to_owned(),
+        others: others.iter().map(|problem| problem.text.clone()).collect(),
+    }
+}

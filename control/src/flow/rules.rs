@@ -1,0 +1,96 @@
+//! The problems that come from operators' rules, from the policy, and from certificates.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ppsw_base::{NodeId, UnixMs};
+use ppsw_proto::control as pb;
+
+use super::facts::{Advice, Facts, Problem};
+use crate::{expiry, state::node_names};
+
+const SHED: Advice = Advice {
+    next_step: "When the load has passed, run `ppswctl shed clear`.",
+    runbook: "PpswConnectionsRefused",
+};
+const STANDING: Advice = Advice {
+    next_step: "Run `ppswctl queue rules` to see who made the rule and why, and `ppswctl queue cancel` to end it.",
+    runbook: "PpswQueueLong",
+};
+const SOFT_BOUNCE: Advice = Advice {
+    next_step: "Check the deferrals with `ppswctl log --rejected` before they become permanent.",
+    runbook: "PpswMailBounces",
+};
+const PUSH: Advice = Advice {
+    next_step: "If the push was a mistake, undo it with `ppswctl tables rollback`.",
+    runbook: "PpswPushRefusesMail",
+};
+const CERTIFICATE: Advice =
+    Advice { next_step: "Renew or replace it.", runbook: "PpswCertificateExpires" };
+
+pub(super) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
+    let rules = facts.standing.iter().filter(|rule| rule.grace.is_none());
+    let rules = facts.status.push_grace.iter().chain(rules);
+    let mut problems: Vec<Problem> = rules.filter_map(|rule| of_rule(facts, rule)).collect();
+    for text in certificate_warnings(facts.status, facts.now) {
+        problems.push(CERTIFICATE.warning(text));
+    }
+    problems
+}
+
+fn of_rule(facts: &Facts<'_>, rule: &pb::StandingRule) -> Option<Problem> {
+    let since = facts.time(rule.since_ms);
+    let until = facts.time(rule.until_ms);
+    if let Some(pb::Shed { personality, percent }) = &rule.shed {
+        let text = format!("an operator rule sheds {percent} % of the sessions of {personality}");
+        return Some(match percent {
+            100 => SHED.critical(format!("Mail has been turned away since {since}: {text}")),
+            _ => SHED.warning(text),
+        });
+    }
+    if rule.soft_bounce {
+        return Some(
+            SOFT_BOUNCE
+                .warning(format!("soft bounce defers all rejections and bounces until {until}")),
+        );
+    }
+    if let Some(grace) = rule.grace {
+        let text = format!(
+            "Many recipients have been deferred since {since}: a push refuses them, and their mail will bounce at {until}"
+        );
+        return grace.refuses.then(|| PUSH.critical(text));
+    }
+    let stops_all = match &rule.order {
+        Some(order) => order.filter.as_ref().is_none_or(|it| *it == pb::QueueFilter::default()),
+        None => rule.destination == "*",
+    };
+    if stops_all {
+        let text = format!(
+            "No mail has been delivered since {since}: operator rule {} stops all of it",
+            rule.id
+        );
+        return Some(STANDING.critical(text));
+    }
+    let text = format!("deliveries to {} are suspended until {until}", rule.destination);
+    rule.order.is_none().then(|| STANDING.warning(text))
+}
+
+/// Returns the present and coming problems of certificates, the most urgent first. They name no operator.
+#[must_use]
+pub fn certificate_warnings(status: &pb::StatusReply, now: UnixMs) -> Vec<String> {
+    let mut found = BTreeMap::<(u64, String), BTreeSet<NodeId>>::new();
+    for (node, info) in expiry::public_certificates(status) {
+        let Some(text) = expiry::warning(&info, now) else { continue };
+        let urgency = if info.problem.is_empty() { info.expires_ms } else { 0 };
+        found.entry((urgency, text)).or_default().extend(node);
+    }
+    let mut warnings = Vec::new();
+    for ((_, text), nodes) in found {
+        let nodes = Vec::from_iter(nodes);
+        warnings.push(if nodes.is_empty() {
+            text
+        } else {
+            format!("{text} ({})", node_names(&nodes))
+        });
+    }
+    warnings
+}

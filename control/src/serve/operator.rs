@@ -1,0 +1,156 @@
+//! The commands that the console offers. They take the same path as those of `ppswctl`, with the rights of the role `operator`.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::StreamExt as _;
+use ppsw_base::levels::CONSOLE_LEVEL;
+use ppsw_proto::control as pb;
+use tonic::{Code, Status};
+
+use super::{admin::Service, browse, destination, standing, users, view};
+use crate::{
+    context::Context,
+    hooks::{HookError, Recall},
+    limits,
+    pki::Role,
+    report::{Destinations, QueueGroups, Traffic},
+    slowed::Slowed,
+    state::overview,
+};
+
+/// Somebody with the role `operator`.
+#[derive(Clone)]
+pub struct Operator {
+    pub(crate) context: Arc<Context>,
+    /// The name under which their actions are recorded.
+    pub(crate) name: String,
+}
+
+/// The result of an action on queued messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Operated {
+    pub done: u64,
+    pub refused: u64,
+    /// Why the first of these was refused.
+    pub why: String,
+    /// Every partition that was meant has been searched.
+    pub is_complete: bool,
+}
+
+#[allow(clippy::missing_errors_doc, reason = "each error is that of the same command of ppswctl")]
+impl Operator {
+    pub async fn status(&self) -> pb::StatusReply {
+        view::status(&self.context).await
+    }
+
+    /// Returns the nodes that the cluster has.
+    #[must_use]
+    pub fn members(&self) -> Vec<pb::Member> {
+        self.context.last_state().members.values().cloned().collect()
+    }
+
+    /// Returns the groups of the matching messages, and the messages that the request lists.
+    pub async fn browse(
+        &self,
+        request: pb::BrowseRequest,
+    ) -> Result<(QueueGroups, Vec<pb::QueueItem>), HookError> {
+        let mut reply = browse::everywhere(&self.context, request).await.map_err(explain)?;
+        let items = std::mem::take(&mut reply.items);
+        Ok((reply.into(), items))
+    }
+
+    pub async fn operate(&self, request: pb::OperateRequest) -> Result<Operated, HookError> {
+        let state = self.context.state();
+        state.require_level(CONSOLE_LEVEL).map_err(HookError::Unavailable)?;
+        let is_for_one_node = request.filter.as_ref().is_some_and(|filter| filter.node != 0);
+        let service = Service(Arc::clone(&self.context));
+        let mut pages =
+            service.operate_as(self.name.clone(), Role::Operator, request).map_err(explain)?;
+        let mut result = Operated::default();
+        let mut searched = Vec::new();
+        let mut all_answered = true;
+        while let Some(page) = pages.next().await {
+            searched.extend(page.searched);
+            all_answered &= page.silent.is_empty();
+            for item in page.items {
+                result.done += u64::from(item.refused.is_empty());
+                result.refused += u64::from(!item.refused.is_empty());
+                if result.why.is_empty() {
+                    result.why = item.refused;
+                }
+            }
+        }
+        let has_all = state.partitions.keys().all(|partition| searched.contains(partition));
+        result.is_complete = if is_for_one_node { all_answered } else { has_all };
+        Ok(result)
+    }
+
+    /// Returns what the nodes have learned about a destination, or about all if `name` is empty.
+    pub async fn destinations(&self, name: &str) -> Destinations {
+        let request = pb::DestinationRequest { name: name.to_owned() };
+        let asking =
+            destination::everywhere(&self.context, request, Recall::Show, limits::REPORT_TIMEOUT);
+        Destinations::new(asking.await, Recall::Show)
+    }
+
+    pub async fn slowed(&self) -> Vec<Slowed> {
+        let state = self.context.last_state();
+        let reports = self.context.reports(&state).await;
+        Slowed::all(&overview::status(&state, &reports, &overview::Probes::new()))
+    }
+
+    #[must_use]
+    pub fn suspensions(&self) -> Vec<pb::StandingRule> {
+        let mut rules = self.context.standing_rules();
+        rules.retain(|rule| rule.order.is_none() && !rule.destination.is_empty());
+        rules
+    }
+
+    pub async fn suspend(
+        &self,
+        destination: &str,
+        duration: Duration,
+        reason: &str,
+    ) -> Result<(), HookError> {
+        let request = pb::AddStandingRequest {
+            destination: destination.to_owned(),
+            reason: reason.to_owned(),
+            duration_ms: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
+            ..<_>::default()
+        };
+        standing::add(&self.context, self.name.clone(), request).await.map(drop).map_err(explain)
+    }
+
+    /// Ends one suspension. A newer one of the same destination stays.
+    pub async fn resume(&self, rule: u64) -> Result<(), HookError> {
+        let request = pb::CancelStandingRequest { ids: vec![rule], ..<_>::default() };
+        standing::cancel(&self.context, &self.name, request).await.map(drop).map_err(explain)
+    }
+
+    pub async fn lock(&self, user: &str, reason: &str) -> Result<(), HookError> {
+        let request = pb::LockUserRequest {
+            user: user.to_owned(),
+            reason: reason.to_owned(),
+            duration_ms: 0,
+        };
+        users::lock(&self.context, self.name.clone(), request).await.map(drop).map_err(explain)
+    }
+
+    pub async fn unlock(&self, user: &str) -> Result<(), HookError> {
+        users::unlock(&self.context, &self.name, user.to_owned()).await.map(drop).map_err(explain)
+    }
+
+    #[must_use]
+    pub fn traffic(&self, period: pb::traffic_request::Period) -> Traffic {
+        self.context.hooks.traffic_in(period).into()
+    }
+}
+
+fn explain(status: Status) -> HookError {
+    let text = status.message().to_owned();
+    match status.code() {
+        Code::InvalidArgument => HookError::Invalid(text),
+        Code::Unavailable | Code::DeadlineExceeded => HookError::Unavailable(text),
+        _ => HookError::Refused(text),
+    }
+}

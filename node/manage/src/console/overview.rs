@@ -1,0 +1,55 @@
+//! The first page of the console, and the traffic.
+
+use axum::{
+    extract::State,
+    response::{IntoResponse as _, Redirect, Response},
+};
+
+use super::visit::Console;
+use crate::{
+    error::PageError,
+    form::{Posted, UrlQuery},
+    pages::console::{self as pages, PATH, traffic::PERIODS},
+    session::SignedIn,
+    site::Site,
+};
+
+pub(crate) async fn page(
+    State(site): State<Site>,
+    SignedIn(user): SignedIn,
+    UrlQuery(query): UrlQuery,
+) -> Result<Response, PageError> {
+    let console = Console::of(site, user)?;
+    let status = console.operator.status().await;
+    let locks = console.site.cluster.locks();
+    Ok(pages::overview::page(&console.frame(), &status, &locks, query.has("unlocked")))
+}
+
+pub(crate) async fn unlock(
+    State(site): State<Site>,
+    Posted { user, form }: Posted,
+) -> Result<Response, PageError> {
+    let console = Console::of(site, user)?;
+    let name = form.get("user").to_owned();
+    if let Some(lock) = console.site.cluster.locks().iter().find(|lock| lock.user == name) {
+        if lock.since_ms.to_string() != form.get("since") {
+            let text =
+                "This user has been locked again since you opened the page. Reload it to see why.";
+            return Err(PageError::Form(text.to_owned()));
+        }
+        let what = format!("unlock the user {name}");
+        console.run(what, |operator| async move { operator.unlock(&name).await }).await?;
+    }
+    Ok(Redirect::to(&format!("{PATH}?unlocked")).into_response())
+}
+
+pub(crate) async fn traffic(
+    State(site): State<Site>,
+    SignedIn(user): SignedIn,
+    UrlQuery(query): UrlQuery,
+) -> Result<Response, PageError> {
+    let console = Console::of(site, user)?;
+    let chosen = PERIODS.into_iter().find(|(_, word, _)| *word == query.get("period"));
+    let (period, word, _) = chosen.unwrap_or(PERIODS[0]);
+    Ok(pages::traffic::page(&console.frame(), word, &console.operator.traffic(period)))
+}

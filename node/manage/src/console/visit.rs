@@ -1,0 +1,69 @@
+//! Admits operators to the console, and logs what they do.
+
+use std::fmt::Display;
+
+use ppsw_control::{HookError, Operator};
+
+use crate::{
+    error::PageError,
+    pages::{Visitor, console::Frame},
+    services::Actor,
+    session::User,
+    site::Site,
+};
+
+/// An operator on a page of the console. The commands of the cluster can only be reached through this.
+#[derive(Clone)]
+pub(super) struct Console {
+    pub(super) site: Site,
+    user: User,
+    pub(super) operator: Operator,
+}
+
+impl Console {
+    pub(super) fn of(site: Site, user: User) -> Result<Self, PageError> {
+        if !site.cluster.configuration().may_use_console(&user.name) {
+            let text = "The console is only for the operators whom an administrator has listed in users/console.";
+            return Err(PageError::Refused(text.to_owned()));
+        }
+        // The name of a credential cannot contain a space, so this cannot be mistaken for one.
+        let operator = site.cluster.operator(format!("{} (console)", user.name));
+        Ok(Self { operator: operator.ok_or(PageError::NoPage)?, site, user })
+    }
+
+    pub(super) fn log(&self, action: &str, result: impl Display) {
+        self.site
+            .cluster
+            .audit(Actor::Operator(&self.user.name), &format!("asked to {action}: {result}"));
+    }
+
+    /// Runs an action in a task, so that it is completed and logged even if the browser leaves.
+    pub(super) async fn run<Action>(
+        &self,
+        what: String,
+        action: impl FnOnce(Operator) -> Action,
+    ) -> Result<(), HookError>
+    where
+        Action: Future<Output = Result<(), HookError>> + Send + 'static,
+    {
+        let running = action(self.operator.clone());
+        let console = self.clone();
+        let task = tokio::spawn(async move {
+            let result = running.await;
+            match &result {
+                Ok(()) => console.log(&what, "done"),
+                Err(error) => console.log(&what, error),
+            }
+            result
+        });
+        task.await.map_err(|_| HookError::Unavailable("this node is stopping".to_owned()))?
+    }
+
+    pub(super) fn frame(&self) -> Frame {
+        Frame {
+            visitor: Visitor::new(&self.site, &self.user),
+            members: self.operator.members(),
+            now_ms: self.site.cluster.now_ms(),
+        }
+    }
+}

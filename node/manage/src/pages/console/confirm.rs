@@ -1,0 +1,131 @@
+//! The actions on queued messages, and the page that asks before one is carried out.
+
+use axum::response::Response;
+use maud::html;
+use ppsw_base::units::counted;
+use ppsw_control::{Verb, report::QueueGroups};
+
+use super::frame::{Frame, QUEUE, command, gaps, place, warning};
+use crate::{
+    entry::Problem,
+    pages::fields::{Field, checkbox},
+    selection::{Selection, shell_word},
+};
+
+pub(crate) struct Action {
+    pub(crate) verb: Verb,
+    /// Its name in forms and in `ppswctl queue`.
+    pub(crate) word: &'static str,
+    pub(super) label: &'static str,
+    effect: &'static str,
+}
+
+pub(super) static ACTIONS: [Action; 5] = [
+    Action {
+        verb: Verb::Retry,
+        word: "retry",
+        label: "Retry",
+        effect: "Delivery is attempted now. Held messages stay held.",
+    },
+    Action {
+        verb: Verb::Hold,
+        word: "hold",
+        label: "Hold",
+        effect: "These messages are not delivered to any of their recipients until somebody releases them.",
+    },
+    Action {
+        verb: Verb::Release,
+        word: "release",
+        label: "Release",
+        effect: "Held messages are delivered to all their recipients, whatever they were held for.",
+    },
+    Action {
+        verb: Verb::Bounce,
+        word: "bounce",
+        label: "Bounce",
+        effect: "The matching recipients never get these messages, and the senders get a bounce. This cannot be undone.",
+    },
+    Action {
+        verb: Verb::Drop,
+        word: "drop",
+        label: "Drop",
+        effect: "The matching recipients never get these messages, and nobody is told. This cannot be undone.",
+    },
+];
+
+impl Action {
+    pub(crate) fn named(word: &str) -> Option<&'static Self> {
+        ACTIONS.iter().find(|action| action.word == word)
+    }
+
+    /// Whether it gives up mail.
+    pub(crate) const fn is_final(&self) -> bool {
+        self.verb.is_about_recipients()
+    }
+
+    /// Whether it must not reach more messages than were confirmed.
+    pub(crate) fn needs_exact_count(&self) -> bool {
+        self.is_final() || self.verb == Verb::Release
+    }
+
+    /// Returns the arguments with which `ppswctl` does the same.
+    pub(crate) fn command(&self, selection: Selection<'_>, reason: &str) -> Vec<String> {
+        let mut words = selection.arguments();
+        if words.is_empty() {
+            words.push("--all".to_owned());
+        }
+        if !reason.is_empty() {
+            words.push(format!("--reason {}", shell_word(reason)));
+        }
+        words.insert(0, format!("queue {}", self.word));
+        words
+    }
+}
+
+pub(crate) struct Confirmation<'a> {
+    pub(crate) selection: Selection<'a>,
+    pub(crate) action: &'static Action,
+    pub(crate) counted_ms: u64,
+    pub(crate) found: &'a QueueGroups,
+    pub(crate) problems: &'a [Problem],
+    /// More messages match than the operator has confirmed.
+    pub(crate) has_grown: bool,
+}
+
+pub(crate) fn page(frame: &Frame, what: &Confirmation<'_>) -> Response {
+    let Confirmation { selection, action, found, problems, .. } = *what;
+    let Selection(form) = selection;
+    let hint = if action.is_final() {
+        "It is logged with your name."
+    } else {
+        "Optional. It is logged with your name."
+    };
+    let body = html! {
+        (gaps(found))
+        @if what.has_grown { (warning("Nothing has been changed, because more messages match now. Check the new number.")) }
+        section {
+            h2 { (action.label) " " (found.total()) "?" }
+            p { (action.effect) " Mail that arrives from now on is not affected." }
+            @if selection.arguments().is_empty() { (warning("No filter is set, so this is the whole queue.")) }
+            (frame.groups("Reason", &found.groups, &|_| None))
+            form method="post" action=(QUEUE) {
+                (frame.visitor.key_field())
+                (place(selection))
+                @for name in ["id", "all"] { @for value in form.all(name) { input type="hidden" name=(name) value=(value); } }
+                input type="hidden" name="verb" value=(action.word);
+                input type="hidden" name="counted" value=(what.counted_ms);
+                input type="hidden" name="count" value=(found.messages);
+                (Field { name: "reason", label: "Reason", hint, problems }.input("text", form.get("reason")))
+                @if let Some(user) = selection.lockable_user().filter(|_| action.is_final() || action.verb == Verb::Hold) {
+                    (checkbox("lock", "yes", form.has("lock"), &format!("Also lock {user}, so that nobody can log in as this user")))
+                }
+                div.row {
+                    button { (action.label) " " (counted(found.messages, "message")) }
+                    a href={ (QUEUE) "?" (selection.query(&[])) } { "Cancel" }
+                }
+            }
+            (command(&action.command(selection, if action.is_final() { "REASON" } else { "" })))
+        }
+    };
+    frame.page("Queue", body)
+}

@@ -1,0 +1,195 @@
+//! The destinations for which mail waits, what they have answered, and their suspensions.
+
+use std::collections::BTreeMap;
+
+use axum::response::Response;
+use maud::{Markup, html};
+use ppsw_control::{
+    listing::span,
+    report::{Destinations, QueueGroup, QueueGroups},
+    slowed::Slowed,
+};
+use ppsw_proto::control::{QueueItem, StandingRule};
+
+use super::frame::{DESTINATIONS, Frame, QUEUE, command, gaps, head, warning};
+use crate::{
+    entry::Problem,
+    form::Form,
+    pages::{address, fields::Field, paging, query, success, time},
+    selection::shell_word,
+};
+
+/// The durations of a suspension: in minutes, as `ppswctl` takes them, and in words.
+pub(crate) const DURATIONS: [(u64, &str, &str); 4] =
+    [(60, "1h", "1 hour"), (240, "4h", "4 hours"), (1_440, "1d", "1 day"), (4_320, "3d", "3 days")];
+
+const ROWS_MAX: usize = 50;
+
+pub(crate) struct DestinationsPage<'a> {
+    /// The query, or a form that has `problems`.
+    pub(crate) form: &'a Form,
+    pub(crate) problems: &'a [Problem],
+    pub(crate) queue: Option<(QueueGroups, Vec<QueueItem>)>,
+    pub(crate) slowed: Vec<Slowed>,
+    pub(crate) known: Destinations,
+    pub(crate) suspensions: Vec<StandingRule>,
+}
+
+pub(crate) fn page(frame: &Frame, what: &DestinationsPage<'_>) -> Response {
+    let name = what.form.get("q").trim();
+    let done = match what.form.get("done") {
+        "suspended" => Some("Deliveries are suspended. The mail waits in the queue."),
+        "resumed" => Some("The suspension has ended."),
+        _ => None,
+    };
+    let body = html! {
+        (success(done))
+        (paging::search(DESTINATIONS, name, "Domain or host"))
+        @if let Some((found, items)) = &what.queue {
+            (gaps(found))
+            section { @if name.is_empty() { (all_waiting(frame, found)) } @else { (waiting(frame, name, found, items)) } }
+        }
+        @if !what.slowed.is_empty() { section { h2 { "All slowed destinations" } (slowed(&what.slowed)) (command(&["queue summary"])) } }
+        section { h2 { "What the nodes have learned" } (known(frame, name, &what.known)) }
+        section { h2 { "Suspensions" } (suspensions(frame, name, &what.suspensions)) (suspend(frame, name, what)) }
+    };
+    frame.page("Destinations", body)
+}
+
+fn link(name: &str) -> String {
+    format!("{DESTINATIONS}?{}", query(&[("q", name)]))
+}
+
+fn all_waiting(frame: &Frame, found: &QueueGroups) -> Markup {
+    html! {
+        h2 { "Waiting for delivery: " (found.total()) }
+        (frame.groups("Destination", &found.groups, &|group| Some(link(&group.value))))
+        p.soft { "Held mail is not counted here." }
+        (command(&["queue groups --by destination"]))
+    }
+}
+
+fn waiting(frame: &Frame, name: &str, found: &QueueGroups, items: &[QueueItem]) -> Markup {
+    let mut answers = BTreeMap::new();
+    for item in items {
+        let deferred = item.recipients.iter().find(|recipient| !recipient.last_error.is_empty());
+        answers.extend(deferred.map(|recipient| (item.node, &recipient.last_error)));
+    }
+    let in_queue = |group: &QueueGroup| {
+        Some(format!(
+            "{QUEUE}?{}",
+            query(&[("domain", name), ("cause", &group.value), ("by", "sender")])
+        ))
+    };
+    html! {
+        h2 { (address(name)) ": " (found.total()) }
+        (frame.groups("Reason", &found.groups, &in_queue))
+        @if !answers.is_empty() {
+            table.answers {
+                (head(&["Node", "The last error of one of its messages"]))
+                tbody { @for (node, answer) in answers { tr { th scope="row" { (frame.node(node)) } td { bdi { (answer) } } } } }
+            }
+        }
+        (command(&["queue groups --by reason --domain", &shell_word(name)]))
+    }
+}
+
+fn slowed(all: &[Slowed]) -> Markup {
+    html! {
+        table {
+            (head(&["Destination", "Slowed to", "Waiting", "Reason"]))
+            tbody {
+                @for slowed in all.iter().take(ROWS_MAX) {
+                    tr {
+                        th scope="row" { a href=(link(&slowed.0.name)) { (address(&slowed.0.name)) } }
+                        td data-label="Slowed to" { (slowed.limits()) }
+                        td data-label="Waiting" {
+                            (slowed.0.waiting)
+                            @if let Some(left) = slowed.empty_in().filter(|left| !left.is_zero()) {
+                                span.soft { "for about " (span(left.as_secs().saturating_mul(1_000))) }
+                            }
+                        }
+                        td data-label="Reason" { bdi { (slowed.reason()) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn known(frame: &Frame, name: &str, known: &Destinations) -> Markup {
+    let omitted = known.omitted + known.remembered.len().saturating_sub(ROWS_MAX) as u64;
+    html! {
+        @for node in &known.silent { (warning(&format!("{} has not answered.", frame.node(*node)))) }
+        @if !known.remembered.is_empty() {
+            table.answers {
+                (head(&["Node", "Destination", "Answer"]))
+                tbody {
+                    @for entry in known.remembered.iter().take(ROWS_MAX) {
+                        tr {
+                            th scope="row" { (frame.node(entry.node)) }
+                            td { bdi { (entry.subject) } span.soft { (entry.kind) ", " (entry.validity()) } }
+                            td { bdi { (entry.reason) } }
+                        }
+                    }
+                }
+            }
+        } @else if name.is_empty() {
+            p { "No server is known to be down or to throttle us." }
+        } @else {
+            p { "Nothing is known under this name. Trouble with a whole server is listed under its host name." }
+        }
+        @if omitted > 0 { p.soft { "Another " (omitted) " are not shown. Search for a name." } }
+        @if name.is_empty() { (command(&["destination show"])) } @else { (command(&["destination show", &shell_word(name)])) }
+    }
+}
+
+fn suspensions(frame: &Frame, name: &str, rules: &[StandingRule]) -> Markup {
+    html! {
+        @if !rules.is_empty() {
+            table {
+                (head(&["Destination", "Until", "Reason", "Action"]))
+                tbody {
+                    @for rule in rules {
+                        tr {
+                            th scope="row" { (address(&rule.destination)) }
+                            td data-label="Until" { (time(rule.until_ms)) }
+                            td { bdi { (rule.reason) } span.soft { bdi { (rule.by) } } }
+                            td {
+                                form method="post" action=(DESTINATIONS) {
+                                    (frame.visitor.key_field())
+                                    input type="hidden" name="q" value=(name);
+                                    input type="hidden" name="resume" value=(rule.id);
+                                    button.quiet aria-label={ "Resume " (rule.destination) } { "Resume" }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+            (command(&["resume DESTINATION"]))
+        }
+    }
+}
+
+fn suspend(
+    frame: &Frame,
+    name: &str,
+    DestinationsPage { form, problems, .. }: &DestinationsPage<'_>,
+) -> Markup {
+    let destination = if form.has("destination") { form.get("destination") } else { name };
+    let shown = shell_word(if destination.is_empty() { "DESTINATION" } else { destination });
+    html! {
+        form method="post" action=(DESTINATIONS) {
+            (frame.visitor.key_field())
+            input type="hidden" name="q" value=(name);
+            div.columns {
+                (Field { name: "destination", label: "Destination", hint: "A domain or a host", problems }.address(destination))
+                (Field { name: "for", label: "Duration", hint: "Its mail waits for this long", problems }.choice(&DURATIONS, form.get("for")))
+                (Field { name: "reason", label: "Reason", hint: "It is logged with your name", problems }.input("text", form.get("reason")))
+            }
+            button { "Suspend" }
+        }
+        (command(&["suspend", &shown, "--for 1h --reason REASON"]))
+    }
+}

@@ -1,0 +1,125 @@
+//! The parts that several pages of the console have.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use ppsw_base::NodeId;
+use ppsw_control::{
+    listing::span,
+    report::{QueueGroup, QueueGroups},
+};
+use ppsw_proto::control::Member;
+
+use crate::{
+    pages::{Visitor, address, page, tabs},
+    selection::Selection,
+};
+
+pub(crate) const PATH: &str = "/manage/console";
+pub(crate) const QUEUE: &str = "/manage/console/queue";
+pub(crate) const DESTINATIONS: &str = "/manage/console/destinations";
+
+/// Groups that are shown before the operator asks for more.
+const GROUPS_UNFOLDED: usize = 8;
+
+pub(crate) struct Frame {
+    pub(crate) visitor: Visitor,
+    pub(crate) members: Vec<Member>,
+    pub(crate) now_ms: u64,
+}
+
+impl Frame {
+    /// `here` is the name of the page.
+    pub(super) fn page(&self, here: &str, content: Markup) -> Response {
+        let links = [
+            ("Overview", ""),
+            ("Queue", "/queue"),
+            ("Destinations", "/destinations"),
+            ("Traffic", "/traffic"),
+        ];
+        page(
+            here,
+            Some(&self.visitor),
+            html! { (tabs("Console", PATH, &links, here)) div.console { (content) } },
+        )
+    }
+
+    pub(super) fn node(&self, node: NodeId) -> String {
+        match self.members.iter().find(|member| member.id == node) {
+            Some(member) => format!("{} (node {node})", member.known_as()),
+            None => format!("node {node}"),
+        }
+    }
+
+    /// Shows groups of messages. `link` returns where the name of one leads.
+    pub(super) fn groups(
+        &self,
+        title: &str,
+        all: &[QueueGroup],
+        link: &dyn Fn(&QueueGroup) -> Option<String>,
+    ) -> Markup {
+        let (first, rest) = all.split_at(all.len().min(GROUPS_UNFOLDED));
+        html! {
+            @if !first.is_empty() { (self.group_table(title, first, link)) }
+            @if !rest.is_empty() { details { summary { "The next " (rest.len()) } (self.group_table(title, rest, link)) } }
+        }
+    }
+
+    fn group_table(
+        &self,
+        title: &str,
+        groups: &[QueueGroup],
+        link: &dyn Fn(&QueueGroup) -> Option<String>,
+    ) -> Markup {
+        html! {
+            table.groups {
+                (head(&[title, "Messages", "Oldest", "Why the oldest waits"]))
+                tbody {
+                    @for group in groups {
+                        tr {
+                            th scope="row" {
+                                @if group.condition == "user" { span.soft { "user " } }
+                                // As a condition, a name with a star would also select the mail of others.
+                                @match link(group).filter(|_| !group.value.is_empty() && !group.value.contains('*')) {
+                                    Some(target) => { a href=(target) { (address(&group.value)) } }
+                                    None => { (address(&group.value)) }
+                                }
+                            }
+                            td.brief data-label="Messages" { (group.messages) }
+                            td.brief data-label="Oldest" { (span(self.now_ms.saturating_sub(group.oldest.0))) }
+                            td.soft { bdi { (group.why) } }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+pub(super) fn head(columns: &[&str]) -> Markup {
+    html! { thead { tr { @for column in columns { th scope="col" { (column) } } } } }
+}
+
+/// Shows the command that does the same as a part of the page.
+pub(super) fn command(words: &[impl AsRef<str>]) -> Markup {
+    html! { p.command { code { "ppswctl" @for word in words { " " bdi { (word.as_ref()) } } } } }
+}
+
+pub(super) fn warning(text: &str) -> Markup {
+    html! { div.notice.warn role="alert" { p { (text) } } }
+}
+
+/// Warns if a part of the queue was not searched.
+pub(super) fn gaps(found: &QueueGroups) -> Markup {
+    html! {
+        @if !found.missing_partitions.is_empty() {
+            div.notice.warn {
+                p { "A part of the queue has no leader, so its messages are missing here. The " a href=(PATH) { "overview" } " says why." }
+            }
+        }
+    }
+}
+
+/// The hidden fields that lead back to the same list.
+pub(super) fn place(selection: Selection<'_>) -> Markup {
+    html! { @for (name, value) in selection.place() { input type="hidden" name=(name) value=(value); } }
+}

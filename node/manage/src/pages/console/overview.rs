@@ -1,0 +1,88 @@
+//! The verdict, the nodes, the busiest users and the locked ones.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use ppsw_base::units::counted;
+use ppsw_control::state::Survival;
+use ppsw_proto::control::{StatusReply, UserLock};
+
+use super::frame::{Frame, PATH, QUEUE, command, head};
+use crate::pages::{address, query, success, time, verdict::verdict};
+
+pub(crate) fn page(
+    frame: &Frame,
+    status: &StatusReply,
+    locks: &[UserLock],
+    has_unlocked: bool,
+) -> Response {
+    let messages: u64 = status.partitions.iter().map(|partition| partition.messages).sum();
+    let users = status.busy.as_ref().map_or(&[][..], |busy| &busy.users);
+    let body = html! {
+        @if let Some(flow) = status.flow.clone() { (verdict(&flow.into(), "/manage/runbook")) }
+        (success(has_unlocked.then_some("The user is no longer locked.")))
+        section {
+            h2 { "The queue has " (counted(messages, "message")) }
+            p.row {
+                @for by in ["destination", "sender", "reason"] { a.button href={ (QUEUE) "?by=" (by) } { "By " (by) } }
+            }
+        }
+        section { h2 { "Nodes" } (nodes(frame, status)) (command(&["status"])) }
+        @if !users.is_empty() {
+            section {
+                h2 { "Busiest users in the last hour" }
+                table {
+                    (head(&["User", "Recipients"]))
+                    tbody { @for user in users { tr { th scope="row" { (mail_of(&user.name)) } td data-label="Recipients" { (user.recipients) } } } }
+                }
+            }
+        }
+        @if !locks.is_empty() { section { h2 { "Locked users" } (locked(frame, locks)) (command(&["user list"])) (command(&["user unlock USER"])) } }
+    };
+    frame.page("Overview", body)
+}
+
+fn mail_of(user: &str) -> Markup {
+    html! { a href={ (QUEUE) "?" (query(&[("user", user)])) } { (address(user)) } }
+}
+
+fn nodes(frame: &Frame, status: &StatusReply) -> Markup {
+    html! {
+        table {
+            (head(&["Node", "State"]))
+            tbody {
+                @for node in &status.nodes {
+                    tr {
+                        th scope="row" { (frame.node(node.member.as_ref().map_or(0, |member| member.id))) }
+                        td { (node.state) @for why in node.report.iter().flat_map(|it| &it.not_ready) { span.soft { (why) } } }
+                    }
+                }
+            }
+        }
+        p.soft { "The cluster " (Survival::of(status).to_string()) "." }
+    }
+}
+
+fn locked(frame: &Frame, locks: &[UserLock]) -> Markup {
+    html! {
+        p.soft { "Unlocking a user also lets their waiting mail go out." }
+        table {
+            (head(&["User", "Reason", "Action"]))
+            tbody {
+                @for lock in locks {
+                    tr {
+                        th scope="row" { (mail_of(&lock.user)) }
+                        td { bdi { (lock.reason) } span.soft { bdi { (lock.by) } ", " (time(lock.since_ms)) } }
+                        td {
+                            form method="post" action={ (PATH) "/unlock" } {
+                                (frame.visitor.key_field())
+                                input type="hidden" name="user" value=(lock.user);
+                                input type="hidden" name="since" value=(lock.since_ms);
+                                button.quiet aria-label={ "Unlock " (lock.user) } { "Unlock" }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Charts of the mail of a day, a week or a month.
+
+use axum::response::Response;
+use maud::{Markup, html};
+use ppsw_control::report::{Count, Series, Traffic};
+use ppsw_proto::control::traffic_request::Period;
+
+use super::frame::{Frame, PATH, command, head};
+use crate::{
+    organisation,
+    pages::{address, time},
+};
+
+/// Each period, with its word and the time for which a bar stands.
+pub(crate) const PERIODS: [(Period, &str, &str); 3] = [
+    (Period::Day, "day", "an hour"),
+    (Period::Week, "week", "six hours"),
+    (Period::Month, "month", "24 hours"),
+];
+
+/// The area of the bars, in the units of the drawing. The labels of the axes lie to its left and below it.
+const WIDTH: f64 = 270.0;
+const HEIGHT: f64 = 90.0;
+const VIEW_BOX: &str = "-58 -10 336 124";
+
+pub(crate) fn page(frame: &Frame, chosen: &str, traffic: &Traffic) -> Response {
+    let bar = PERIODS.iter().find(|(_, word, _)| *word == chosen).map_or("", |(.., bar)| bar);
+    let body = html! {
+        nav aria-label="Period" {
+            ul {
+                @for (_, word, _) in PERIODS {
+                    li { a href={ (PATH) "/traffic?period=" (word) } aria-current=[(word == chosen).then_some("true")] { "Last " (word) } }
+                }
+            }
+        }
+        section {
+            h2 { "Outcomes since " (time(traffic.start.0)) }
+            div.columns { @for series in &traffic.outcomes { (chart(traffic, series)) } }
+            p.soft {
+                "Each bar stands for " (bar) ". Accepted mail is counted in messages, refusals in replies, and the rest in attempts for one address."
+            }
+        }
+        section {
+            h2 { "Reasons for refusals" }
+            @if traffic.refusals.is_empty() { p { "Nothing was refused." } }
+            div.columns { @for series in &traffic.refusals { (chart(traffic, series)) } }
+        }
+        div.columns {
+            section { h2 { "Busiest senders" } (busiest("Sender", &traffic.senders)) }
+            section { h2 { "Busiest destinations" } (busiest("Domain", &traffic.destinations)) }
+        }
+        p.soft { "Only the most frequent names and reasons of each hour are kept, so their real numbers can be higher." }
+        (command(&["traffic --period", chosen]))
+    };
+    frame.page("Traffic", body)
+}
+
+fn busiest(title: &str, counts: &[Count]) -> Markup {
+    html! {
+        @if counts.is_empty() { p { "There was no mail." } } @else {
+            table {
+                (head(&[title, "Recipients"]))
+                tbody { @for count in counts { tr { th scope="row" { (address(&count.name)) } td data-label="Recipients" { (count.recipients) } } } }
+            }
+        }
+    }
+}
+
+fn chart(traffic: &Traffic, series: &Series) -> Markup {
+    let highest = series.counts.iter().copied().max().unwrap_or_default();
+    let top = end_of_axis(highest);
+    let bars = series.counts.len();
+    let step = WIDTH / bars as f64;
+    let start_of = |bar: usize| traffic.start.0 + bar as u64 * traffic.interval_seconds * 1_000;
+    let format = if traffic.interval_seconds > 3_600 { "%-d %b" } else { "%H:%M" };
+    let peak = series.counts.iter().position(|count| *count == highest).unwrap_or_default();
+    html! {
+        figure {
+            figcaption { strong { (series.total) } " " bdi { (series.name) } }
+            svg viewBox=(VIEW_BOX) role="img" aria-label={ "The highest bar is " (highest) ", at " (time(start_of(peak))) } {
+                @for (value, y) in [(top, 0.0), (top / 2, HEIGHT / 2.0), (0, HEIGHT)] {
+                    line x1="0" x2=(WIDTH) y1=(y) y2=(y) {}
+                    text x="-6" y=(y + 4.0) text-anchor="end" { (value) }
+                }
+                @for bar in (0..bars).step_by(bars.div_ceil(4).max(1)) {
+                    @let x = (bar as f64 * step).round();
+                    line x1=(x) x2=(x) y1=(HEIGHT) y2=(HEIGHT + 5.0) {}
+                    text x=(x) y=(HEIGHT + 19.0) text-anchor="middle" { (organisation::current().local(start_of(bar)).strftime(format).to_string()) }
+                }
+                @for (bar, count) in series.counts.iter().enumerate().filter(|(_, count)| **count > 0) {
+                    @let height = (*count as f64 * HEIGHT / top as f64).ceil();
+                    rect x=((bar as f64 * step).round()) y=(HEIGHT - height) width=(step.floor() - 1.0) height=(height) {
+                        title { (time(start_of(bar))) ": " (count) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Returns a round number that is at least `highest`, and whose half is round too.
+fn end_of_axis(highest: u64) -> u64 {
+    let unit = 2 * 10_u64.pow(highest.saturating_sub(1).checked_ilog10().unwrap_or(0));
+    highest.max(1).div_ceil(unit).saturating_mul(unit)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn axes_end_at_round_numbers() {
+        assert_eq!(
+            [0, 1, 7, 10, 11, 100, 5_000].map(super::end_of_axis),
+            [2, 2, 8, 10, 20, 100, 6_000]
+        );
+    }
+}

@@ -1,0 +1,31 @@
+//! The banner that says whether mail is flowing, for the console and the status page.
+
+use maud::{Markup, html};
+use ppsw_control::report::Flow;
+
+/// Further problems that the banner lists.
+const OTHERS_MAX: usize = 10;
+
+/// `runbook` is the path below which the entries of the runbook are served.
+#[must_use]
+pub fn verdict(flow: &Flow, runbook: &str) -> Markup {
+    html! {
+        div #health class={ "health " (flow.level) } {
+            strong { (flow.sentence) }
+            @if let (Some(next_step), Some(entry)) = (&flow.next_step, &flow.runbook) {
+                p { (with_code(next_step)) " " a href={ (runbook) "/" (entry) } { "Open the runbook" } "." }
+            }
+            @if !flow.others.is_empty() {
+                ul {
+                    @for text in flow.others.iter().take(OTHERS_MAX) { li { (text) } }
+                    @if flow.others.len() > OTHERS_MAX { li { "and " (flow.others.len() - OTHERS_MAX) " more" } }
+                }
+            }
+        }
+    }
+}
+
+/// Marks up what stands between backticks.
+fn with_code(text: &str) -> Markup {
+    html! { @for (place, part) in text.split('`').enumerate() { @if place % 2 == 1 { code { (part) } } @else { (part) } } }
+}

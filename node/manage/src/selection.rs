@@ -1,0 +1,150 @@
+//! The messages that a form of the console selects: as a filter, as a link, and as a command of `ppswctl`. Pure.
+
+use ppsw_base::{MessageId, units::parse_duration};
+use ppsw_control::{Cause, Pattern};
+use ppsw_proto::control::QueueFilter;
+use url::form_urlencoded::Serializer;
+
+use crate::{entry::Problem, form::Form};
+
+/// The fields that have the names and the meanings of the options of `ppswctl queue`.
+const OPTIONS: [&str; 9] =
+    ["sender", "recipient", "domain", "user", "client", "state", "cause", "age", "node"];
+
+/// The other fields that say where an operator is.
+const PLACE: [&str; 3] = ["ids", "by", "after"];
+
+#[derive(Clone, Copy)]
+pub(crate) struct Selection<'a>(pub(crate) &'a Form);
+
+impl<'a> Selection<'a> {
+    pub(crate) fn get(self, field: &str) -> &'a str {
+        self.0.get(field).trim()
+    }
+
+    fn filled(
+        self,
+        fields: &'static [&'static str],
+    ) -> impl Iterator<Item = (&'static str, &'a str)> {
+        fields
+            .iter()
+            .map(move |field| (*field, self.get(field)))
+            .filter(|(_, value)| !value.is_empty())
+    }
+
+    /// Returns the fields that lead back to the same list.
+    pub(crate) fn place(self) -> impl Iterator<Item = (&'static str, &'a str)> {
+        self.filled(&OPTIONS).chain(self.filled(&PLACE))
+    }
+
+    /// Returns the query for the same list, with some fields changed.
+    pub(crate) fn query(self, changes: &[(&str, &str)]) -> String {
+        let kept =
+            self.place().filter(|(field, _)| changes.iter().all(|(changed, _)| changed != field));
+        let new = changes.iter().filter(|(_, value)| !value.is_empty());
+        Serializer::new(String::new()).extend_pairs(kept).extend_pairs(new).finish()
+    }
+
+    /// Returns the messages that are ticked, or else those that were typed into the filter.
+    fn ids(self) -> Vec<&'a str> {
+        if self.0.has("id") {
+            return self.0.all("id").collect();
+        }
+        self.get("ids").split_whitespace().collect()
+    }
+
+    /// Returns the arguments of `ppswctl queue` that select the same messages.
+    pub(crate) fn arguments(self) -> Vec<String> {
+        let mut words: Vec<String> = self.ids().into_iter().map(shell_word).collect();
+        for (option, value) in self.filled(&OPTIONS) {
+            let separator = if value.starts_with('-') { '=' } else { ' ' };
+            words.push(format!("--{option}{separator}{}", shell_word(value)));
+        }
+        words
+    }
+
+    /// Returns the user who can be locked together with an action. A lock changes the state and the cause of their mail.
+    pub(crate) fn lockable_user(self) -> Option<&'a str> {
+        let user = self.get("user");
+        let is_one_user = !user.is_empty() && !user.contains('*');
+        (is_one_user && self.get("state").is_empty() && self.get("cause").is_empty())
+            .then_some(user)
+    }
+
+    pub(crate) fn filter(self) -> Result<QueueFilter, Vec<Problem>> {
+        let mut filter = QueueFilter::default();
+        let mut problems = Vec::new();
+        for (field, value) in self.filled(&OPTIONS) {
+            problems
+                .extend(read(field, value, &mut filter).err().map(|why| Problem::new(field, why)));
+        }
+        filter.ids = self.ids().into_iter().map(str::to_owned).collect();
+        if filter.ids.iter().any(|id| id.parse::<MessageId>().is_err()) {
+            problems.push(Problem::new(
+                "ids",
+                "expected ids like 1vN3kq-000001-02, with spaces between them",
+            ));
+        }
+        if problems.is_empty() { Ok(filter) } else { Err(problems) }
+    }
+}
+
+fn read(field: &str, value: &str, filter: &mut QueueFilter) -> Result<(), String> {
+    match field {
+        "sender" => filter.sender = Some(Pattern::sender(value)?.text().to_owned()),
+        "recipient" => filter.recipient = Some(Pattern::recipient(value)?.text().to_owned()),
+        "domain" => filter.domain = Some(Pattern::domain(value)?.text().to_owned()),
+        "user" => filter.user = Some(Pattern::user(value)?.text().to_owned()),
+        "client" => filter.client = Some(Pattern::client(value)?.text().to_owned()),
+        "state" => filter.state = Some(value.to_owned()),
+        "cause" => filter.cause = Some(value.parse::<Cause>()?.to_string()),
+        "node" => filter.node = value.parse().map_err(|_| "expected the number of a node")?,
+        _ => {
+            let age = parse_duration(value.strip_prefix(['-', '+']).unwrap_or(value));
+            let age = age.map_err(|_| "expected an age like 2h, or -5m for younger messages")?;
+            let limit = if value.starts_with('-') {
+                &mut filter.younger_than_ms
+            } else {
+                &mut filter.older_than_ms
+            };
+            *limit = Some(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        }
+    }
+    Ok(())
+}
+
+/// Quotes a text for a shell, if it needs that. Strangers choose the senders that end up in commands.
+pub(crate) fn shell_word(text: &str) -> String {
+    if !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "@.-_+/:".contains(c))
+    {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn form_becomes_a_filter_a_link_and_a_command() {
+        let form = Form::parse(
+            b"sender=+o'n`id`%40x.example&age=-5m&domain=&by=sender&after=1&key=secret",
+        );
+        let selection = Selection(&form);
+        assert_eq!(selection.arguments(), [r"--sender 'o'\''n`id`@x.example'", "--age=-5m"]);
+        assert_eq!(
+            selection.query(&[("sender", "<>"), ("after", "")]),
+            "age=-5m&by=sender&sender=%3C%3E"
+        );
+        let filter = selection.filter().ok().unwrap();
+        assert_eq!((filter.younger_than_ms, filter.domain), (Some(300_000), None));
+    }
+
+    #[test]
+    fn mistake_never_selects_more() {
+        for form in ["age=soon", "node=two", "cause=bad", "ids=x", "id=", "domain=a@b.example"] {
+            assert!(Selection(&Form::parse(form.as_bytes())).filter().is_err(), "{form}");
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! The console and the verdict "Mail is flowing", on real nodes with the starter policy.
+
+mod flow;
+mod office;
+mod rights;
+mod tasks;
