@@ -8,12 +8,18 @@ use ppsw_control::{Pattern, limits::QUARANTINE_LISTED_MAX};
 use ppsw_lists::Received;
 use ppsw_policy::{Configuration, accounts::Account};
 use ppsw_proto::control::{HeldSpam, QuarantineRequest};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::{error::PageError, site::Site, unrecorded};
 
 /// Time to read the subjects of held messages. A list is useful without them.
 const SUBJECT_TIME: Duration = Duration::from_secs(2);
+
+/// Time after which a search reads no further subjects.
+const SEARCH_TIME: Duration = Duration::from_secs(5);
+
+/// Subjects that a search reads at the same time.
+const SUBJECTS_AT_ONCE: usize = 25;
 
 /// Bytes of a held message in which its subject is looked for.
 const HEAD_BYTES: usize = 32 << 10;
@@ -128,10 +134,46 @@ impl Quarantine<'_> {
         join_all(messages.iter().map(|message| self.subject(&message.id))).await
     }
 
-    async fn subject(&self, id: &str) -> String {
+    /// Keeps the messages whose sender or subject contains a text in lower case. Returns how many subjects could not be read.
+    pub(crate) async fn search(&self, messages: &mut Vec<HeldSpam>, text: &str) -> usize {
+        let deadline = Instant::now() + SEARCH_TIME;
+        // Without a turn, the time is over, and only the senders are searched.
+        let _turn = timeout(SEARCH_TIME, self.site.user_searches().acquire()).await;
+        let mut unread = 0;
+        for some in std::mem::take(messages).chunks(SUBJECTS_AT_ONCE) {
+            let results =
+                join_all(some.iter().map(|message| self.contains(message, text, deadline))).await;
+            for (message, result) in some.iter().zip(results) {
+                match result {
+                    Some(true) => messages.push(message.clone()),
+                    Some(false) => {}
+                    None => unread += 1,
+                }
+            }
+        }
+        unread
+    }
+
+    async fn contains(&self, message: &HeldSpam, text: &str, deadline: Instant) -> Option<bool> {
+        if [&message.author, &message.sender].iter().any(|it| it.to_lowercase().contains(text)) {
+            return Some(true);
+        }
+        if Instant::now() >= deadline {
+            return None;
+        }
+        Some(self.read_subject(&message.id).await?.to_lowercase().contains(text))
+    }
+
+    async fn read_subject(&self, id: &str) -> Option<String> {
         let head = timeout(SUBJECT_TIME, self.site.cluster.held_content(id, HEAD_BYTES)).await;
-        let Ok(Some(head)) = head else { return "(subject not available)".to_owned() };
-        match Received::read(&head).subject.trim() {
+        Some(Received::read(&head.ok()??).subject)
+    }
+
+    async fn subject(&self, id: &str) -> String {
+        let Some(subject) = self.read_subject(id).await else {
+            return "(subject not available)".to_owned();
+        };
+        match subject.trim() {
             "" => "(no subject)".to_owned(),
             subject => subject.chars().take(SUBJECT_CHARS_MAX).collect(),
         }

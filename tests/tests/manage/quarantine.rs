@@ -156,6 +156,41 @@ fn released_mail_follows_its_owner_to_a_new_name() {
     assert_eq!(arrived(&cluster, "Offer").recipients, ["spqr2@hermes.cam.ac.uk"]);
 }
 
+#[test]
+#[ignore = "needs curl"]
+fn user_searches_selects_and_refuses_without_losing_their_place() {
+    let cluster = start("1");
+    append(&cluster, "policy.kdl", "\nhold_expiry \"30d\"");
+    cluster.apply_config();
+    let user = User::sign_in(&cluster, "spqr1");
+    user.post("/manage/me/spam", "hold=3", "Your spam settings apply");
+    let mut client = connect(&cluster, 1);
+    let to = ["spqr1@cam.ac.uk"];
+    let bill = format!(
+        "From: {SENDER}\r\nSubject: =?utf-8?q?Geb=C3=BChr?=\r\nContent-Type: multipart/mixed; boundary=b\r\n\r\n\
+     --b\r\nContent-Disposition: attachment; filename=\"<bill>.pdf\"\r\n\r\n{LAST_LINE}\r\n--b--\r\n"
+    );
+    client.send(SENDER, &to, bill.as_bytes()).unwrap().want(250).unwrap();
+    for number in 10..40 {
+        assert_eq!(send(&mut client, &to, &format!("Offer{number}")), 250);
+    }
+    let find = |subject: &str| hidden(&user.get(&format!("{PAGE}?q={subject}")), "id").unwrap();
+    let bill = find("GEB%C3%9CHR");
+    assert!(user.get(&format!("{PAGE}/{bill}")).contains("&lt;bill&gt;.pdf"));
+
+    let two =
+        format!("id={}&id={}&action=release&q=offer&page=2", find("offer10"), find("offer11"));
+    user.post(PAGE, &two, "26 to 28 of 28 messages");
+    arrived(&cluster, "Offer10");
+    arrived(&cluster, "Offer11");
+    user.post(PAGE, &format!("id={bill}&action=refuse"), "you now refuse its sender");
+    user.post(
+        "/manage/me/spam",
+        "seen=hold%3D3&hold=3&refuse=bank.example",
+        &format!("{SENDER}\nbank.example"),
+    );
+}
+
 /// `PPSW_SITE_USERS` and `PPSW_HELD_MESSAGES` set the size of the site.
 #[test]
 #[ignore = "a measurement that needs curl"]

@@ -38,6 +38,10 @@ pub(crate) async fn change(
 ) -> Result<Response, PageError> {
     let me = Me::of(&site, &user, &[UserPage::Forwarding]).await?;
     me.count_change().await?;
+    if form.has("seen") && form.get("seen") != pages::settings::seen_forwarding(&me.record()) {
+        let why = "your forwarding has changed since you opened this page; check it above, and repeat this to replace it";
+        return Ok(settings::show(&me, &form, &[Problem::new("address", why)], None).await);
+    }
     match form.get("action") {
         "stop" => return switch(&me, None).await,
         "cancel" => {

@@ -67,6 +67,7 @@ pub(crate) async fn page(
         older_ms: found.older_ms,
         is_complete: found.is_complete,
         search: query.get("q"),
+        done: pages::quarantine::confirmation(&query),
         held: &held,
         subjects: &subjects,
     };

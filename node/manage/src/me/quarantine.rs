@@ -1,13 +1,19 @@
 //! Lets a user read, release and delete the spam that is held for them. Only forms change anything.
 
+use std::time::Duration;
+
 use axum::{
     extract::{Path, State},
+    http::StatusCode,
     response::{IntoResponse as _, Redirect, Response},
 };
 use ppsw_base::levels::QUARANTINE_LEVEL;
 use ppsw_control::{Verb, Wanted};
 use ppsw_lists::Received;
-use ppsw_mail::AddrSpec;
+use ppsw_mail::{
+    AddrSpec,
+    message::{MimeScan, header_and_body},
+};
 use ppsw_policy::accounts::{Record, UserPage};
 use ppsw_proto::control::HeldSpam;
 
@@ -18,11 +24,11 @@ use super::{
 use crate::{
     entry::one_address,
     error::PageError,
-    form::{Posted, UrlQuery},
+    form::{Form, Posted, UrlQuery},
     pages::{
         self,
         paging::Paging,
-        quarantine::{Action, PATH, QuarantinePage},
+        quarantine::{Action, Attachments, PATH, Place, QuarantinePage},
     },
     quarantine::{Quarantine, author},
     session::SignedIn,
@@ -39,20 +45,20 @@ const REQUESTS: Limit =
 /// Messages on a page, and in one form.
 const SHOWN: usize = 25;
 
-/// Bytes of a message in which its text is looked for.
-const PREVIEW_BYTES: usize = 1 << 20;
+/// Bytes of a message in which its text and its attachments are looked for.
+const PREVIEW_BYTES: usize = 8 << 20;
+
+/// After a double click, the second request waits this long for the first.
+const DOUBLE_CLICK_PAUSE: Duration = Duration::from_millis(200);
+const DOUBLE_CLICK_PAUSES_MAX: usize = 10;
+
+const NOT_HELD: &str =
+    "This message is not held for you. It may have been released or deleted, or have expired.";
 
 impl Me<'_> {
     pub(super) fn quarantine(&self) -> Quarantine<'_> {
         Quarantine { site: self.site, configuration: &self.configuration, account: &self.account }
     }
-}
-
-fn not_held() -> PageError {
-    PageError::Form(
-        "This message is not held for you. It may have been released or deleted, or have expired."
-            .to_owned(),
-    )
 }
 
 pub(crate) async fn page(
@@ -62,37 +68,71 @@ pub(crate) async fn page(
 ) -> Result<Response, PageError> {
     let me = Me::of(&site, &user, &PAGES).await?;
     me.count("quarantine", &REQUESTS).await?;
+    Ok(show(&me, &query, None).await)
+}
+
+/// `query` says where in the list the user is. It is a form if that has a `problem`.
+async fn show(me: &Me<'_>, query: &Form, problem: Option<&str>) -> Response {
     let mut listing = me.quarantine().list().await;
     let wanted = typed::bare(query.get("q")).to_lowercase();
-    listing.messages.retain(|it| {
-        [&it.author, &it.sender].iter().any(|text| text.to_lowercase().contains(&wanted))
-    });
+    let mut unsearched = 0;
+    if !wanted.is_empty() {
+        unsearched = me.quarantine().search(&mut listing.messages, &wanted).await;
+    }
     let paging = Paging::new(query.get("page"), listing.messages.len(), SHOWN);
     let subjects = me.quarantine().subjects(paging.of(&listing.messages)).await;
     let page = QuarantinePage {
         listing: &listing,
         paging,
         subjects: &subjects,
-        search: query.get("q"),
-        done: Action::named(query.get("done")),
+        place: Place::of(query),
+        unsearched,
+        problem,
+        done: pages::quarantine::confirmation(query),
         wants_digest: me.configuration.wants_digest(&me.record()),
     };
-    Ok(pages::quarantine::list(&me.frame(), &page))
+    pages::quarantine::list(&me.frame(), &page)
 }
 
 pub(crate) async fn preview(
     State(site): State<Site>,
     SignedIn(user): SignedIn,
     Path(id): Path<String>,
+    UrlQuery(query): UrlQuery,
 ) -> Result<Response, PageError> {
     let me = Me::of(&site, &user, &PAGES).await?;
     me.count("quarantine", &REQUESTS).await?;
-    let message = me.quarantine().find(&id).await?.pop().ok_or_else(not_held)?;
+    let message = me
+        .quarantine()
+        .find(&id)
+        .await?
+        .pop()
+        .ok_or_else(|| PageError::Form(NOT_HELD.to_owned()))?;
     let Some(content) = site.cluster.held_content(&message.id, PREVIEW_BYTES).await else {
         let text = "The message cannot be read at the moment. Try again in a minute.";
         return Err(PageError::Unavailable(text.to_owned()));
     };
-    Ok(pages::quarantine::preview(&me.frame(), &message, &Received::read(&content)))
+    Ok(pages::quarantine::preview(
+        &me.frame(),
+        &message,
+        &Received::read(&content),
+        &attachments(&content),
+        Place::of(&query),
+    ))
+}
+
+fn attachments(content: &[u8]) -> Attachments {
+    let (header, body) = header_and_body(content);
+    let mut scan = MimeScan::new(header);
+    scan.add(body);
+    let parts = scan.finish();
+    let mut names = Vec::new();
+    for mut part in parts.list.into_iter().chain(parts.containers) {
+        // Mail programs disagree on which of the names of a part counts.
+        part.names.dedup();
+        names.extend(part.names);
+    }
+    Attachments { names, is_complete: content.len() < PREVIEW_BYTES && parts.fault.is_none() }
 }
 
 pub(crate) async fn decide(
@@ -104,24 +144,56 @@ pub(crate) async fn decide(
         if form.has("action") { Action::named(form.get("action")) } else { Some(Action::Release) };
     let action =
         action.ok_or_else(|| PageError::Form("Choose what to do with the message.".to_owned()))?;
-    let pages: &[UserPage] = if action == Action::Accept { &[UserPage::Spam] } else { &PAGES };
+    let pages: &[UserPage] = if action.concerns_sender() { &[UserPage::Spam] } else { &PAGES };
     let me = Me::of(&site, &user, pages).await?;
     me.count("quarantine", &REQUESTS).await?;
-    let mut is_done = false;
-    for id in form.all("id").take(SHOWN) {
+    let problem = match apply(&me, action, &form).await {
+        Ok(0) if form.has("id") => NOT_HELD.to_owned(),
+        Ok(0) => "Tick the messages first.".to_owned(),
+        Ok(count) => {
+            return Ok(Redirect::to(&Place::of(&form).after(action, count)).into_response());
+        }
+        Err(PageError::Form(why)) => why,
+        Err(error) => return Err(error),
+    };
+    Ok((StatusCode::BAD_REQUEST, show(&me, &form, Some(&problem)).await).into_response())
+}
+
+/// Applies an action to the messages of a form, and returns how many of them were still held.
+async fn apply(me: &Me<'_>, action: Action, form: &Form) -> Result<usize, PageError> {
+    if form.all("id").count() > SHOWN {
+        return Err(PageError::Form(format!("Choose at most {SHOWN} messages at a time.")));
+    }
+    let mut count = 0;
+    for id in form.all("id") {
         let own = me.quarantine().find(id).await?;
-        if let (Some(message), Action::Accept) = (own.first(), action) {
-            always_accept(&me, message).await?;
+        if let Some(message) = own.first().filter(|_| action.concerns_sender()) {
+            list_sender(me, action, message).await?;
         }
+        let mut is_done = false;
         for message in &own {
-            let wanted = operation(&me, action, message, &user.name);
-            is_done |= site.cluster.operate(id, Some(&message.recipient), &wanted).await?;
+            is_done |= operate(me, action, message).await?;
         }
+        count += usize::from(is_done);
     }
-    if !is_done {
-        return Err(not_held());
+    Ok(count)
+}
+
+/// Returns false if the message is no longer held.
+async fn operate(me: &Me<'_>, action: Action, message: &HeldSpam) -> Result<bool, PageError> {
+    let wanted = operation(me, action, message, &me.user.name);
+    let error = match me.site.cluster.operate(&message.id, Some(&message.recipient), &wanted).await
+    {
+        Ok(is_done) => return Ok(is_done),
+        Err(error) => error,
+    };
+    for _ in 0..DOUBLE_CLICK_PAUSES_MAX {
+        if !me.quarantine().find(&message.id).await?.contains(message) {
+            return Ok(false);
+        }
+        tokio::time::sleep(DOUBLE_CLICK_PAUSE).await;
     }
-    Ok(Redirect::to(&format!("{PATH}?done={}", action.name())).into_response())
+    Err(error.into())
 }
 
 /// The address for which a message was held may be gone by now, or be somebody else's.
@@ -134,30 +206,38 @@ fn operation(me: &Me<'_>, action: Action, message: &HeldSpam, by: &str) -> Wante
             };
             (verb, "wanted by its recipient")
         }
-        Action::Delete => (Verb::Drop, "deleted by its recipient"),
+        Action::Delete | Action::Refuse => (Verb::Drop, "deleted by its recipient"),
     };
     Wanted { verb, by: by.to_owned(), reason: reason.to_owned() }
 }
 
-async fn always_accept(me: &Me<'_>, message: &HeldSpam) -> Result<(), PageError> {
+/// Puts the sender on the list of accepted or of refused senders, and takes them off the other.
+async fn list_sender(me: &Me<'_>, action: Action, message: &HeldSpam) -> Result<(), PageError> {
     let Ok(address) = one_address(author(message)) else {
-        let text = "The sender has no valid address. You can still release the message.";
+        let text = "The sender has no valid address. You can still release or delete the message.";
         return Err(PageError::Form(text.to_owned()));
     };
     let address = AddrSpec::new(&address).key();
     me.count_change().await?;
-    let accept = |record: &mut Record| {
+    let add = |record: &mut Record| {
         record.spam.refused.retain(|entry| *entry != address);
         record.spam.accepted.retain(|entry| *entry != address);
-        if record.spam.accepted.len() >= SENDERS_MAX {
-            let text =
-                format!("You already accept {SENDERS_MAX} senders. Remove one under Settings.");
+        let list = if action == Action::Accept {
+            &mut record.spam.accepted
+        } else {
+            &mut record.spam.refused
+        };
+        if list.len() >= SENDERS_MAX {
+            let text = format!(
+                "You already {} {SENDERS_MAX} senders. Remove one under Settings.",
+                action.name()
+            );
             return Err(PageError::Form(text));
         }
-        record.spam.accepted.push(address.clone());
+        list.push(address.clone());
         Ok(())
     };
-    me.change("changed their spam settings", accept).await
+    me.change("changed their spam settings", add).await
 }
 
 pub(crate) async fn choose_digest(
@@ -176,5 +256,5 @@ pub(crate) async fn choose_digest(
         Ok(())
     };
     me.change("changed their quarantine digest", choose).await?;
-    Ok(Redirect::to(PATH).into_response())
+    Ok(Redirect::to(&format!("{PATH}?{}#digest", Place::of(&form).query())).into_response())
 }

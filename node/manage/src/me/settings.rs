@@ -76,6 +76,18 @@ pub(super) async fn show(
     pages::settings::settings(&me.frame(), &page)
 }
 
+/// Shows an error at a field of the form that has caused it, so that nothing has to be typed again.
+pub(super) async fn show_failure(
+    me: &Me<'_>,
+    typed: &Form,
+    field: &'static str,
+    error: PageError,
+) -> Response {
+    let problem = Problem::new(field, error.to_string().trim_end_matches('.'));
+    let status = error.into_response().status();
+    (status, show(me, typed, &[problem], None).await).into_response()
+}
+
 /// Users could fill the queue with held mail that never expires.
 pub(super) fn may_hold(me: &Me<'_>) -> bool {
     me.configuration.options().hold_expiry.is_some()

@@ -29,17 +29,70 @@ pub(crate) async fn change(
         Ok(choices) => SpamChoices { hold: choices.hold.filter(|_| may_hold(&me)), ..choices },
         Err(problems) => return Ok(settings::show(&me, &form, &problems, None).await),
     };
-    me.count_change().await?;
+    if let Err(error) = me.count_change().await {
+        return Ok(settings::show_failure(&me, &form, "accept", error).await);
+    }
     // An untouched box leaves the decision to the administrators.
     let tags = form.has("tag");
-    let is_new = can_tag(&me) && tags != me.configuration.tags(me.account.name());
+    let seen = Form::parse(form.get("seen").as_bytes());
+    let had_tags =
+        if form.has("seen") { seen.has("tag") } else { me.configuration.tags(me.account.name()) };
+    let is_new = can_tag(&me) && tags != had_tags;
+    // A script, or the page of an older version, does not say what it has seen.
+    let seen = form.has("seen").then(|| as_seen(&seen));
     let choose = |record: &mut Record| {
-        record.spam = choices.clone();
+        record.spam = match &seen {
+            Some(seen) => merged(&record.spam, seen, &choices)?,
+            None => choices.clone(),
+        };
         record.tags_sender = is_new.then_some(tags).or(record.tags_sender);
         Ok(())
     };
-    me.change("changed their spam settings", choose).await?;
-    Ok(Done::Spam.redirect())
+    match me.change("changed their spam settings", choose).await {
+        Ok(()) => Ok(Done::Spam.redirect()),
+        Err(error) => Ok(settings::show_failure(&me, &form, "accept", error).await),
+    }
+}
+
+/// Reads the choices with which the form was shown.
+fn as_seen(seen: &Form) -> SpamChoices {
+    let [junk, hold, reject] = ["junk", "hold", "reject"].map(|field| seen.get(field).parse().ok());
+    let [accepted, refused] =
+        ["accept", "refuse"].map(|field| seen.get(field).lines().map(str::to_owned).collect());
+    SpamChoices { junk, hold, reject, accepted, refused }
+}
+
+/// Applies only what the user has changed in this form, so that the changes from another tab stay.
+fn merged(
+    current: &SpamChoices,
+    seen: &SpamChoices,
+    typed: &SpamChoices,
+) -> Result<SpamChoices, PageError> {
+    if current == seen {
+        return Ok(typed.clone());
+    }
+    let mut merged = SpamChoices {
+        junk: if typed.junk == seen.junk { current.junk } else { typed.junk },
+        hold: if typed.hold == seen.hold { current.hold } else { typed.hold },
+        reject: if typed.reject == seen.reject { current.reject } else { typed.reject },
+        accepted: merged_list(&current.accepted, &seen.accepted, &typed.accepted),
+        refused: merged_list(&current.refused, &seen.refused, &typed.refused),
+    };
+    // If a sender has come into both lists, this form has the later word.
+    merged.accepted.retain(|it| !typed.refused.contains(it) || seen.refused.contains(it));
+    merged.refused.retain(|it| !merged.accepted.contains(it));
+    let are_in_order = [merged.junk, merged.hold, merged.reject].into_iter().flatten().is_sorted();
+    if !are_in_order || merged.accepted.len().max(merged.refused.len()) > SENDERS_MAX {
+        let text = "These settings do not fit with those that you have saved meanwhile. Open Settings again to see them.";
+        return Err(PageError::Form(text.to_owned()));
+    }
+    Ok(merged)
+}
+
+fn merged_list(current: &[String], seen: &[String], typed: &[String]) -> Vec<String> {
+    let kept = current.iter().filter(|it| typed.contains(it) || !seen.contains(it));
+    let added = typed.iter().filter(|it| !seen.contains(it) && !current.contains(it));
+    kept.chain(added).cloned().collect()
 }
 
 fn read(form: &Form) -> Result<SpamChoices, Vec<Problem>> {
@@ -71,5 +124,21 @@ fn read(form: &Form) -> Result<SpamChoices, Vec<Problem>> {
         Ok(SpamChoices { junk, hold, reject, accepted, refused })
     } else {
         Err(problems)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn older_tab_changes_only_what_was_edited_in_it() {
+        let choices = |form: &str| as_seen(&Form::parse(form.replace(' ', "%0A").as_bytes()));
+        let seen = choices("junk=5&accept=kept dropped moved");
+        let current = choices("junk=8&accept=kept dropped friend disputed&refuse=moved");
+        let typed = choices("junk=5&hold=10&accept=kept moved&refuse=disputed");
+        let expected = choices("junk=8&hold=10&accept=kept friend&refuse=moved disputed");
+        assert_eq!(merged(&current, &seen, &typed).unwrap(), expected);
+        assert!(merged(&current, &seen, &choices("junk=5&hold=5")).is_err());
     }
 }

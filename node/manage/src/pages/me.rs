@@ -50,6 +50,7 @@ pub(crate) struct MailPage<'a> {
     pub(crate) older_ms: Option<u64>,
     pub(crate) is_complete: bool,
     pub(crate) search: &'a str,
+    pub(crate) done: Option<&'a str>,
     pub(crate) held: &'a Listing,
     /// The subjects of the held messages that are shown.
     pub(crate) subjects: &'a [String],
@@ -57,11 +58,12 @@ pub(crate) struct MailPage<'a> {
 
 pub(crate) fn mail(frame: &Frame<'_>, what: &MailPage<'_>) -> Response {
     let body = html! {
+        (success(what.done))
         (gaps(what.is_complete && what.held.is_complete))
         @if !what.subjects.is_empty() {
             section {
                 h2 { "Held as spam" }
-                (quarantine::table(frame, "The newest", &what.held.messages, what.subjects))
+                (quarantine::table(frame, "The newest", &what.held.messages, what.subjects, quarantine::Place::my_mail()))
                 p { a href=(quarantine::PATH) { (counted(what.held.messages.len(), "message")) " in your quarantine" } }
             }
         }

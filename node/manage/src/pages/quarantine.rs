@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use maud::{Markup, html};
-use ppsw_base::{Quarantine, UnixMs};
+use ppsw_base::{Quarantine, UnixMs, units::counted};
 use ppsw_lists::Received;
 use ppsw_policy::accounts::UserPage;
 use ppsw_proto::control::HeldSpam;
@@ -11,11 +11,18 @@ use super::{
     me::Frame,
     outcome::{gaps, sender},
     paging::{self, Paging},
-    success, time,
+    query, success, time,
 };
-use crate::quarantine::{Listing, author};
+use crate::{
+    form::Form,
+    quarantine::{Listing, author},
+};
 
 pub(crate) const PATH: &str = "/manage/me/quarantine";
+
+/// Attachments that a preview names, and the characters of each name.
+const ATTACHMENTS_MAX: usize = 20;
+const NAME_CHARS_MAX: usize = 255;
 
 /// A user's decision about a held message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,11 +31,15 @@ pub(crate) enum Action {
     /// Releases it, and accepts its sender from now on.
     Accept,
     Delete,
+    /// Deletes it, and refuses its sender from now on.
+    Refuse,
 }
 
 impl Action {
     pub(crate) fn named(name: &str) -> Option<Self> {
-        [Self::Release, Self::Accept, Self::Delete].into_iter().find(|it| it.name() == name)
+        [Self::Release, Self::Accept, Self::Delete, Self::Refuse]
+            .into_iter()
+            .find(|it| it.name() == name)
     }
 
     pub(crate) const fn name(self) -> &'static str {
@@ -36,16 +47,80 @@ impl Action {
             Self::Release => "release",
             Self::Accept => "accept",
             Self::Delete => "delete",
+            Self::Refuse => "refuse",
         }
     }
 
-    const fn confirmation(self) -> &'static str {
-        match self {
-            Self::Release => "The message is on its way to you.",
-            Self::Accept => "The message is on its way to you, and you now accept its sender.",
-            Self::Delete => "The mail has been deleted. Its sender is not told.",
+    pub(crate) const fn concerns_sender(self) -> bool {
+        matches!(self, Self::Accept | Self::Refuse)
+    }
+}
+
+/// Describes the action that has led to a page.
+pub(crate) fn confirmation(query: &Form) -> Option<&'static str> {
+    Some(match Action::named(query.get("done"))? {
+        Action::Release if query.has("several") => "The messages are on their way to you.",
+        Action::Release => "The message is on its way to you.",
+        Action::Accept => "The message is on its way to you, and you now accept its sender.",
+        Action::Delete => "The mail has been deleted. Its sender is not told.",
+        Action::Refuse => "The mail has been deleted, and you now refuse its sender.",
+    })
+}
+
+/// Where a user is in their held mail. Each form and link carries it, and each action returns there.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Place<'a> {
+    search: &'a str,
+    page: &'a str,
+    row: usize,
+    /// The user is on the page My mail.
+    is_my_mail: bool,
+}
+
+impl<'a> Place<'a> {
+    pub(crate) fn of(form: &'a Form) -> Self {
+        Self {
+            search: form.get("q"),
+            page: form.get("page"),
+            row: form.get("row").parse().unwrap_or(0),
+            is_my_mail: form.get("from") == "mail",
         }
     }
+
+    pub(super) fn my_mail() -> Self {
+        Self { is_my_mail: true, ..Self::default() }
+    }
+
+    pub(crate) fn query(self) -> String {
+        let row = if self.row > 0 { self.row.to_string() } else { String::new() };
+        let from = if self.is_my_mail { "mail" } else { "" };
+        query(&[("q", self.search), ("page", self.page), ("row", &row), ("from", from)])
+    }
+
+    fn fields(self) -> Markup {
+        html! { @for (name, value) in Form::parse(self.query().as_bytes()).fields() { input type="hidden" name=(name) value=(value); } }
+    }
+
+    fn link(self, news: &[(&str, &str)]) -> String {
+        let path = if self.is_my_mail { "/manage/me/mail" } else { PATH };
+        let query = query(&[news, &[("q", self.search), ("page", self.page)]].concat());
+        // The row itself may be gone, but the one before it is not.
+        match self.row.checked_sub(1) {
+            Some(row) => format!("{path}?{query}#row-{row}"),
+            None => format!("{path}?{query}"),
+        }
+    }
+
+    /// Returns the page to show after an action on `count` messages.
+    pub(crate) fn after(self, action: Action, count: usize) -> String {
+        self.link(&[("done", action.name()), ("several", if count > 1 { "yes" } else { "" })])
+    }
+}
+
+pub(crate) struct Attachments {
+    pub(crate) names: Vec<String>,
+    /// The whole message was read and understood.
+    pub(crate) is_complete: bool,
 }
 
 pub(crate) struct QuarantinePage<'a> {
@@ -53,34 +128,42 @@ pub(crate) struct QuarantinePage<'a> {
     pub(crate) paging: Paging,
     /// The subjects of the messages on this page.
     pub(crate) subjects: &'a [String],
-    pub(crate) search: &'a str,
-    pub(crate) done: Option<Action>,
+    pub(crate) place: Place<'a>,
+    /// The number of messages whose subjects the search could not read.
+    pub(crate) unsearched: usize,
+    pub(crate) done: Option<&'a str>,
+    pub(crate) problem: Option<&'a str>,
     pub(crate) wants_digest: bool,
 }
 
 pub(crate) fn list(frame: &Frame<'_>, what: &QuarantinePage<'_>) -> Response {
     let shown = what.paging.of(&what.listing.messages);
+    let place = Place { row: 0, is_my_mail: false, ..what.place };
     let body = html! {
-        (success(what.done.map(Action::confirmation)))
+        (success(what.done))
+        @if let Some(text) = what.problem { div.notice.warn role="alert" { p { (text) } } }
         (gaps(what.listing.is_complete))
         section {
             h2 { "Held as spam" }
-            @if what.paging.found > 1 || !what.search.is_empty() { (paging::search(PATH, what.search, "Sender or domain")) }
+            @if what.paging.found > 1 || !place.search.is_empty() { (paging::search(PATH, place.search, "Sender or subject")) }
             @if !shown.is_empty() {
-                (table(frame, &what.paging.caption("message"), shown, what.subjects))
-                (what.paging.links(PATH, what.search))
-            } @else if what.search.is_empty() && what.listing.is_complete {
+                (table(frame, &what.paging.caption("message"), shown, what.subjects, place))
+                @if shown.len() > 1 { (selection(frame, place)) }
+                (what.paging.links(PATH, place.search))
+            } @else if place.search.is_empty() && what.listing.is_complete {
                 p { "No mail is held for you." }
             } @else {
                 p { "No held mail was found." }
             }
-            @if shown.len() > 1 { (form(frame, Action::Delete, "Delete all on this page", shown)) }
-            @if what.listing.has_more { p.soft { "There is too much to list. More appears when you delete some." } }
+            @if shown.len() > 1 { (form(frame, Action::Delete, "Delete all on this page", place, shown)) }
+            @if what.listing.has_more { p.soft { "There is too much to list or search. Older mail appears when you delete some." } }
+            @if what.unsearched > 0 { p.soft { "The subjects of " (counted(what.unsearched, "message")) " could not be searched in time." } }
         }
-        section {
+        section #digest {
             h2 { "Daily digest" }
             form method="post" action="/manage/me/digest" {
                 (frame.visitor.key_field())
+                (place.fields())
                 @if what.wants_digest {
                     p { "Each morning, you get a list of the mail that is new here, if there is any." }
                     button.quiet { "Stop the digest" }
@@ -101,20 +184,26 @@ pub(super) fn table(
     caption: &str,
     messages: &[HeldSpam],
     subjects: &[String],
+    place: Place<'_>,
 ) -> Markup {
     html! {
         table.quarantine {
             caption { (caption) }
             thead { tr { th scope="col" { "Message" } th scope="col" { "Action" } } }
             tbody {
-                @for (message, subject) in messages.iter().zip(subjects) {
-                    tr {
+                @for (row, (message, subject)) in messages.iter().zip(subjects).enumerate() {
+                    @let place = Place { row, ..place };
+                    tr id={ "row-" (row) } {
                         td {
-                            div { strong { (sender(author(message))) } }
-                            a href={ (PATH) "/" (message.id) } { "Subject: " bdi { (subject) } }
+                            div {
+                                @if messages.len() > 1 && !place.is_my_mail {
+                                    label { input type="checkbox" form="selection" name="id" value=(message.id); (sender(author(message))) }
+                                } @else { strong { (sender(author(message))) } }
+                            }
+                            a href=(format!("{PATH}/{}?{}", message.id, place.query()).trim_end_matches('?')) { "Subject: " bdi { (subject) } }
                             span.soft { (time(message.received_ms)) " · " bdi { (reason(message)) } }
                         }
-                        td { (actions(frame, message)) }
+                        td { (actions(frame, message, place)) }
                     }
                 }
             }
@@ -122,7 +211,13 @@ pub(super) fn table(
     }
 }
 
-pub(crate) fn preview(frame: &Frame<'_>, message: &HeldSpam, content: &Received) -> Response {
+pub(crate) fn preview(
+    frame: &Frame<'_>,
+    message: &HeldSpam,
+    content: &Received,
+    attachments: &Attachments,
+    place: Place<'_>,
+) -> Response {
     let expiry = frame.configuration.hold_expiry(&message.reason);
     let body = html! {
         section {
@@ -134,35 +229,73 @@ pub(crate) fn preview(frame: &Frame<'_>, message: &HeldSpam, content: &Received)
                 dt { "Received" } dd { (time(message.received_ms)) }
                 @if let Some(expiry) = expiry { dt { "Kept until" } dd { (time(UnixMs(message.received_ms).plus(expiry).0)) } }
                 dt { "Reason" } dd { bdi { (reason(message)) } }
+                @if !attachments.names.is_empty() || !attachments.is_complete { dt { "Attachments" } dd { (names(attachments)) } }
             }
-            (actions(frame, message))
+            (actions(frame, message, place))
             p.soft { "This is the beginning of its text, without pictures and attachments. The sender may be forged." }
             pre dir="auto" { (content.text) }
+            p { a href=(place.link(&[])) { "Back to the list" } }
         }
     };
     frame.page("Quarantine", body)
+}
+
+fn names(Attachments { names, is_complete }: &Attachments) -> Markup {
+    html! {
+        @for name in names.iter().take(ATTACHMENTS_MAX) { div { bdi { (visible(name)) } } }
+        @if !is_complete || names.len() > ATTACHMENTS_MAX { div.soft { "This list may be incomplete." } }
+    }
+}
+
+/// Replaces the characters with which a sender could disguise the type of a file.
+fn visible(name: &str) -> String {
+    let is_hidden =
+        |c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    // The end of a name says most about it.
+    let skipped = name.chars().count().saturating_sub(NAME_CHARS_MAX);
+    name.chars().skip(skipped).map(|c| if is_hidden(c) { '\u{fffd}' } else { c }).collect()
+}
+
+/// The form to which the boxes of the table belong.
+fn selection(frame: &Frame<'_>, place: Place<'_>) -> Markup {
+    html! {
+        form.row #selection method="post" action=(PATH) {
+            (frame.visitor.key_field())
+            (place.fields())
+            button.quiet name="action" value="release" { "Release selected" }
+            button.quiet name="action" value="delete" { "Delete selected" }
+        }
+    }
 }
 
 pub(super) fn reason(message: &HeldSpam) -> &str {
     message.reason.strip_prefix(Quarantine::UNWANTED).unwrap_or(&message.reason)
 }
 
-fn actions(frame: &Frame<'_>, message: &HeldSpam) -> Markup {
+fn actions(frame: &Frame<'_>, message: &HeldSpam, place: Place<'_>) -> Markup {
     let one = std::slice::from_ref(message);
-    let can_accept = frame.configuration.offers(UserPage::Spam) && !author(message).is_empty();
+    let can_list_sender = frame.configuration.offers(UserPage::Spam) && !author(message).is_empty();
     html! {
         div.row role="group" aria-label={ "Message from " (author(message)) " of " (time(message.received_ms)) } {
-            (form(frame, Action::Release, "Release", one))
-            @if can_accept { (form(frame, Action::Accept, "Always accept", one)) }
-            (form(frame, Action::Delete, "Delete", one))
+            (form(frame, Action::Release, "Release", place, one))
+            @if can_list_sender { (form(frame, Action::Accept, "Always accept", place, one)) }
+            (form(frame, Action::Delete, "Delete", place, one))
+            @if can_list_sender { (form(frame, Action::Refuse, "Always refuse", place, one)) }
         }
     }
 }
 
-fn form(frame: &Frame<'_>, action: Action, label: &str, messages: &[HeldSpam]) -> Markup {
+fn form(
+    frame: &Frame<'_>,
+    action: Action,
+    label: &str,
+    place: Place<'_>,
+    messages: &[HeldSpam],
+) -> Markup {
     html! {
         form method="post" action=(PATH) {
             (frame.visitor.key_field())
+            (place.fields())
             input type="hidden" name="action" value=(action.name());
             @for message in messages { input type="hidden" name="id" value=(message.id); }
             button.quiet { (label) }

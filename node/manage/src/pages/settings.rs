@@ -12,7 +12,7 @@ use super::{
     delivery::describe,
     fields::{Field, checkbox},
     me::Frame,
-    success, time,
+    query, success, time,
 };
 use crate::{entry::Problem, form::Form};
 
@@ -100,6 +100,7 @@ fn forwarding(
             }
             form method="post" action="/manage/me/forwarding" {
                 (frame.visitor.key_field())
+                input type="hidden" name="seen" value=(seen_forwarding(record));
                 (Field { name: "address", label: "Forward my mail to", hint, problems }.address(address))
                 (checkbox("keep", "yes", keeps_copy, "Keep a copy in my mailbox"))
                 div.row {
@@ -127,6 +128,30 @@ pub(crate) fn confirm(frame: &Frame<'_>, forwarding: &Forwarding, link: &str) ->
         }
     };
     frame.page("Settings", body)
+}
+
+/// Encodes the saved choices, by which the form can later tell what the user has changed in it.
+fn seen_choices(what: &SettingsPage<'_>) -> String {
+    let choices = &what.record.spam;
+    let [junk, hold, reject] = [choices.junk, choices.hold, choices.reject]
+        .map(|score| score.map(|it| it.to_string()).unwrap_or_default());
+    query(&[
+        ("junk", &junk),
+        ("hold", &hold),
+        ("reject", &reject),
+        ("accept", &choices.accepted.join("\n")),
+        ("refuse", &choices.refused.join("\n")),
+        ("tag", if what.tags == Some(true) { "yes" } else { "" }),
+    ])
+}
+
+/// Encodes the saved forwarding for the same purpose.
+pub(crate) fn seen_forwarding(record: &Record) -> String {
+    record
+        .forwarding
+        .as_ref()
+        .map(|it| format!("{} {}", it.keeps_copy, it.address))
+        .unwrap_or_default()
 }
 
 fn spam(frame: &Frame<'_>, what: &SettingsPage<'_>) -> Markup {
@@ -163,6 +188,7 @@ fn spam(frame: &Frame<'_>, what: &SettingsPage<'_>) -> Markup {
             }
             form method="post" action="/manage/me/spam" {
                 (frame.visitor.key_field())
+                input type="hidden" name="seen" value=(value("seen", seen_choices(what)));
                 (threshold("junk", "Mark as spam", "It usually goes to your spam folder.", choices.junk, limits.junk))
                 @if what.may_hold { (threshold("hold", "Hold back", "You can release it under Quarantine.", choices.hold, limits.hold)) }
                 (threshold("reject", "Reject", "Its sender is told. If other recipients accept it, it goes to your quarantine.", choices.reject, limits.reject))
