@@ -7,10 +7,24 @@ use ppsw_proto::control::admin_client::AdminClient;
 use serde::Deserialize;
 use tonic::transport::Channel;
 
-use crate::{Failure, args::Args};
+use crate::Failure;
 
 /// A connection to any node of the cluster.
 pub(crate) type Admin = AdminClient<Channel>;
+
+/// The global options that say where the cluster is. Their files are read only when a command needs the cluster.
+pub(crate) struct Target {
+    pub(crate) cluster: Option<PathBuf>,
+    pub(crate) address: Vec<String>,
+    pub(crate) credentials: Option<PathBuf>,
+    pub(crate) viewer: bool,
+}
+
+impl Target {
+    pub(crate) async fn connect(&self) -> Result<Admin, Failure> {
+        connect(&find(self)?).await
+    }
+}
 
 /// Addresses to try, and the directory of our credentials.
 #[derive(Clone, Debug)]
@@ -41,8 +55,8 @@ struct UserConfig {
 }
 
 /// Whether the command line or the user's configuration file names a cluster.
-pub(crate) fn is_given(args: &Args) -> bool {
-    args.cluster.is_some() || !args.address.is_empty() || user_config().exists()
+pub(crate) fn is_given(target: &Target) -> bool {
+    target.cluster.is_some() || !target.address.is_empty() || user_config().exists()
 }
 
 fn user_config() -> PathBuf {
@@ -50,15 +64,15 @@ fn user_config() -> PathBuf {
 }
 
 /// Reads the cluster's addresses and credentials from the command line, or else from the user's configuration file.
-pub(crate) fn find(args: &Args) -> Result<Cluster, Failure> {
-    if let Some(path) = &args.cluster {
+pub(crate) fn find(target: &Target) -> Result<Cluster, Failure> {
+    if let Some(path) = &target.cluster {
         let file: ClusterFile = serde_json::from_str(&read(path)?).map_err(|e| {
             Failure::Usage(format!(
                 "{}: {e}; expected a cluster.json written by `ppswd dev`",
                 path.display()
             ))
         })?;
-        let credentials = if args.viewer {
+        let credentials = if target.viewer {
             file.viewer.ok_or_else(|| {
                 Failure::Usage("--viewer: the cluster file names no viewer credentials".to_owned())
             })?
@@ -67,16 +81,19 @@ pub(crate) fn find(args: &Args) -> Result<Cluster, Failure> {
         };
         return Ok(Cluster {
             addresses: file.nodes.into_iter().map(|node| node.control).collect(),
-            credentials: args.credentials.clone().unwrap_or_else(|| relative_to(path, credentials)),
+            credentials: target
+                .credentials
+                .clone()
+                .unwrap_or_else(|| relative_to(path, credentials)),
         });
     }
-    if !args.address.is_empty() {
-        let credentials = args.credentials.clone().ok_or_else(|| {
+    if !target.address.is_empty() {
+        let credentials = target.credentials.clone().ok_or_else(|| {
             Failure::Usage(
                 "--address needs --credentials DIR (ca.pem, cert.pem, key.pem)".to_owned(),
             )
         })?;
-        return Ok(Cluster { addresses: args.address.clone(), credentials });
+        return Ok(Cluster { addresses: target.address.clone(), credentials });
     }
     let path = user_config();
     let text = read(&path).map_err(|_| {
@@ -87,7 +104,7 @@ pub(crate) fn find(args: &Args) -> Result<Cluster, Failure> {
     })?;
     let file: UserConfig =
         toml::from_str(&text).map_err(|e| Failure::Usage(format!("{}: {e}", path.display())))?;
-    let credentials = args.credentials.clone().unwrap_or(file.credentials);
+    let credentials = target.credentials.clone().unwrap_or(file.credentials);
     Ok(Cluster { addresses: file.address, credentials })
 }
 

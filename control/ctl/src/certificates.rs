@@ -1,18 +1,22 @@
 //! `certificates set|order|list|remove`.
 
 use std::{
+    fmt,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use data_encoding::HEXLOWER;
 use ppsw_base::{Clock as _, SystemClock};
-use ppsw_control::state::certificates::{names, order_ms, waiting};
+use ppsw_control::{
+    report::Time,
+    state::certificates::{names, order_ms, waiting},
+};
 use ppsw_proto::control::{
     AcmeSettings, IssuedCertificate, ListCertificatesRequest, OrderCertificateRequest,
     RemoveCertificateRequest, ServerCertificate, SetCertificateRequest,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::{
@@ -20,6 +24,7 @@ use crate::{
     address::{Admin, read, read_pem},
     age::rfc3339,
     args::{CertificateOrder, CertificatesCommand, Challenge},
+    non_empty,
 };
 
 /// Pause between two questions whether the leader has looked at a new certificate.
@@ -58,15 +63,8 @@ pub(crate) async fn run(
             removed.into_inner().certificates
         }
     };
-    if as_json {
-        say!("{}", all.iter().map(to_json).collect::<Value>());
-    } else if is_removal {
-        all.iter().for_each(|it| say!("removed the certificate of {}", it.name));
-    } else if all.is_empty() {
-        say!("no certificates: `ppswctl certificates order` or `set` adds one");
-    } else {
-        all.iter().for_each(show);
-    }
+    let report = Certificates { all: all.iter().map(Certificate::new).collect(), is_removal };
+    crate::print(&report, as_json);
     Ok(())
 }
 
@@ -146,40 +144,97 @@ fn tlsa(issued: &IssuedCertificate) -> String {
     format!("3 1 1 {}", HEXLOWER.encode(&issued.key_sha256))
 }
 
-fn show(certificate: &ServerCertificate) {
-    let time = |ms: u64| rfc3339(ms).as_str().unwrap_or("now").to_owned();
-    say!("{}: {}", all_names(certificate).join(", "), state(certificate));
-    for (label, issued) in [("in use", &certificate.active), ("next", &certificate.next)] {
-        if let Some(issued) = issued {
-            say!("  {label}: expires {}, TLSA {}", time(issued.expires_ms), tlsa(issued));
+#[derive(Serialize)]
+#[serde(transparent)]
+struct Certificates<'a> {
+    all: Vec<Certificate<'a>>,
+    #[serde(skip)]
+    is_removal: bool,
+}
+
+impl fmt::Display for Certificates<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.all.is_empty() && !self.is_removal {
+            writeln!(f, "no certificates: `ppswctl certificates order` or `set` adds one")?;
         }
+        for certificate in &self.all {
+            if self.is_removal {
+                writeln!(f, "removed the certificate of {}", certificate.name)?;
+            } else {
+                write!(f, "{certificate}")?;
+            }
+        }
+        Ok(())
     }
-    if !certificate.waits_for.is_empty() {
-        say!("  {}", waiting(certificate, SystemClock.now().0));
-    }
-    if let Some((acme, order)) = certificate.acme.as_ref().zip(order_ms(certificate)) {
-        let directory = acme.settings.as_ref().map_or("", |it| it.directory.as_str());
-        say!("  next order: {}, from {directory}", time(order));
-        if !acme.error.is_empty() {
-            say!("  error: {}", acme.error);
+}
+
+#[derive(Serialize)]
+struct Certificate<'a> {
+    name: &'a str,
+    names: Vec<&'a str>,
+    state: &'static str,
+    expires: Option<Time>,
+    tlsa: Option<String>,
+    next_tlsa: Option<String>,
+    waits_for: Option<&'a str>,
+    directory: Option<&'a str>,
+    next_order: Option<Time>,
+    error: Option<&'a str>,
+    by: &'a str,
+    #[serde(skip)]
+    stored: &'a ServerCertificate,
+}
+
+impl<'a> Certificate<'a> {
+    fn new(stored: &'a ServerCertificate) -> Self {
+        let active = stored.active.as_ref();
+        let acme = stored.acme.as_ref();
+        let now_ms = SystemClock.now().0;
+        Self {
+            name: &stored.name,
+            names: all_names(stored),
+            state: state(stored),
+            expires: active.map(|it| Time(it.expires_ms)),
+            tlsa: active.map(tlsa),
+            next_tlsa: stored.next.as_ref().map(tlsa),
+            waits_for: non_empty(&stored.waits_for),
+            directory: acme.and_then(|it| it.settings.as_ref()).map(|it| it.directory.as_str()),
+            next_order: order_ms(stored).map(|ms| Time(ms.max(now_ms))),
+            error: acme.and_then(|it| non_empty(&it.error)),
+            by: &stored.by,
+            stored,
         }
     }
 }
 
-fn to_json(certificate: &ServerCertificate) -> Value {
-    let (active, acme) = (certificate.active.as_ref(), certificate.acme.as_ref());
-    let now_ms = SystemClock.now().0;
-    json!({
-        "name": certificate.name,
-        "names": all_names(certificate),
-        "state": state(certificate),
-        "expires": active.map(|it| rfc3339(it.expires_ms)),
-        "tlsa": active.map(tlsa),
-        "next_tlsa": certificate.next.as_ref().map(tlsa),
-        "waits_for": Some(&certificate.waits_for).filter(|text| !text.is_empty()),
-        "directory": acme.and_then(|it| it.settings.as_ref()).map(|it| &it.directory),
-        "next_order": order_ms(certificate).map(|ms| rfc3339(ms.max(now_ms))),
-        "error": acme.map(|it| &it.error).filter(|text| !text.is_empty()),
-        "by": certificate.by,
-    })
+impl fmt::Display for Certificate<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = |ms: u64| rfc3339(ms).as_str().unwrap_or("now").to_owned();
+        writeln!(f, "{}: {}", self.names.join(", "), self.state)?;
+        for (label, issued) in [("in use", &self.stored.active), ("next", &self.stored.next)] {
+            if let Some(issued) = issued {
+                writeln!(
+                    f,
+                    "  {label}: expires {}, TLSA {}",
+                    time(issued.expires_ms),
+                    tlsa(issued)
+                )?;
+            }
+        }
+        if self.waits_for.is_some() {
+            writeln!(f, "  {}", waiting(self.stored, SystemClock.now().0))?;
+        }
+        if let Some(order) = order_ms(self.stored) {
+            writeln!(
+                f,
+                "  next order: {}, from {}",
+                time(order),
+                self.directory.unwrap_or_default()
+            )?;
+            if let Some(error) = self.error {
+                writeln!(f, "  error: {error}")?;
+            }
+        }
+        Ok(())
+    }
 }

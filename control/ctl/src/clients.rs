@@ -1,10 +1,12 @@
 //! `clients`: what clients have sent, and their reputation.
 
+use std::fmt;
+
 use comfy_table::{CellAlignment, Table, presets};
 use ppsw_proto::control::{
     ClientPeriod, ClientRecord, ForgetClientsRequest, ListClientsReply, ListClientsRequest,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::{
     Failure,
@@ -30,37 +32,8 @@ pub(crate) async fn list(
         limit,
     };
     let ListClientsReply { clients, found } = admin.list_clients(request).await?.into_inner();
-    if as_json {
-        say!("{}", clients.iter().map(to_json).collect::<Value>());
-        return Ok(());
-    }
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_BORDERS_ONLY);
-    let header = ["client network", "sender domain", "reputation"];
-    let numbers = ["accepted", "refused", "spam", "infected", "unknown users"];
-    table.set_header(header.into_iter().chain(numbers));
-    for number in header.len()..header.len() + numbers.len() {
-        if let Some(column) = table.column_mut(number) {
-            column.set_cell_alignment(CellAlignment::Right);
-        }
-    }
-    for client in &clients {
-        let acts = client.acts.clone().unwrap_or_default();
-        let counts = acts.counts.unwrap_or_default();
-        let domain = match acts.domain.as_deref() {
-            None => "all",
-            Some("") => "<>",
-            Some(domain) => domain,
-        };
-        let numbers =
-            [counts.accepted, counts.refused, counts.spam, counts.infected, counts.unknown_users];
-        let texts = [acts.network.clone(), domain.to_owned(), client.reputation.clone()];
-        table.add_row(texts.into_iter().chain(numbers.map(|number| number.to_string())));
-    }
-    say!("{table}");
-    if found > clients.len() as u64 {
-        say!("{} of {found}; --limit shows more", clients.len());
-    }
+    let report = Clients { clients: clients.iter().map(Client::new).collect(), found };
+    crate::print(&report, as_json);
     Ok(())
 }
 
@@ -70,28 +43,94 @@ pub(crate) async fn forget(
     as_json: bool,
 ) -> Result<(), Failure> {
     let reply = admin.forget_clients(ForgetClientsRequest { network }).await?.into_inner();
-    if as_json {
-        say!("{}", json!({ "client": reply.network }));
-    } else {
-        say!(
-            "{} has no reputation any more; this reaches all nodes in a few seconds",
-            reply.network
-        );
-    }
+    crate::print(&Forgotten { client: reply.network }, as_json);
     Ok(())
 }
 
-fn to_json(client: &ClientRecord) -> Value {
-    let acts = client.acts.clone().unwrap_or_default();
-    let counts = acts.counts.unwrap_or_default();
-    json!({
-        "client": acts.network,
-        "domain": acts.domain,
-        "reputation": client.reputation,
-        "accepted": counts.accepted,
-        "refused": counts.refused,
-        "spam": counts.spam,
-        "infected": counts.infected,
-        "unknown_users": counts.unknown_users,
-    })
+#[derive(Serialize)]
+#[serde(transparent)]
+struct Clients {
+    clients: Vec<Client>,
+    #[serde(skip)]
+    found: u64,
+}
+
+impl fmt::Display for Clients {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut table = Table::new();
+        table.load_style(presets::UTF8_BORDERS_ONLY);
+        let header = ["client network", "sender domain", "reputation"];
+        let numbers = ["accepted", "refused", "spam", "infected", "unknown users"];
+        table.set_header(header.into_iter().chain(numbers));
+        for number in header.len()..header.len() + numbers.len() {
+            if let Some(column) = table.column_mut(number) {
+                column.set_cell_alignment(CellAlignment::Right);
+            }
+        }
+        for client in &self.clients {
+            let domain = match client.domain.as_deref() {
+                None => "all",
+                Some("") => "<>",
+                Some(domain) => domain,
+            };
+            let numbers = [
+                client.accepted,
+                client.refused,
+                client.spam,
+                client.infected,
+                client.unknown_users,
+            ];
+            let texts = [client.client.clone(), domain.to_owned(), client.reputation.clone()];
+            table.add_row(texts.into_iter().chain(numbers.map(|number| number.to_string())));
+        }
+        writeln!(f, "{table}")?;
+        if self.found > self.clients.len() as u64 {
+            writeln!(f, "{} of {}; --limit shows more", self.clients.len(), self.found)?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct Client {
+    client: String,
+    domain: Option<String>,
+    reputation: String,
+    accepted: u32,
+    refused: u32,
+    spam: u32,
+    infected: u32,
+    unknown_users: u32,
+}
+
+impl Client {
+    fn new(client: &ClientRecord) -> Self {
+        let acts = client.acts.clone().unwrap_or_default();
+        let counts = acts.counts.unwrap_or_default();
+        Self {
+            client: acts.network,
+            domain: acts.domain,
+            reputation: client.reputation.clone(),
+            accepted: counts.accepted,
+            refused: counts.refused,
+            spam: counts.spam,
+            infected: counts.infected,
+            unknown_users: counts.unknown_users,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Forgotten {
+    client: String,
+}
+
+impl fmt::Display for Forgotten {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(
+            f,
+            "{} has no reputation any more; this reaches all nodes in a few seconds",
+            self.client
+        )
+    }
 }

@@ -1,19 +1,19 @@
 //! `credentials create|list|revoke` and `ca rotate|retire`.
 
-use std::{path::Path, time::Duration};
+use std::{fmt, path::Path, time::Duration};
 
 use comfy_table::{Table, presets};
-use ppsw_control::NewCredential;
+use ppsw_control::{NewCredential, report::Time};
 use ppsw_proto::control::{
     Credential, ListCredentialsRequest, RetireCaRequest, RevokeCredentialRequest, RotateCaRequest,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::{
     Failure,
     address::Admin,
-    age::rfc3339,
     args::{CaCommand, CredentialsCommand},
+    non_empty,
 };
 
 pub(crate) async fn run(
@@ -42,45 +42,16 @@ async fn create(
     let reply = admin.create_credential(request).await?.into_inner();
     new.store(&reply.ca, reply.certificate).map_err(|error| usage(&error))?;
     let credential = reply.credential.unwrap_or_default();
-    if as_json {
-        let mut made = to_json(&credential);
-        made["directory"] = out.display().to_string().into();
-        say!("{made}");
-    } else {
-        let Credential { name, role, expires_ms, .. } = &credential;
-        say!("credential {name} ({role}) is in {}; expires {}", out.display(), time(*expires_ms));
-    }
+    let report =
+        Created { credential: Entry::new(&credential), directory: out.display().to_string() };
+    crate::print(&report, as_json);
     Ok(())
 }
 
 async fn list(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let reply = admin.list_credentials(ListCredentialsRequest {}).await?;
     let credentials = reply.into_inner().credentials;
-    if as_json {
-        say!("{}", Value::from_iter(credentials.iter().map(to_json)));
-        return Ok(());
-    }
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_BORDERS_ONLY);
-    table.set_header(["name", "role", "state", "created", "by", "expires"]);
-    for credential in credentials {
-        let state = match credential.state.as_str() {
-            "revoked" => {
-                format!("revoked {} by {}", time(credential.revoked_ms), credential.revoked_by)
-            }
-            "retired" => "its CA was retired".to_owned(),
-            state => state.to_owned(),
-        };
-        table.add_row([
-            credential.name,
-            credential.role,
-            state,
-            time(credential.created_ms),
-            credential.by,
-            time(credential.expires_ms),
-        ]);
-    }
-    say!("{table}");
+    crate::print(&Credentials(credentials.iter().map(Entry::new).collect()), as_json);
     Ok(())
 }
 
@@ -91,11 +62,7 @@ async fn revoke(
     as_json: bool,
 ) -> Result<(), Failure> {
     admin.revoke_credential(RevokeCredentialRequest { name: name.clone(), force }).await?;
-    if as_json {
-        say!("{}", json!({ "name": name, "revoked": true }));
-    } else {
-        say!("credential {name}: revoked");
-    }
+    crate::print(&Revoked { name, revoked: true }, as_json);
     Ok(())
 }
 
@@ -107,42 +74,138 @@ pub(crate) async fn ca(
     match command {
         CaCommand::Rotate => {
             let ca = admin.rotate_ca(RotateCaRequest {}).await?.into_inner().authority;
-            if as_json {
-                say!("{}", json!({ "ca": ca, "replaced": true }));
-            } else {
-                say!("new CA: {ca}");
-                say!(
-                    "Now create new credentials for those in use. `ppswctl ca retire` retires the old CA, or says what still needs it."
-                );
-            }
+            crate::print(&CaReplaced { ca, replaced: true }, as_json);
         }
         CaCommand::Retire { force } => {
             let ca = admin.retire_ca(RetireCaRequest { force }).await?.into_inner().authority;
-            if as_json {
-                say!("{}", json!({ "ca": ca, "retired": true }));
-            } else {
-                say!("no longer trusted: {ca}");
-            }
+            crate::print(&CaRetired { ca, retired: true }, as_json);
         }
     }
     Ok(())
 }
 
-fn to_json(credential: &Credential) -> Value {
-    json!({
-        "name": credential.name,
-        "role": credential.role,
-        "state": credential.state,
-        "by": credential.by,
-        "created": rfc3339(credential.created_ms),
-        "expires": rfc3339(credential.expires_ms),
-        "revoked": rfc3339(credential.revoked_ms),
-        "revoked_by": (!credential.revoked_by.is_empty()).then_some(&credential.revoked_by),
-        "ca": credential.authority,
-    })
+#[derive(Serialize)]
+struct Entry<'a> {
+    name: &'a str,
+    role: &'a str,
+    state: &'a str,
+    by: &'a str,
+    created: Time,
+    expires: Time,
+    revoked: Time,
+    revoked_by: Option<&'a str>,
+    ca: &'a str,
+}
+
+impl<'a> Entry<'a> {
+    fn new(credential: &'a Credential) -> Self {
+        Self {
+            name: &credential.name,
+            role: &credential.role,
+            state: &credential.state,
+            by: &credential.by,
+            created: Time(credential.created_ms),
+            expires: Time(credential.expires_ms),
+            revoked: Time(credential.revoked_ms),
+            revoked_by: non_empty(&credential.revoked_by),
+            ca: &credential.authority,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Created<'a> {
+    #[serde(flatten)]
+    credential: Entry<'a>,
+    directory: String,
+}
+
+impl fmt::Display for Created<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Entry { name, role, expires, .. } = self.credential;
+        writeln!(
+            f,
+            "credential {name} ({role}) is in {}; expires {}",
+            self.directory,
+            time(expires)
+        )
+    }
+}
+
+#[derive(Serialize)]
+struct Credentials<'a>(Vec<Entry<'a>>);
+
+impl fmt::Display for Credentials<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut table = Table::new();
+        table.load_style(presets::UTF8_BORDERS_ONLY);
+        table.set_header(["name", "role", "state", "created", "by", "expires"]);
+        for credential in &self.0 {
+            let state = match credential.state {
+                "revoked" => {
+                    format!(
+                        "revoked {} by {}",
+                        time(credential.revoked),
+                        credential.revoked_by.unwrap_or_default()
+                    )
+                }
+                "retired" => "its CA was retired".to_owned(),
+                state => state.to_owned(),
+            };
+            table.add_row([
+                credential.name.to_owned(),
+                credential.role.to_owned(),
+                state,
+                time(credential.created),
+                credential.by.to_owned(),
+                time(credential.expires),
+            ]);
+        }
+        writeln!(f, "{table}")
+    }
+}
+
+#[derive(Serialize)]
+struct Revoked {
+    name: String,
+    revoked: bool,
+}
+
+impl fmt::Display for Revoked {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "credential {}: revoked", self.name)
+    }
+}
+
+#[derive(Serialize)]
+struct CaReplaced {
+    ca: String,
+    replaced: bool,
+}
+
+impl fmt::Display for CaReplaced {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "new CA: {}", self.ca)?;
+        writeln!(
+            f,
+            "Now create new credentials for those in use. `ppswctl ca retire` retires the old CA, or says what still needs it."
+        )
+    }
+}
+
+#[derive(Serialize)]
+struct CaRetired {
+    ca: String,
+    retired: bool,
+}
+
+impl fmt::Display for CaRetired {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "no longer trusted: {}", self.ca)
+    }
 }
 
 /// A time with seconds for tables.
-fn time(unix_ms: u64) -> String {
-    rfc3339(unix_ms / 1000 * 1000).as_str().unwrap_or("-").to_owned()
+fn time(at: Time) -> String {
+    Time(at.0 / 1000 * 1000).to_string()
 }

@@ -1,16 +1,20 @@
 //! `dkim add|list|rotate|remove` and `secrets rotate`.
 
-use ppsw_control::secrets::dkim::{short_rsa_bits, zone_text};
-use ppsw_control::state::dkim::{RETIRED_KEY_MS, signs};
+use std::fmt;
+
+use ppsw_control::{
+    report::Time,
+    secrets::dkim::{short_rsa_bits, zone_text},
+    state::dkim::{RETIRED_KEY_MS, signs},
+};
 use ppsw_proto::control::{
     AddDkimRequest, DkimKey, ListDkimRequest, RemoveDkimRequest, RotateSecretRequest,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::{
     Failure,
     address::{Admin, read},
-    age::rfc3339,
     args::{DkimCommand, NewKey},
 };
 
@@ -30,13 +34,7 @@ pub(crate) async fn run(
             let selector = selector.unwrap_or_default();
             let removed = admin.remove_dkim(RemoveDkimRequest { domain, selector }).await?;
             let removed = removed.into_inner().keys;
-            if as_json {
-                say!("{}", removed.iter().map(to_json).collect::<Value>());
-            } else {
-                for key in removed {
-                    say!("removed {}; its record may be removed in a week", record(&key));
-                }
-            }
+            crate::print(&Removed(removed.iter().map(Key::new).collect()), as_json);
             return Ok(());
         }
     };
@@ -56,17 +54,7 @@ pub(crate) async fn run(
             );
         }
     }
-    if as_json {
-        say!("{}", keys.iter().map(to_json).collect::<Value>());
-        return Ok(());
-    }
-    for key in &keys {
-        say!("{} {}, {}", key.domain, key.selector, explain(key));
-        say!("{}. IN TXT {}\n", record(key), strings(&key.value));
-    }
-    if keys.is_empty() {
-        say!("no keys: `ppswctl dkim add DOMAIN` creates one");
-    }
+    crate::print(&Keys(keys.iter().map(Key::new).collect()), as_json);
     Ok(())
 }
 
@@ -74,12 +62,8 @@ pub(crate) async fn run(
 pub(crate) async fn rotate_secret(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let reply = admin.rotate_secret(RotateSecretRequest {}).await?.into_inner();
     let secret = reply.secret.unwrap_or_default();
-    if as_json {
-        let created = rfc3339(secret.created_ms);
-        say!("{}", json!({ "number": secret.number, "by": secret.by, "created": created }));
-    } else {
-        say!("secret {} is now used for SRS and BATV tags", secret.number);
-    }
+    let report = Secret { number: secret.number, by: secret.by, created: Time(secret.created_ms) };
+    crate::print(&report, as_json);
     Ok(())
 }
 
@@ -101,12 +85,11 @@ fn state(key: &DkimKey) -> &'static str {
     }
 }
 
-fn explain(key: &DkimKey) -> String {
-    let time = |ms: u64| rfc3339(ms).as_str().unwrap_or("-").to_owned();
-    match state(key) {
-        "signing" => format!("signing since {}", time(key.signing_ms)),
+fn explain(key: &Key<'_>) -> String {
+    match key.state {
+        "signing" => format!("signing since {}", key.signing_since),
         "retired" => {
-            format!("retired: keep its record until {}", time(key.retired_ms + RETIRED_KEY_MS))
+            format!("retired: keep its record until {}", Time(key.retired.0 + RETIRED_KEY_MS))
         }
         _ => "waiting for this record:".to_owned(),
     }
@@ -118,19 +101,76 @@ fn strings(value: &str) -> String {
     if text.contains("\" \"") { format!("( {text} )") } else { text }
 }
 
-fn to_json(key: &DkimKey) -> Value {
-    json!({
-        "domain": key.domain,
-        "selector": key.selector,
-        "algorithm": key.algorithm,
-        "record": record(key),
-        "value": key.value,
-        "state": state(key),
-        "created": rfc3339(key.created_ms),
-        "signing_since": rfc3339(key.signing_ms),
-        "retired": rfc3339(key.retired_ms),
-        "by": key.by,
-    })
+#[derive(Serialize)]
+struct Key<'a> {
+    domain: &'a str,
+    selector: &'a str,
+    algorithm: &'a str,
+    record: String,
+    value: &'a str,
+    state: &'static str,
+    created: Time,
+    signing_since: Time,
+    retired: Time,
+    by: &'a str,
+}
+
+impl<'a> Key<'a> {
+    fn new(key: &'a DkimKey) -> Self {
+        Self {
+            domain: &key.domain,
+            selector: &key.selector,
+            algorithm: &key.algorithm,
+            record: record(key),
+            value: &key.value,
+            state: state(key),
+            created: Time(key.created_ms),
+            signing_since: Time(key.signing_ms),
+            retired: Time(key.retired_ms),
+            by: &key.by,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Keys<'a>(Vec<Key<'a>>);
+
+impl fmt::Display for Keys<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for key in &self.0 {
+            writeln!(f, "{} {}, {}", key.domain, key.selector, explain(key))?;
+            writeln!(f, "{}. IN TXT {}\n", key.record, strings(key.value))?;
+        }
+        if self.0.is_empty() {
+            writeln!(f, "no keys: `ppswctl dkim add DOMAIN` creates one")?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct Removed<'a>(Vec<Key<'a>>);
+
+impl fmt::Display for Removed<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for key in &self.0 {
+            writeln!(f, "removed {}; its record may be removed in a week", key.record)?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct Secret {
+    number: u32,
+    by: String,
+    created: Time,
+}
+
+impl fmt::Display for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "secret {} is now used for SRS and BATV tags", self.number)
+    }
 }
 
 #[cfg(test)]

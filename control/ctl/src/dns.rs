@@ -1,11 +1,13 @@
 //! `dns records|check|reports`.
 
+use std::fmt;
+
 use comfy_table::{Table, presets};
 use ppsw_base::units::counted;
 use ppsw_proto::control::{
     CheckDnsRequest, DnsFinding, DnsRecordsRequest, ReportedSource, dns_finding::State,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::{Failure, address::Admin, args::DnsCommand};
 
@@ -17,18 +19,12 @@ pub(crate) async fn run(
     match command {
         DnsCommand::Records { domain } => {
             let zone = admin.dns_records(DnsRecordsRequest { domain }).await?.into_inner().zone;
-            if as_json {
-                say!("{}", json!({ "zone": zone }));
-            } else {
-                say!("{}", zone.trim_end());
-            }
+            crate::print(&Records { zone }, as_json);
             Ok(())
         }
         DnsCommand::Reports { domain } => {
-            show_reports(
-                &admin.dns_reports(DnsRecordsRequest { domain }).await?.into_inner().sources,
-                as_json,
-            );
+            let reply = admin.dns_reports(DnsRecordsRequest { domain }).await?.into_inner();
+            crate::print(&Sources(reply.sources.iter().map(Source::new).collect()), as_json);
             Ok(())
         }
         DnsCommand::Check { domain } => {
@@ -39,54 +35,10 @@ pub(crate) async fn run(
 }
 
 fn show(findings: &[DnsFinding], as_json: bool) -> Result<(), Failure> {
-    if as_json {
-        say!("{}", Value::from_iter(findings.iter().map(to_json)));
-    } else {
-        for of_domain in findings.chunk_by(|one, next| one.domain == next.domain) {
-            say!("{}", of_domain[0].domain);
-            for finding in of_domain {
-                say!("  {:<8} {:<8} {}", word(finding), finding.check, finding.message);
-                for line in finding.fix.lines() {
-                    say!("{:20}{line}", "");
-                }
-            }
-        }
-    }
+    crate::print(&Findings(findings.iter().map(Finding::new).collect()), as_json);
     match findings.iter().filter(|finding| finding.state() == State::Error).count() {
         0 => Ok(()),
         errors => Err(Failure::Found(format!("the DNS has {}", counted(errors, "error")))),
-    }
-}
-
-fn show_reports(sources: &[ReportedSource], as_json: bool) {
-    if as_json {
-        let rows = sources.iter().map(
-            |ReportedSource { kind, source, passed, failed, problems, reporters }| {
-                json!({
-                    "kind": kind, "source": source, "passed": passed, "failed": failed,
-                    "problems": problems, "reporters": reporters,
-                })
-            },
-        );
-        say!("{}", Value::from_iter(rows));
-    } else if sources.is_empty() {
-        say!("no reports have arrived in the last 30 days");
-    } else {
-        let mut table = Table::new();
-        table.load_style(presets::UTF8_BORDERS_ONLY);
-        table.set_header(["report", "source", "passed", "failed", "problems", "reported by"]);
-        for one in sources {
-            let (passed, failed) = (one.passed.to_string(), one.failed.to_string());
-            table.add_row([
-                &one.kind,
-                &one.source,
-                &passed,
-                &failed,
-                &one.problems.join(", "),
-                &one.reporters.join(", "),
-            ]);
-        }
-        say!("{table}");
     }
 }
 
@@ -98,17 +50,108 @@ fn word(finding: &DnsFinding) -> &'static str {
     }
 }
 
-fn to_json(finding: &DnsFinding) -> Value {
-    // A script that shows only the message still shows the repair.
-    let message = match finding.fix.as_str() {
-        "" => finding.message.clone(),
-        fix => format!("{} Publish: {fix}", finding.message),
-    };
-    json!({
-        "domain": finding.domain,
-        "check": finding.check,
-        "state": word(finding),
-        "message": message,
-        "records": Vec::from_iter(finding.fix.lines()),
-    })
+#[derive(Serialize)]
+struct Records {
+    zone: String,
+}
+
+impl fmt::Display for Records {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.zone.trim_end())
+    }
+}
+
+#[derive(Serialize)]
+struct Findings<'a>(Vec<Finding<'a>>);
+
+impl fmt::Display for Findings<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for of_domain in self.0.chunk_by(|one, next| one.domain == next.domain) {
+            writeln!(f, "{}", of_domain[0].domain)?;
+            for finding in of_domain {
+                writeln!(f, "  {:<8} {:<8} {}", finding.state, finding.check, finding.summary)?;
+                for line in &finding.records {
+                    writeln!(f, "{:20}{line}", "")?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct Finding<'a> {
+    domain: &'a str,
+    check: &'a str,
+    state: &'static str,
+    message: String,
+    records: Vec<&'a str>,
+    #[serde(skip)]
+    summary: &'a str,
+}
+
+impl<'a> Finding<'a> {
+    fn new(finding: &'a DnsFinding) -> Self {
+        // A script that shows only the message still shows the repair.
+        let message = match finding.fix.as_str() {
+            "" => finding.message.clone(),
+            fix => format!("{} Publish: {fix}", finding.message),
+        };
+        Self {
+            domain: &finding.domain,
+            check: &finding.check,
+            state: word(finding),
+            message,
+            records: finding.fix.lines().collect(),
+            summary: &finding.message,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Sources<'a>(Vec<Source<'a>>);
+
+impl fmt::Display for Sources<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0.is_empty() {
+            return writeln!(f, "no reports have arrived in the last 30 days");
+        }
+        let mut table = Table::new();
+        table.load_style(presets::UTF8_BORDERS_ONLY);
+        table.set_header(["report", "source", "passed", "failed", "problems", "reported by"]);
+        for one in &self.0 {
+            table.add_row([
+                one.kind.to_owned(),
+                one.source.to_owned(),
+                one.passed.to_string(),
+                one.failed.to_string(),
+                one.problems.join(", "),
+                one.reporters.join(", "),
+            ]);
+        }
+        writeln!(f, "{table}")
+    }
+}
+
+#[derive(Serialize)]
+struct Source<'a> {
+    kind: &'a str,
+    source: &'a str,
+    passed: u64,
+    failed: u64,
+    problems: &'a [String],
+    reporters: &'a [String],
+}
+
+impl<'a> Source<'a> {
+    fn new(reported: &'a ReportedSource) -> Self {
+        Self {
+            kind: &reported.kind,
+            source: &reported.source,
+            passed: reported.passed,
+            failed: reported.failed,
+            problems: &reported.problems,
+            reporters: &reported.reporters,
+        }
+    }
 }

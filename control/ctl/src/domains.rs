@@ -1,15 +1,17 @@
 //! `domains list|show|set|reset|unset|fetch|check`.
 
-use std::process::ExitCode;
+use std::{fmt, process::ExitCode};
 
 use comfy_table::{Table, presets};
 use ppsw_base::units::counted;
+use ppsw_control::report::Time;
 use ppsw_mail::canonical;
 use ppsw_proto::control::{
-    CheckDomainRequest, DomainInfo, FetchDomainRequest, HttpsDomain, ListDomainsRequest, LiveFile,
-    Problem, SetHttpsRequest, UnsetHttpsRequest, fetch_domain_reply::Result as Fetched,
+    CheckDomainReply, CheckDomainRequest, DomainInfo, FetchDomainRequest, HttpsDomain,
+    ListDomainsRequest, LiveFile, Problem, SetHttpsRequest, UnsetHttpsRequest,
+    fetch_domain_reply::Result as Fetched,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 use zeroize::Zeroizing;
 
 use crate::{
@@ -17,43 +19,22 @@ use crate::{
     address::{Admin, read},
     age::rfc3339,
     args::SetDomain,
-    tables,
+    non_empty, tables,
 };
 
 pub(crate) async fn list(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let domains = ask(admin, "").await?;
-    if as_json {
-        say!("{}", Value::from_iter(domains.iter().map(info_json)));
-        return Ok(());
-    }
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_BORDERS_ONLY);
-    table.set_header(["domain", "aliases", "managers", "last fetch", "status"]);
-    for info in domains {
-        let aliases = if info.live { info.aliases.to_string() } else { "none".to_owned() };
-        let (fetched, state) = info.https.as_ref().map_or_else(
-            || ("-".to_owned(), String::new()),
-            |https| (time(https.fetched_ms), state(https)),
-        );
-        table.add_row([info.domain, aliases, info.managers.to_string(), fetched, state]);
-    }
-    say!("{table}");
+    crate::print(&Domains(domains.iter().map(Domain::new).collect()), as_json);
     Ok(())
 }
 
 pub(crate) async fn show(admin: &mut Admin, domain: &str, as_json: bool) -> Result<(), Failure> {
     let domains = ask(admin, domain).await?;
-    for info in domains {
+    for info in &domains {
+        crate::print(&Domain::new(info), as_json);
+        // Scripts expect a single object.
         if as_json {
-            say!("{}", info_json(&info));
-            return Ok(());
-        }
-        say!("{}", info.domain);
-        say!("  aliases:       {} with {}", info.aliases, counted(info.addresses, "address"));
-        say!("  managers:      {}", info.managers);
-        match &info.https {
-            None => say!("  source:        not fetched from a web server"),
-            Some(https) => print_https(https, info.own_ca),
+            break;
         }
     }
     Ok(())
@@ -82,21 +63,14 @@ pub(crate) async fn set(
     let request =
         SetHttpsRequest { domain: domain.clone(), url: url.clone(), user, password, ca_pem };
     let replaced = admin.set_https(request).await?.into_inner().replaced;
-    if as_json {
-        say!("{}", json!({ "domain": domain, "replaced": replaced }));
-    } else {
-        say!("{domain}: aliases will be fetched from {url}; see `ppswctl domains show {domain}`");
-    }
+    let report = SourceSet { domain: &domain, replaced, url: &url };
+    crate::print(&report, as_json);
     Ok(())
 }
 
 pub(crate) async fn unset(admin: &mut Admin, domain: &str, as_json: bool) -> Result<(), Failure> {
     admin.unset_https(UnsetHttpsRequest { domain: domain.to_owned() }).await?;
-    if as_json {
-        say!("{}", json!({ "domain": domain }));
-    } else {
-        say!("{domain}: aliases will no longer be fetched; the last fetched ones stay active");
-    }
+    crate::print(&SourceUnset { domain }, as_json);
     Ok(())
 }
 
@@ -119,33 +93,9 @@ pub(crate) async fn fetch(
             return Err(Failure::Refused("the node sent an unknown reply: update ppswctl".into()));
         }
     };
-    if as_json {
-        say!(
-            "{}",
-            json!({
-                "domain": domain,
-                "result": word,
-                "live": live.map(live_json),
-                "problem": problem.map(problem_json),
-            })
-        );
-    } else {
-        match (live, problem) {
-            (_, Some(problem)) => {
-                say!("{domain}: {}; the active aliases stay in use", problem.kind);
-                problem.text.lines().for_each(|line| say!("  {line}"));
-            }
-            (Some(live), _) => {
-                say!(
-                    "{domain}: {word}, {} with {}",
-                    counted(live.aliases, "alias"),
-                    counted(live.addresses, "address")
-                );
-                live.remarks.iter().for_each(|remark| say!("  {remark}"));
-            }
-            (None, None) => say!("{domain}: not modified since the last fetch"),
-        }
-    }
+    let report =
+        Fetch { domain, result: word, live: live.map(Live::new), problem: problem.map(Fault::new) };
+    crate::print(&report, as_json);
     Ok(if problem.is_some() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
@@ -157,38 +107,7 @@ pub(crate) async fn check(
 ) -> Result<(), Failure> {
     let request = CheckDomainRequest { domain: domain.to_owned(), mail };
     let reply = admin.check_domain(request).await?.into_inner();
-    if as_json {
-        let letter = (!reply.letter.is_empty()).then_some(&reply.letter);
-        say!(
-            "{}",
-            json!({
-                "domain": reply.domain,
-                "aliases": reply.aliases,
-                "warnings": reply.warnings,
-                "incomplete": reply.incomplete,
-                "problem": reply.problem.as_ref().map(problem_json),
-                "letter": letter,
-            })
-        );
-        return Ok(());
-    }
-    say!(
-        "{}: {}, {}",
-        reply.domain,
-        counted(reply.aliases, "alias"),
-        counted(reply.warnings.len(), "warning")
-    );
-    reply.warnings.iter().for_each(|warning| say!("  {warning}"));
-    reply.incomplete.iter().for_each(|text| say!("  not fully checked: {text}"));
-    if let Some(problem) = reply.problem {
-        say!("The fetched file cannot be used ({}):", problem.kind);
-        problem.text.lines().for_each(|line| say!("  {line}"));
-    }
-    match (mail, reply.letter.as_str()) {
-        (true, "") => say!("The report is empty, so it was not sent."),
-        (true, id) => say!("Report sent to postmaster@{} as message {id}.", reply.domain),
-        (false, _) => {}
-    }
+    crate::print(&Check::new(&reply, mail), as_json);
     Ok(())
 }
 
@@ -197,78 +116,306 @@ async fn ask(admin: &mut Admin, domain: &str) -> Result<Vec<DomainInfo>, Failure
     Ok(admin.list_domains(request).await?.into_inner().domains)
 }
 
-fn state(https: &HttpsDomain) -> String {
-    match (&https.problem, https.succeeded_ms) {
-        (Some(problem), _) => format!("{} since {}", problem.kind, time(problem.since_ms)),
-        (None, 0) => "not fetched yet".to_owned(),
+fn state(https: &Https<'_>) -> String {
+    match (&https.problem, https.last_success) {
+        (Some(problem), _) => format!("{} since {}", problem.kind, time(problem.since)),
+        (None, Time(0)) => "not fetched yet".to_owned(),
         (None, _) => "ok".to_owned(),
     }
 }
 
-fn print_https(https: &HttpsDomain, own_ca: bool) {
-    let trust = if own_ca { "its own CA file" } else { "the public CAs" };
-    say!("  fetched from:  {}", https.url);
-    say!("  user:          {}\n  trusted CAs:   {trust}", https.user);
-    say!("  set by:        {} on {}", https.by, time(https.at_ms));
-    say!("  last fetch:    {}", time(https.fetched_ms));
-    say!("  last success:  {}", time(https.succeeded_ms));
-    say!("  last change:   {}", time(https.changed_ms));
-    say!("  next fetch:    {}", time(https.next_due_ms));
-    if !https.told_fingerprint.is_empty() {
-        say!("  notified:      {}", time(https.told_ms));
+#[derive(Serialize)]
+struct Domains<'a>(Vec<Domain<'a>>);
+
+impl fmt::Display for Domains<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut table = Table::new();
+        table.load_style(presets::UTF8_BORDERS_ONLY);
+        table.set_header(["domain", "aliases", "managers", "last fetch", "status"]);
+        for info in &self.0 {
+            let aliases = if info.live { info.aliases.to_string() } else { "none".to_owned() };
+            let (fetched, state) = info.https.as_ref().map_or_else(
+                || ("-".to_owned(), String::new()),
+                |https| (time(https.last_fetch), state(https)),
+            );
+            table.add_row([
+                info.domain.to_owned(),
+                aliases,
+                info.managers.to_string(),
+                fetched,
+                state,
+            ]);
+        }
+        writeln!(f, "{table}")
     }
-    if let Some(problem) = &https.problem {
-        say!("  problem:       {}, since {}", problem.kind, time(problem.since_ms));
-        problem.text.lines().for_each(|line| say!("    {line}"));
+}
+
+#[derive(Serialize)]
+struct Domain<'a> {
+    domain: &'a str,
+    live: bool,
+    aliases: u64,
+    addresses: u64,
+    managers: u64,
+    https: Option<Https<'a>>,
+}
+
+impl<'a> Domain<'a> {
+    fn new(info: &'a DomainInfo) -> Self {
+        Self {
+            domain: &info.domain,
+            live: info.live,
+            aliases: info.aliases,
+            addresses: info.addresses,
+            managers: info.managers,
+            https: info.https.as_ref().map(|https| Https::new(https, info.own_ca)),
+        }
     }
-    let remarks = https.live.iter().flat_map(|live| &live.remarks);
-    remarks.for_each(|remark| say!("  warning:       {remark}"));
 }
 
-fn info_json(info: &DomainInfo) -> Value {
-    json!({
-        "domain": info.domain,
-        "live": info.live,
-        "aliases": info.aliases,
-        "addresses": info.addresses,
-        "managers": info.managers,
-        "https": info.https.as_ref().map(|https| https_json(https, info.own_ca)),
-    })
+impl fmt::Display for Domain<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.domain)?;
+        writeln!(
+            f,
+            "  aliases:       {} with {}",
+            self.aliases,
+            counted(self.addresses, "address")
+        )?;
+        writeln!(f, "  managers:      {}", self.managers)?;
+        match &self.https {
+            None => writeln!(f, "  source:        not fetched from a web server"),
+            Some(https) => write!(f, "{https}"),
+        }
+    }
 }
 
-fn https_json(https: &HttpsDomain, own_ca: bool) -> Value {
-    json!({
-        "url": https.url,
-        "user": https.user,
-        "own_ca": own_ca,
-        "by": https.by,
-        "set": rfc3339(https.at_ms),
-        "last_fetch": rfc3339(https.fetched_ms),
-        "last_success": rfc3339(https.succeeded_ms),
-        "last_change": rfc3339(https.changed_ms),
-        "next_fetch": rfc3339(https.next_due_ms),
-        "told": if https.told_fingerprint.is_empty() { Value::Null } else { rfc3339(https.told_ms) },
-        "last_report": rfc3339(https.reported_ms),
-        "live": https.live.as_ref().map(live_json),
-        "problem": https.problem.as_ref().map(problem_json),
-    })
+#[derive(Serialize)]
+struct Https<'a> {
+    url: &'a str,
+    user: &'a str,
+    own_ca: bool,
+    by: &'a str,
+    set: Time,
+    last_fetch: Time,
+    last_success: Time,
+    last_change: Time,
+    next_fetch: Time,
+    told: Option<Time>,
+    last_report: Time,
+    live: Option<Live<'a>>,
+    problem: Option<Fault<'a>>,
 }
 
-fn live_json(live: &LiveFile) -> Value {
-    json!({
-        "aliases": live.aliases,
-        "addresses": live.addresses,
-        "changed": live.changed,
-        "warnings": live.remarks,
-        "etag": live.etag,
-        "last_modified": live.last_modified,
-    })
+impl<'a> Https<'a> {
+    fn new(https: &'a HttpsDomain, own_ca: bool) -> Self {
+        Self {
+            url: &https.url,
+            user: &https.user,
+            own_ca,
+            by: &https.by,
+            set: Time(https.at_ms),
+            last_fetch: Time(https.fetched_ms),
+            last_success: Time(https.succeeded_ms),
+            last_change: Time(https.changed_ms),
+            next_fetch: Time(https.next_due_ms),
+            told: (!https.told_fingerprint.is_empty()).then_some(Time(https.told_ms)),
+            last_report: Time(https.reported_ms),
+            live: https.live.as_ref().map(Live::new),
+            problem: https.problem.as_ref().map(Fault::new),
+        }
+    }
 }
 
-fn problem_json(problem: &Problem) -> Value {
-    json!({ "kind": problem.kind, "text": problem.text, "since": rfc3339(problem.since_ms) })
+impl fmt::Display for Https<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let trust = if self.own_ca { "its own CA file" } else { "the public CAs" };
+        writeln!(f, "  fetched from:  {}", self.url)?;
+        writeln!(f, "  user:          {}\n  trusted CAs:   {trust}", self.user)?;
+        writeln!(f, "  set by:        {} on {}", self.by, time(self.set))?;
+        writeln!(f, "  last fetch:    {}", time(self.last_fetch))?;
+        writeln!(f, "  last success:  {}", time(self.last_success))?;
+        writeln!(f, "  last change:   {}", time(self.last_change))?;
+        writeln!(f, "  next fetch:    {}", time(self.next_fetch))?;
+        if let Some(told) = self.told {
+            writeln!(f, "  notified:      {}", time(told))?;
+        }
+        if let Some(problem) = &self.problem {
+            writeln!(f, "  problem:       {}, since {}", problem.kind, time(problem.since))?;
+            for line in problem.text.lines() {
+                writeln!(f, "    {line}")?;
+            }
+        }
+        let remarks = self.live.iter().flat_map(|live| live.warnings);
+        for remark in remarks {
+            writeln!(f, "  warning:       {remark}")?;
+        }
+        Ok(())
+    }
 }
 
-fn time(unix_ms: u64) -> String {
-    rfc3339(unix_ms).as_str().unwrap_or("never").to_owned()
+#[derive(Serialize)]
+struct Live<'a> {
+    aliases: u64,
+    addresses: u64,
+    changed: bool,
+    warnings: &'a [String],
+    etag: &'a str,
+    last_modified: &'a str,
+}
+
+impl<'a> Live<'a> {
+    fn new(live: &'a LiveFile) -> Self {
+        Self {
+            aliases: live.aliases,
+            addresses: live.addresses,
+            changed: live.changed,
+            warnings: &live.remarks,
+            etag: &live.etag,
+            last_modified: &live.last_modified,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Fault<'a> {
+    kind: &'a str,
+    text: &'a str,
+    since: Time,
+}
+
+impl<'a> Fault<'a> {
+    fn new(problem: &'a Problem) -> Self {
+        Self { kind: &problem.kind, text: &problem.text, since: Time(problem.since_ms) }
+    }
+}
+
+#[derive(Serialize)]
+struct SourceSet<'a> {
+    domain: &'a str,
+    replaced: bool,
+    #[serde(skip)]
+    url: &'a str,
+}
+
+impl fmt::Display for SourceSet<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { domain, url, .. } = self;
+        writeln!(
+            f,
+            "{domain}: aliases will be fetched from {url}; see `ppswctl domains show {domain}`"
+        )
+    }
+}
+
+#[derive(Serialize)]
+struct SourceUnset<'a> {
+    domain: &'a str,
+}
+
+impl fmt::Display for SourceUnset<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { domain } = self;
+        writeln!(
+            f,
+            "{domain}: aliases will no longer be fetched; the last fetched ones stay active"
+        )
+    }
+}
+
+#[derive(Serialize)]
+struct Fetch<'a> {
+    domain: &'a str,
+    result: &'static str,
+    live: Option<Live<'a>>,
+    problem: Option<Fault<'a>>,
+}
+
+impl fmt::Display for Fetch<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { domain, result, live, problem } = self;
+        match (live, problem) {
+            (_, Some(problem)) => {
+                writeln!(f, "{domain}: {}; the active aliases stay in use", problem.kind)?;
+                for line in problem.text.lines() {
+                    writeln!(f, "  {line}")?;
+                }
+            }
+            (Some(live), _) => {
+                writeln!(
+                    f,
+                    "{domain}: {result}, {} with {}",
+                    counted(live.aliases, "alias"),
+                    counted(live.addresses, "address")
+                )?;
+                for remark in live.warnings {
+                    writeln!(f, "  {remark}")?;
+                }
+            }
+            (None, None) => writeln!(f, "{domain}: not modified since the last fetch")?,
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct Check<'a> {
+    domain: &'a str,
+    aliases: u64,
+    warnings: &'a [String],
+    incomplete: &'a [String],
+    problem: Option<Fault<'a>>,
+    letter: Option<&'a str>,
+    #[serde(skip)]
+    mail: bool,
+}
+
+impl<'a> Check<'a> {
+    fn new(reply: &'a CheckDomainReply, mail: bool) -> Self {
+        Self {
+            domain: &reply.domain,
+            aliases: reply.aliases,
+            warnings: &reply.warnings,
+            incomplete: &reply.incomplete,
+            problem: reply.problem.as_ref().map(Fault::new),
+            letter: non_empty(&reply.letter),
+            mail,
+        }
+    }
+}
+
+impl fmt::Display for Check<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(
+            f,
+            "{}: {}, {}",
+            self.domain,
+            counted(self.aliases, "alias"),
+            counted(self.warnings.len(), "warning")
+        )?;
+        for warning in self.warnings {
+            writeln!(f, "  {warning}")?;
+        }
+        for text in self.incomplete {
+            writeln!(f, "  not fully checked: {text}")?;
+        }
+        if let Some(problem) = &self.problem {
+            writeln!(f, "The fetched file cannot be used ({}):", problem.kind)?;
+            for line in problem.text.lines() {
+                writeln!(f, "  {line}")?;
+            }
+        }
+        match (self.mail, self.letter) {
+            (true, None) => writeln!(f, "The report is empty, so it was not sent.")?,
+            (true, Some(id)) => {
+                writeln!(f, "Report sent to postmaster@{} as message {id}.", self.domain)?
+            }
+            (false, _) => {}
+        }
+        Ok(())
+    }
+}
+
+fn time(at: Time) -> String {
+    rfc3339(at.0).as_str().unwrap_or("never").to_owned()
 }

@@ -1,13 +1,13 @@
 //! `drain` and `undrain`: start them, and show their progress until they finish.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
 use ppsw_base::units::counted;
 use ppsw_control::state::{Survival, UnsafeStop};
 use ppsw_proto::control::{
     DrainProgress, DrainRequest, NodeStatus, StatusReply, UndrainRequest, drain_progress::Phase,
 };
-use serde_json::json;
+use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
@@ -40,15 +40,8 @@ pub(crate) async fn drain(
         }
     };
     let danger = drain_and_wait(cluster, node, time_limit, force, &mut report).await?;
-    if as_json {
-        say!("{}", json!({ "node": node, "state": "drained", "safe_to_stop": danger.is_none() }));
-    } else if let Some(UnsafeStop::OnlyWay(why)) = danger {
-        say!("{name}: drained, but {why}");
-    } else if let Some(why) = danger {
-        say!("{name}: drained, but stopping it halts mail: {why}");
-    } else {
-        say!("{name}: drained, safe to stop");
-    }
+    let drained = Drained { node, state: "drained", safe_to_stop: danger.is_none(), name, danger };
+    crate::print(&drained, as_json);
     Ok(())
 }
 
@@ -123,13 +116,13 @@ pub(crate) async fn undrain(
         note!("ppswctl: waiting for {}, which is down: start it", names::label_of(&status, node));
     }
     undrain_and_wait(cluster, node, time_limit).await?;
-    if as_json {
-        say!("{}", json!({ "node": node, "state": "up" }));
-    } else if is_witness(&status, node) {
-        say!("{}: back in service as a witness", names::label_of(&status, node));
-    } else {
-        say!("{}: back in service, leads its own partition", names::label_of(&status, node));
-    }
+    let report = Undrained {
+        node,
+        state: "up",
+        name: names::label_of(&status, node),
+        is_witness: is_witness(&status, node),
+    };
+    crate::print(&report, as_json);
     Ok(())
 }
 
@@ -228,4 +221,46 @@ fn describe(progress: &DrainProgress) -> String {
         text.push_str(&format!("; problem: {}", progress.trouble));
     }
     text
+}
+
+#[derive(Serialize)]
+struct Drained {
+    node: u64,
+    state: &'static str,
+    safe_to_stop: bool,
+    #[serde(skip)]
+    name: String,
+    #[serde(skip)]
+    danger: Option<UnsafeStop>,
+}
+
+impl fmt::Display for Drained {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = &self.name;
+        match &self.danger {
+            Some(UnsafeStop::OnlyWay(why)) => writeln!(f, "{name}: drained, but {why}"),
+            Some(why) => writeln!(f, "{name}: drained, but stopping it halts mail: {why}"),
+            None => writeln!(f, "{name}: drained, safe to stop"),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Undrained {
+    node: u64,
+    state: &'static str,
+    #[serde(skip)]
+    name: String,
+    #[serde(skip)]
+    is_witness: bool,
+}
+
+impl fmt::Display for Undrained {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.is_witness {
+            writeln!(f, "{}: back in service as a witness", self.name)
+        } else {
+            writeln!(f, "{}: back in service, leads its own partition", self.name)
+        }
+    }
 }

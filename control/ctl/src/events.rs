@@ -1,17 +1,18 @@
 //! `events`: live events of the cluster.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 use ppsw_base::{Clock as _, SystemClock};
 use ppsw_proto::control::{Event, EventsPage, EventsRequest};
-use serde_json::{Map, Value};
+use serde::Serialize;
+use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use crate::{
     Failure,
     address::{self, Admin, Cluster},
     age::{clock, moment, rfc3339},
-    status,
+    non_empty, status,
 };
 
 /// Number of past events to show without `--since`.
@@ -93,17 +94,11 @@ async fn reconnect(cluster: &Cluster) -> Result<Admin, Failure> {
 }
 
 fn show(page: &EventsPage, as_json: bool) {
-    if page.lost > 0 && as_json {
-        say!("{}", serde_json::json!({ "node": page.node, "lost": page.lost }));
-    } else if page.lost > 0 {
-        say!("node-{}: {} events lost", page.node, page.lost);
+    if page.lost > 0 {
+        crate::print(&Lost { node: page.node, lost: page.lost }, as_json);
     }
     for event in &page.events {
-        if as_json {
-            say!("{}", event_json(event));
-        } else {
-            say!("{}", words(event));
-        }
+        crate::print(&Line::new(event), as_json);
     }
     if !page.trouble.is_empty() {
         note!("ppswctl: no events from node {}: {}", page.node, page.trouble);
@@ -136,16 +131,48 @@ fn fields(event: &Event) -> Vec<(&'static str, Value)> {
     all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
 }
 
-fn event_json(event: &Event) -> Value {
-    let mut object = Map::new();
-    object.insert("time".to_owned(), moment(event.time_ms));
-    object.insert("node".to_owned(), event.node.into());
-    if !event.host_name.is_empty() {
-        object.insert("host_name".to_owned(), event.host_name.as_str().into());
+#[derive(Serialize)]
+struct Lost {
+    node: u64,
+    lost: u64,
+}
+
+impl fmt::Display for Lost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "node-{}: {} events lost", self.node, self.lost)
     }
-    object.insert("event".to_owned(), event.event.as_str().into());
-    object.extend(fields(event).into_iter().map(|(name, value)| (name.to_owned(), value)));
-    object.into()
+}
+
+#[derive(Serialize)]
+struct Line<'a> {
+    time: Value,
+    node: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    host_name: Option<&'a str>,
+    event: &'a str,
+    #[serde(flatten)]
+    fields: BTreeMap<&'static str, Value>,
+    #[serde(skip)]
+    source: &'a Event,
+}
+
+impl<'a> Line<'a> {
+    fn new(event: &'a Event) -> Self {
+        Self {
+            time: moment(event.time_ms),
+            node: event.node,
+            host_name: non_empty(&event.host_name),
+            event: &event.event,
+            fields: fields(event).into_iter().collect(),
+            source: event,
+        }
+    }
+}
+
+impl fmt::Display for Line<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", words(self.source))
+    }
 }
 
 /// `14:02:31.123 node-2 (ppsw-2.example.edu) drain_begun by=anna`
@@ -191,7 +218,7 @@ mod tests {
             words(&event),
             "14:02:31.123 node-2 shed_set rule=4 personality=mx percent=50 reason=\"too much\""
         );
-        let shown = event_json(&event);
+        let shown = serde_json::json!(Line::new(&event));
         assert_eq!((&shown["node"], &shown["percent"]), (&2.into(), &50.into()));
         assert!(shown.get("term").is_none());
         assert_eq!(shown["time"], "2025-11-29T14:02:31.123Z");

@@ -3,6 +3,7 @@
 mod offline;
 
 use std::{
+    fmt,
     fs::File,
     io::{self, BufRead, Read, Seek},
     path::Path,
@@ -13,7 +14,7 @@ use ppsw_proto::control::{
     AskedCondition, ExplainedStage, FileRef, SessionContent, SessionInput, SessionOpen,
     SessionStep, TriedRule, session_input::Input,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -55,9 +56,9 @@ pub(crate) async fn session(
     while let Some(step) = steps.try_next().await? {
         waits = step.reply.last().is_some_and(|line| line.starts_with("354"));
         if as_json {
-            all.push(step_json(&step));
+            all.push(step);
         } else {
-            print_step(&step);
+            crate::print(&Step::new(&step), false);
         }
     }
     if has_message && waits {
@@ -65,11 +66,7 @@ pub(crate) async fn session(
             "this node cannot check a file: update ppswd there".to_owned(),
         ));
     }
-    if as_json {
-        say!("{}", Value::from(all));
-    } else {
-        say!("Nothing was accepted or sent.");
-    }
+    crate::print(&Dialogue(all.iter().map(Step::new).collect()), as_json);
     Ok(())
 }
 
@@ -139,94 +136,156 @@ fn send_file(file: &mut File, send: &impl Fn(Input) -> io::Result<()>) -> io::Re
     }
 }
 
-fn print_step(step: &SessionStep) {
-    if !step.command.is_empty() {
-        say!("> {}", step.command);
-    }
-    for stage in &step.stages {
-        print_stage(stage);
-    }
-    for note in &step.notes {
-        say!("    {note}");
-    }
-    for line in &step.reply {
-        say!("< {line}");
+/// The text leaves out the steps, because each was printed when it happened.
+#[derive(Serialize)]
+struct Dialogue<'a>(Vec<Step<'a>>);
+
+impl fmt::Display for Dialogue<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "Nothing was accepted or sent.")
     }
 }
 
-fn print_stage(stage: &ExplainedStage) {
-    let none = if stage.rules.is_empty() { ": no rules" } else { ":" };
-    say!("    {} of acl {:?}{none}", stage.stage, stage.acl);
-    print_rules(&stage.rules, 4);
-    if stage.delay_ms > 0 {
-        say!("    waits {} s", stage.delay_ms / 1000);
+#[derive(Serialize)]
+struct Step<'a> {
+    command: &'a str,
+    reply: &'a [String],
+    stages: Vec<Stage<'a>>,
+    notes: &'a [String],
+    closed: bool,
+}
+
+impl<'a> Step<'a> {
+    fn new(step: &'a SessionStep) -> Self {
+        Self {
+            command: &step.command,
+            reply: &step.reply,
+            stages: step.stages.iter().map(Stage::new).collect(),
+            notes: &step.notes,
+            closed: step.closed,
+        }
     }
 }
 
-fn print_rules(rules: &[TriedRule], indent: usize) {
+impl fmt::Display for Step<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.command.is_empty() {
+            writeln!(f, "> {}", self.command)?;
+        }
+        for stage in &self.stages {
+            write!(f, "{stage}")?;
+        }
+        for note in self.notes {
+            writeln!(f, "    {note}")?;
+        }
+        for line in self.reply {
+            writeln!(f, "< {line}")?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct Stage<'a> {
+    stage: &'a str,
+    acl: &'a str,
+    rules: Vec<Rule<'a>>,
+    delay_ms: u64,
+}
+
+impl<'a> Stage<'a> {
+    fn new(stage: &'a ExplainedStage) -> Self {
+        Self {
+            stage: &stage.stage,
+            acl: &stage.acl,
+            rules: stage.rules.iter().map(Rule::new).collect(),
+            delay_ms: stage.delay_ms,
+        }
+    }
+}
+
+impl fmt::Display for Stage<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let none = if self.rules.is_empty() { ": no rules" } else { ":" };
+        writeln!(f, "    {} of acl {:?}{none}", self.stage, self.acl)?;
+        write_rules(f, &self.rules, 4)?;
+        if self.delay_ms > 0 {
+            writeln!(f, "    waits {} s", self.delay_ms / 1000)?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct Rule<'a> {
+    line: u32,
+    text: &'a str,
+    conditions: Vec<Condition<'a>>,
+    effects: &'a [String],
+    verdict: &'a str,
+}
+
+impl<'a> Rule<'a> {
+    fn new(rule: &'a TriedRule) -> Self {
+        Self {
+            line: rule.line,
+            text: &rule.text,
+            conditions: rule.conditions.iter().map(Condition::new).collect(),
+            effects: &rule.effects,
+            verdict: &rule.verdict,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Condition<'a> {
+    text: &'a str,
+    answer: &'a str,
+    why: &'a str,
+    conditions: Vec<Self>,
+    rules: Vec<Rule<'a>>,
+}
+
+impl<'a> Condition<'a> {
+    fn new(condition: &'a AskedCondition) -> Self {
+        Self {
+            text: &condition.text,
+            answer: &condition.answer,
+            why: &condition.why,
+            conditions: condition.conditions.iter().map(Self::new).collect(),
+            rules: condition.rules.iter().map(Rule::new).collect(),
+        }
+    }
+}
+
+fn write_rules(f: &mut fmt::Formatter<'_>, rules: &[Rule<'_>], indent: usize) -> fmt::Result {
     for rule in rules {
         let line = if rule.line == 0 { "-".to_owned() } else { rule.line.to_string() };
-        say!("{:indent$}{line:>5}  {}", "", rule.text);
-        print_conditions(&rule.conditions, indent + 9);
-        for effect in &rule.effects {
-            say!("{:indent$}         {effect}", "");
+        writeln!(f, "{:indent$}{line:>5}  {}", "", rule.text)?;
+        write_conditions(f, &rule.conditions, indent + 9)?;
+        for effect in rule.effects {
+            writeln!(f, "{:indent$}         {effect}", "")?;
         }
         if !rule.verdict.is_empty() {
-            say!("{:indent$}       => {}", "", rule.verdict);
+            writeln!(f, "{:indent$}       => {}", "", rule.verdict)?;
         }
     }
+    Ok(())
 }
 
-fn print_conditions(conditions: &[AskedCondition], indent: usize) {
+fn write_conditions(
+    f: &mut fmt::Formatter<'_>,
+    conditions: &[Condition<'_>],
+    indent: usize,
+) -> fmt::Result {
     for condition in conditions {
-        print_conditions(&condition.conditions, indent + 2);
-        print_rules(&condition.rules, indent + 2);
-        let why = match condition.why.as_str() {
+        write_conditions(f, &condition.conditions, indent + 2)?;
+        write_rules(f, &condition.rules, indent + 2)?;
+        let why = match condition.why {
             "" => String::new(),
             why => format!(" ({})", why.replace('\n', " | ")),
         };
-        say!("{:indent$}{}: {}{why}", "", condition.text, condition.answer);
+        writeln!(f, "{:indent$}{}: {}{why}", "", condition.text, condition.answer)?;
     }
-}
-
-fn step_json(step: &SessionStep) -> Value {
-    let stage = |stage: &ExplainedStage| {
-        json!({
-            "stage": stage.stage,
-            "acl": stage.acl,
-            "rules": rules_json(&stage.rules),
-            "delay_ms": stage.delay_ms,
-        })
-    };
-    json!({
-        "command": step.command,
-        "reply": step.reply,
-        "stages": Value::from_iter(step.stages.iter().map(stage)),
-        "notes": step.notes,
-        "closed": step.closed,
-    })
-}
-
-fn rules_json(rules: &[TriedRule]) -> Value {
-    Value::from_iter(rules.iter().map(|rule| {
-        json!({
-            "line": rule.line,
-            "text": rule.text,
-            "conditions": conditions_json(&rule.conditions),
-            "effects": rule.effects,
-            "verdict": rule.verdict,
-        })
-    }))
-}
-
-fn conditions_json(conditions: &[AskedCondition]) -> Value {
-    Value::from_iter(conditions.iter().map(|condition| {
-        json!({
-            "text": condition.text,
-            "answer": condition.answer,
-            "why": condition.why,
-            "conditions": conditions_json(&condition.conditions),
-            "rules": rules_json(&condition.rules),
-        })
-    }))
+    Ok(())
 }

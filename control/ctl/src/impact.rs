@@ -1,70 +1,119 @@
 //! Shows what a new version does to existing mail, and the grace period that follows.
 
+use std::fmt;
+
+use ppsw_control::report::Time;
 use ppsw_proto::control::{ImpactCounts, PushImpact, StandingRule};
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use crate::age::rfc3339;
+#[derive(Serialize)]
+pub(crate) struct Impact<'a> {
+    queued: Counts,
+    recent: Counts,
+    examples: &'a [String],
+    not_checked: &'a [String],
+    #[serde(skip)]
+    has_grace: bool,
+}
 
-pub(crate) fn print(impact: &PushImpact, has_grace: bool) {
-    let queued = impact.queued.unwrap_or_default();
-    let recent = impact.recent.unwrap_or_default();
-    let share = |of_queued: u64, of_recent: u64| {
-        format!(
-            "{of_queued} of {} queued and {of_recent} of {} recently accepted recipients",
-            queued.checked, recent.checked
-        )
-    };
-    if queued.checked + recent.checked > 0 {
-        say!("it newly refuses {}", share(queued.refused, recent.refused));
-    }
-    impact.examples.iter().for_each(|example| say!("  {example}"));
-    if queued.rerouted + recent.rerouted > 0 {
-        say!("it changes the route of {}", share(queued.rerouted, recent.rerouted));
-    }
-    if queued.partial || recent.partial {
-        say!("these are samples: there is more mail than was checked");
-    }
-    impact.gaps.iter().for_each(|gap| say!("not checked: {gap}"));
-    if queued.refused + recent.refused > 0 && !has_grace {
-        say!("these failures are permanent at once: `ppswctl soft-bounce` can defer them");
+impl<'a> Impact<'a> {
+    pub(crate) fn new(impact: &'a PushImpact, has_grace: bool) -> Self {
+        Self {
+            queued: Counts::new(impact.queued.unwrap_or_default()),
+            recent: Counts::new(impact.recent.unwrap_or_default()),
+            examples: &impact.examples,
+            not_checked: &impact.gaps,
+            has_grace,
+        }
     }
 }
 
-pub(crate) fn to_json(impact: &PushImpact) -> Value {
-    let counts = |counts: Option<ImpactCounts>| {
-        let ImpactCounts { checked, refused, rerouted, partial } = counts.unwrap_or_default();
-        json!({ "checked": checked, "refused": refused, "rerouted": rerouted, "partial": partial })
-    };
-    json!({
-        "queued": counts(impact.queued),
-        "recent": counts(impact.recent),
-        "examples": impact.examples,
-        "not_checked": impact.gaps,
-    })
+impl fmt::Display for Impact<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { queued, recent, .. } = self;
+        let share = |of_queued: u64, of_recent: u64| {
+            format!(
+                "{of_queued} of {} queued and {of_recent} of {} recently accepted recipients",
+                queued.checked, recent.checked
+            )
+        };
+        if queued.checked + recent.checked > 0 {
+            writeln!(f, "it newly refuses {}", share(queued.refused, recent.refused))?;
+        }
+        for example in self.examples {
+            writeln!(f, "  {example}")?;
+        }
+        if queued.rerouted + recent.rerouted > 0 {
+            writeln!(f, "it changes the route of {}", share(queued.rerouted, recent.rerouted))?;
+        }
+        if queued.partial || recent.partial {
+            writeln!(f, "these are samples: there is more mail than was checked")?;
+        }
+        for gap in self.not_checked {
+            writeln!(f, "not checked: {gap}")?;
+        }
+        if queued.refused + recent.refused > 0 && !self.has_grace {
+            writeln!(
+                f,
+                "these failures are permanent at once: `ppswctl soft-bounce` can defer them"
+            )?;
+        }
+        Ok(())
+    }
 }
 
-pub(crate) fn grace_text(rule: &StandingRule) -> String {
-    let grace = rule.grace.unwrap_or_default();
-    let undo = match grace.baseline {
-        0 => "a corrected push".to_owned(),
-        version => format!("`ppswctl tables rollback {version}`"),
-    };
-    format!(
-        "failures that version {} causes are deferred until {}: {undo} saves the mail, and \
+#[derive(Serialize)]
+struct Counts {
+    checked: u64,
+    refused: u64,
+    rerouted: u64,
+    partial: bool,
+}
+
+impl Counts {
+    fn new(counts: ImpactCounts) -> Self {
+        Self {
+            checked: counts.checked,
+            refused: counts.refused,
+            rerouted: counts.rerouted,
+            partial: counts.partial,
+        }
+    }
+}
+
+#[derive(Serialize)]
+pub(crate) struct Grace {
+    rule: u64,
+    version: u64,
+    baseline: u64,
+    since: Time,
+    until: Time,
+}
+
+impl Grace {
+    pub(crate) fn new(rule: &StandingRule) -> Self {
+        let grace = rule.grace.unwrap_or_default();
+        Self {
+            rule: rule.id,
+            version: grace.version,
+            baseline: grace.baseline,
+            since: Time(rule.since_ms),
+            until: Time(rule.until_ms),
+        }
+    }
+}
+
+impl fmt::Display for Grace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let undo = match self.baseline {
+            0 => "a corrected push".to_owned(),
+            version => format!("`ppswctl tables rollback {version}`"),
+        };
+        writeln!(
+            f,
+            "failures that version {} causes are deferred until {}: {undo} saves the mail, and \
          `ppswctl queue cancel {}` lets it fail now",
-        grace.version,
-        rfc3339(rule.until_ms).as_str().unwrap_or("-"),
-        rule.id
-    )
-}
-
-pub(crate) fn grace_json(rule: &StandingRule) -> Value {
-    let grace = rule.grace.unwrap_or_default();
-    json!({
-        "rule": rule.id,
-        "version": grace.version,
-        "baseline": grace.baseline,
-        "since": rfc3339(rule.since_ms),
-        "until": rfc3339(rule.until_ms),
-    })
+            self.version, self.until, self.rule
+        )
+    }
 }

@@ -1,34 +1,33 @@
 //! `status --log`: the sizes of the nodes' logs, and what keeps old segments from being deleted.
 
+use std::fmt;
+
 use comfy_table::{Table, presets};
 use ppsw_base::units::{counted, format_size};
-use ppsw_proto::control::{KeptLog, LogRequest, NodeLog, kept_log::Reason};
-use serde_json::{Value, json};
+use ppsw_control::report::Time;
+use ppsw_proto::control::{KeptLog, LogReply, LogRequest, NodeLog, kept_log::Reason};
+use serde::Serialize;
 
 use crate::{Failure, address::Admin, age};
 
 pub(crate) async fn log(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let reply = admin.log(LogRequest {}).await?.into_inner();
-    if as_json {
-        let nodes: Value = reply.nodes.iter().map(node_json).collect();
-        say!("{}", json!({ "nodes": nodes, "silent": reply.silent }));
-        return Ok(());
-    }
-    say!("{}", length_table(&reply.nodes));
-    say!("{}", kept_table(&reply.nodes));
-    for node in &reply.silent {
-        note!("ppswctl: node {node} did not answer");
+    crate::print(&Logs::new(&reply), as_json);
+    if !as_json {
+        for node in &reply.silent {
+            note!("ppswctl: node {node} did not answer");
+        }
     }
     Ok(())
 }
 
-fn length_table(nodes: &[NodeLog]) -> Table {
+fn length_table(nodes: &[Node<'_>]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::UTF8_BORDERS_ONLY);
     table.set_header(["node", "segments", "size", "live", "rewrites above", "free"]);
     for node in nodes {
         table.add_row([
-            node.node.to_string(),
+            node.id.to_string(),
             node.segments.to_string(),
             format_size(node.bytes),
             format_size(node.live_bytes),
@@ -39,18 +38,18 @@ fn length_table(nodes: &[NodeLog]) -> Table {
     table
 }
 
-fn kept_table(nodes: &[NodeLog]) -> Table {
+fn kept_table(nodes: &[Node<'_>]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::UTF8_BORDERS_ONLY);
     table.set_header(["node", "group", "segments kept", "size", "needed for"]);
     for node in nodes {
         for kept in &node.kept {
             table.add_row([
-                node.node.to_string(),
+                node.id.to_string(),
                 group(kept.group),
                 kept.segments.to_string(),
                 format_size(kept.bytes),
-                needed_for(kept),
+                kept.needed_for.clone(),
             ]);
         }
     }
@@ -82,41 +81,97 @@ fn group(number: u32) -> String {
     if number == 0 { "control".to_owned() } else { format!("partition {number}") }
 }
 
-fn node_json(node: &NodeLog) -> Value {
-    json!({
-        "id": node.node,
-        "segments": node.segments,
-        "bytes": node.bytes,
-        "live_bytes": node.live_bytes,
-        "bound_bytes": node.bound_bytes,
-        "free_bytes": node.free_bytes,
-        "kept": node.kept.iter().map(kept_json).collect::<Value>(),
-    })
+#[derive(Serialize)]
+struct Logs<'a> {
+    nodes: Vec<Node<'a>>,
+    silent: &'a [u64],
 }
 
-fn kept_json(kept: &KeptLog) -> Value {
-    let reason = match &kept.reason {
-        Some(Reason::Message(message)) => json!({
-            "kind": "message",
-            "id": message.id,
-            "received": age::rfc3339(message.received_ms),
-            "age_seconds": message.age_ms / 1000,
-        }),
-        Some(Reason::Upload(id)) => json!({ "kind": "upload", "id": id }),
-        Some(Reason::History(_)) => json!({ "kind": "history" }),
-        Some(Reason::Checkpoint(entries)) => json!({ "kind": "checkpoint", "entries": entries }),
-        Some(Reason::Voter(voter)) => {
-            json!({ "kind": "voter", "node": voter.node, "silent_ms": voter.silent_ms })
+impl<'a> Logs<'a> {
+    fn new(reply: &'a LogReply) -> Self {
+        Self { nodes: reply.nodes.iter().map(Node::new).collect(), silent: &reply.silent }
+    }
+}
+
+impl fmt::Display for Logs<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", length_table(&self.nodes))?;
+        writeln!(f, "{}", kept_table(&self.nodes))
+    }
+}
+
+#[derive(Serialize)]
+struct Node<'a> {
+    id: u64,
+    segments: u64,
+    bytes: u64,
+    live_bytes: u64,
+    bound_bytes: u64,
+    free_bytes: u64,
+    kept: Vec<Kept<'a>>,
+}
+
+impl<'a> Node<'a> {
+    fn new(node: &'a NodeLog) -> Self {
+        Self {
+            id: node.node,
+            segments: node.segments,
+            bytes: node.bytes,
+            live_bytes: node.live_bytes,
+            bound_bytes: node.bound_bytes,
+            free_bytes: node.free_bytes,
+            kept: node.kept.iter().map(Kept::new).collect(),
         }
-        None => json!({ "kind": "other" }),
-    };
-    json!({
-        "group": kept.group,
-        "first_index": kept.first_index,
-        "segments": kept.segments,
-        "bytes": kept.bytes,
-        "reason": reason,
-    })
+    }
+}
+
+#[derive(Serialize)]
+struct Kept<'a> {
+    group: u32,
+    first_index: u64,
+    segments: u64,
+    bytes: u64,
+    reason: Need<'a>,
+    #[serde(skip)]
+    needed_for: String,
+}
+
+impl<'a> Kept<'a> {
+    fn new(kept: &'a KeptLog) -> Self {
+        let reason = match &kept.reason {
+            Some(Reason::Message(message)) => Need::Message {
+                id: &message.id,
+                received: Time(message.received_ms),
+                age_seconds: message.age_ms / 1000,
+            },
+            Some(Reason::Upload(id)) => Need::Upload { id },
+            Some(Reason::History(_)) => Need::History,
+            Some(Reason::Checkpoint(entries)) => Need::Checkpoint { entries: *entries },
+            Some(Reason::Voter(voter)) => {
+                Need::Voter { node: voter.node, silent_ms: voter.silent_ms }
+            }
+            None => Need::Other,
+        };
+        Self {
+            group: kept.group,
+            first_index: kept.first_index,
+            segments: kept.segments,
+            bytes: kept.bytes,
+            reason,
+            needed_for: needed_for(kept),
+        }
+    }
+}
+
+#[derive(Serialize)]
+#[serde(tag = "kind", rename_all = "lowercase")]
+enum Need<'a> {
+    Message { id: &'a str, received: Time, age_seconds: u64 },
+    Upload { id: &'a str },
+    History,
+    Checkpoint { entries: u64 },
+    Voter { node: u64, silent_ms: Option<u64> },
+    Other,
 }
 
 #[cfg(test)]
@@ -137,6 +192,6 @@ mod tests {
         let kept =
             KeptLog { group: 2, reason: Some(Reason::Message(message)), ..KeptLog::default() };
         assert_eq!(needed_for(&kept), "message 1abcDE-000001-02, 1d01h old");
-        assert_eq!(kept_json(&kept)["reason"]["age_seconds"], 90_061);
+        assert_eq!(serde_json::json!(Kept::new(&kept))["reason"]["age_seconds"], 90_061);
     }
 }

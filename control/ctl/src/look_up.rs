@@ -1,10 +1,10 @@
 //! `ppswctl tables get`: looks up a key in the running tables.
 
-use std::process::ExitCode;
+use std::{fmt, process::ExitCode};
 
 use ppsw_base::units::counted;
 use ppsw_proto::control as pb;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::{Failure, address::Admin};
 
@@ -22,27 +22,7 @@ pub(crate) async fn get(
     if order.is_some() && reply.tried.is_empty() {
         return Err(Failure::Refused("this node is too old for --search; upgrade it".to_owned()));
     }
-    if as_json {
-        let found = reply
-            .found
-            .iter()
-            .map(|m| json!({ "how": m.how, "key": m.key, "value": m.value, "line": m.line }));
-        let mut shown = json!({
-            "version": reply.version, "generation": reply.generation,
-            "entries": reply.entries, "found": Value::from_iter(found),
-        });
-        if order.is_some() {
-            shown["tried"] = json!(reply.tried);
-        }
-        say!("{shown}");
-    } else {
-        for lookup in &reply.tried {
-            say!("tried {lookup}");
-        }
-        for found in &reply.found {
-            say!("{} {}: {}", found.how, found.key, found.value);
-        }
-    }
+    crate::print(&Lookup::new(&reply, order.is_some()), as_json);
     if !reply.found.is_empty() {
         return Ok(ExitCode::SUCCESS);
     }
@@ -52,4 +32,52 @@ pub(crate) async fn get(
         reply.version
     );
     Ok(ExitCode::FAILURE)
+}
+
+#[derive(Serialize)]
+struct Lookup<'a> {
+    version: u64,
+    generation: u64,
+    entries: u64,
+    found: Vec<Match<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tried: Option<&'a [String]>,
+}
+
+impl<'a> Lookup<'a> {
+    fn new(reply: &'a pb::GetReply, is_search: bool) -> Self {
+        Self {
+            version: reply.version,
+            generation: reply.generation,
+            entries: reply.entries,
+            found: reply.found.iter().map(Match::new).collect(),
+            tried: is_search.then_some(reply.tried.as_slice()),
+        }
+    }
+}
+
+impl fmt::Display for Lookup<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for lookup in self.tried.unwrap_or_default() {
+            writeln!(f, "tried {lookup}")?;
+        }
+        for found in &self.found {
+            writeln!(f, "{} {}: {}", found.how, found.key, found.value)?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct Match<'a> {
+    how: &'a str,
+    key: &'a str,
+    value: &'a str,
+    line: u32,
+}
+
+impl<'a> Match<'a> {
+    fn new(found: &'a pb::get_reply::Match) -> Self {
+        Self { how: &found.how, key: &found.key, value: &found.value, line: found.line }
+    }
 }

@@ -71,12 +71,15 @@ use std::{
 };
 
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
-use ppsw_control::{client, report::Report};
+use ppsw_control::{Verb, client, report::Report};
 use tonic::Code;
 
-use crate::args::{
-    Args, ClientsCommand, Command, DomainsCommand, ListsCommand, NodeCommand, PlacementCommand,
-    PolicyCommand, QueueCommand, SecretsCommand, ShedCommand, TablesCommand, TokenCommand,
+use crate::{
+    address::{Admin, Target},
+    args::{
+        Args, ClientsCommand, Command, DomainsCommand, ListsCommand, NodeCommand, PlacementCommand,
+        PolicyCommand, QueueCommand, SecretsCommand, ShedCommand, TablesCommand, TokenCommand,
+    },
 };
 
 /// Why a command failed. Each kind has its own exit code.
@@ -204,6 +207,11 @@ fn print(report: &impl Report, as_json: bool) {
     }
 }
 
+/// Nodes send an empty text where a report has `null`.
+fn non_empty(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
+}
+
 fn write_bytes(bytes: &[u8]) {
     let mut out = io::stdout().lock();
     exit_unless_written(out.write_all(bytes).and_then(|()| out.flush()));
@@ -225,143 +233,92 @@ fn write_note(text: fmt::Arguments<'_>) {
     let _ = writeln!(io::stderr(), "{text}");
 }
 
+/// Runs the command. Those with exit codes of their own return early.
 async fn run(args: Args) -> Result<ExitCode, Failure> {
-    if let Command::Policy { command } = &args.command {
-        return match command {
-            PolicyCommand::New(options) => starter::write(
-                &options.dir,
-                &options.domain,
-                &options.hostname,
-                options.no_examples,
-                args.json,
-            ),
-            PolicyCommand::Check { dir } => Ok(policy::check(dir, args.json).await),
-            PolicyCommand::Test(options) => offline::test(options, args.json).await,
-            PolicyCommand::Replay(options) => replay::replay(options, args.json).await,
-            PolicyCommand::Push(options) => {
-                let mut admin = address::connect(&address::find(&args)?).await?;
-                tables::push(&mut admin, options.clone(), args.json).await?;
-                Ok(ExitCode::SUCCESS)
-            }
-        };
-    }
-    if let Command::Completions { shell } = &args.command {
-        pages::completions(*shell);
-        return Ok(ExitCode::SUCCESS);
-    }
-    if let Command::Import { command } = &args.command {
-        return postfix::import(command, args.json).await;
-    }
-    if let Command::Man { dir } = &args.command {
-        return pages::man(dir, args.json).map(|()| ExitCode::SUCCESS);
-    }
-    if let Command::Route(query) = &args.command {
-        let mut explainer = unpushed::Explainer::of(&args, &query.unpushed).await?;
-        return route::route(&mut explainer, query, args.json).await;
-    }
-    if let Command::Session(session) = &args.command {
-        let explainer = unpushed::Explainer::of(&args, &session.unpushed).await?;
-        return explain::session(explainer, session, args.json).await.map(|()| ExitCode::SUCCESS);
-    }
-    if let Command::Queue { command } = &args.command
-        && let Some(operation) = operate::Operation::of(command)
-    {
-        let mut admin = address::connect(&address::find(&args)?).await?;
-        return operate::operate(&mut admin, &operation, args.json).await;
-    }
-    if let Command::Tables { command: TablesCommand::Get { table, key, search } } = &args.command {
-        let mut admin = address::connect(&address::find(&args)?).await?;
-        return look_up::get(&mut admin, table, key, search.as_deref(), args.json).await;
-    }
-    if let Command::Domains { command: DomainsCommand::Fetch { domain, force } } = &args.command {
-        let mut admin = address::connect(&address::find(&args)?).await?;
-        return domains::fetch(&mut admin, domain, *force, args.json).await;
-    }
-    if let Command::Restore(restore) = &args.command {
-        return backup::restore(&args, restore).await.map(|()| ExitCode::SUCCESS);
-    }
-    if let Command::Top { count } = &args.command {
-        return top::top(&address::find(&args)?, *count, args.json)
-            .await
-            .map(|()| ExitCode::SUCCESS);
-    }
-    operate(args).await.map(|()| ExitCode::SUCCESS)
-}
-
-async fn operate(args: Args) -> Result<(), Failure> {
-    let cluster = address::find(&args)?;
-    let mut admin = address::connect(&cluster).await?;
-    let json = args.json;
-    match args.command {
-        Command::Status { log: true } => log::log(&mut admin, json).await,
-        Command::Status { log: false } => status::status(&mut admin, json).await,
-        Command::Traffic { period } => status::traffic(&mut admin, period, json).await,
+    let Args { cluster, address, credentials, viewer, json, command } = args;
+    let target = Target { cluster, address, credentials, viewer };
+    match command {
+        Command::Status { log: true } => {
+            let mut admin = target.connect().await?;
+            log::log(&mut admin, json).await?;
+        }
+        Command::Status { log: false } => {
+            let mut admin = target.connect().await?;
+            status::status(&mut admin, json).await?;
+        }
+        Command::Traffic { period } => {
+            let mut admin = target.connect().await?;
+            status::traffic(&mut admin, period, json).await?;
+        }
         Command::Node { command } => match command {
-            NodeCommand::List => status::nodes(&mut admin, json).await,
+            NodeCommand::List => {
+                let mut admin = target.connect().await?;
+                status::nodes(&mut admin, json).await?;
+            }
             NodeCommand::Remove { node, reason, force, timeout } => {
                 let removal = node::Removal { node, reason, force };
-                node::remove(&cluster, &removal, timeout, json).await
+                node::remove(&address::find(&target)?, &removal, timeout, json).await?;
             }
         },
         Command::Placement { command } => match command {
-            PlacementCommand::Show => node::show_placement(&mut admin, json).await,
+            PlacementCommand::Show => {
+                let mut admin = target.connect().await?;
+                node::show_placement(&mut admin, json).await?;
+            }
             PlacementCommand::Set { voters, replace_after } => {
-                node::set_placement(&mut admin, voters, replace_after, json).await
+                let mut admin = target.connect().await?;
+                node::set_placement(&mut admin, voters, replace_after, json).await?;
             }
         },
         Command::Drain { node, timeout, force } => {
-            drain::drain(&cluster, &node, timeout, force, json).await
+            drain::drain(&address::find(&target)?, &node, timeout, force, json).await?;
         }
-        Command::Undrain { node, timeout } => drain::undrain(&cluster, &node, timeout, json).await,
+        Command::Undrain { node, timeout } => {
+            drain::undrain(&address::find(&target)?, &node, timeout, json).await?
+        }
         Command::RollingRestart { exec, nodes, timeout } => {
             let options = rolling::Options { exec, nodes, step_timeout: timeout };
-            rolling::restart(&cluster, &options, json).await
+            rolling::restart(&address::find(&target)?, &options, json).await?;
         }
         Command::Token { command } => match command {
-            TokenCommand::Create { expires } => token::create(&mut admin, expires, json).await,
-            TokenCommand::List => token::list(&mut admin, json).await,
-            TokenCommand::Revoke { id } => token::revoke(&mut admin, &id, json).await,
-        },
-        Command::Credentials { command } => credentials::run(&mut admin, command, json).await,
-        Command::Ca { command } => credentials::ca(&mut admin, command, json).await,
-        Command::Queue { command } => match *command {
-            QueueCommand::Summary(filter) => queue::summary(&mut admin, filter, json).await,
-            QueueCommand::Groups { by, filter } => {
-                queue::groups(&mut admin, by, filter, json).await
+            TokenCommand::Create { expires } => {
+                let mut admin = target.connect().await?;
+                token::create(&mut admin, expires, json).await?;
             }
-            QueueCommand::List(filter) => queue::list(&mut admin, filter, json).await,
-            QueueCommand::Show { id } => queue::show(&mut admin, &id, json).await,
-            QueueCommand::Cat { id } => queue::cat(&mut admin, id).await,
-            QueueCommand::Rules => standing::list(&mut admin, json).await,
-            QueueCommand::Cancel { rules } => standing::cancel(&mut admin, rules, "", json).await,
-            // Handled by `run`.
-            _ => Ok(()),
-        },
-        Command::Tables { command } => match command {
-            TablesCommand::Push(options) => tables::push(&mut admin, options, json).await,
-            TablesCommand::Versions => tables::versions(&mut admin, json).await,
-            TablesCommand::Diff { a, b, dir, table, limit } => {
-                let sides = unpushed::sides(a, b, dir);
-                tables::diff(&mut admin, sides, table.as_deref(), limit, json).await
+            TokenCommand::List => {
+                let mut admin = target.connect().await?;
+                token::list(&mut admin, json).await?;
             }
-            TablesCommand::Export { table } => tables::export(&mut admin, &table, json).await,
-            TablesCommand::Rollback { version, reason, author } => {
-                tables::roll_back(&mut admin, version, author, reason, json).await
-            }
-            // Handled by `run`.
-            TablesCommand::Get { .. } => Ok(()),
-            TablesCommand::Status => tables::status(&mut admin, json).await,
-            TablesCommand::Set { table, file, reason, force } => {
-                let (place, name) = tables::place(&table);
-                tables::set(&mut admin, place, &[(name, Some(file))], reason, force, json).await
-            }
-            TablesCommand::Reset { table, reason } => {
-                let (place, name) = tables::place(&table);
-                tables::reset(&mut admin, place, &[name], reason, json).await
+            TokenCommand::Revoke { id } => {
+                let mut admin = target.connect().await?;
+                token::revoke(&mut admin, &id, json).await?;
             }
         },
+        Command::Credentials { command } => {
+            let mut admin = target.connect().await?;
+            credentials::run(&mut admin, command, json).await?;
+        }
+        Command::Ca { command } => {
+            let mut admin = target.connect().await?;
+            credentials::ca(&mut admin, command, json).await?;
+        }
+        Command::Queue { command } => {
+            let mut admin = target.connect().await?;
+            return run_queue(&mut admin, *command, json).await;
+        }
+        Command::Tables { command } => {
+            let mut admin = target.connect().await?;
+            return run_tables(&mut admin, command, json).await;
+        }
+        Command::Domains { command } => {
+            let mut admin = target.connect().await?;
+            return run_domains(&mut admin, command, json).await;
+        }
         Command::Lists { command } => match command {
-            ListsCommand::List => lists::list(&mut admin, json).await,
+            ListsCommand::List => {
+                let mut admin = target.connect().await?;
+                lists::list(&mut admin, json).await?;
+            }
             ListsCommand::Set { list, members, moderators, managers, settings, reason, force } => {
                 let files = [
                     ("members", members),
@@ -369,78 +326,224 @@ async fn operate(args: Args) -> Result<(), Failure> {
                     ("managers", managers),
                     ("settings", settings),
                 ];
-                tables::set(&mut admin, &format!("lists/{list}"), &files, reason, force, json).await
+                let mut admin = target.connect().await?;
+                tables::set(&mut admin, &format!("lists/{list}"), &files, reason, force, json)
+                    .await?;
             }
             ListsCommand::Reset { list, reason } => {
                 let names = ["members", "moderators", "managers"];
-                tables::reset(&mut admin, &format!("lists/{list}"), &names, reason, json).await
+                let mut admin = target.connect().await?;
+                tables::reset(&mut admin, &format!("lists/{list}"), &names, reason, json).await?;
             }
         },
         Command::Suspend { destination, duration, reason } => {
-            standing::suspend(&mut admin, &destination, duration, reason, json).await
+            let mut admin = target.connect().await?;
+            standing::suspend(&mut admin, &destination, duration, reason, json).await?;
         }
         Command::Shed { command } => match command {
             ShedCommand::Set { personality, percent, duration, reason } => {
-                standing::shed(&mut admin, personality, percent, (duration, reason), json).await
+                let mut admin = target.connect().await?;
+                standing::shed(&mut admin, personality, percent, (duration, reason), json).await?;
             }
-            ShedCommand::List => standing::list_shed(&mut admin, json).await,
+            ShedCommand::List => {
+                let mut admin = target.connect().await?;
+                standing::list_shed(&mut admin, json).await?;
+            }
             ShedCommand::Clear { personality } => {
                 let personality = personality.unwrap_or_else(|| "*".to_owned());
-                standing::stop_shedding(&mut admin, personality, json).await
+                let mut admin = target.connect().await?;
+                standing::stop_shedding(&mut admin, personality, json).await?;
             }
         },
-        Command::User { command } => user::run(&mut admin, command, json).await,
-        Command::Destination { command } => destination::run(&mut admin, command, json).await,
+        Command::User { command } => {
+            let mut admin = target.connect().await?;
+            user::run(&mut admin, command, json).await?;
+        }
+        Command::Destination { command } => {
+            let mut admin = target.connect().await?;
+            destination::run(&mut admin, command, json).await?;
+        }
         Command::Clients { command } => match command.unwrap_or_default() {
-            ClientsCommand::List(filter) => clients::list(&mut admin, filter, json).await,
-            ClientsCommand::Forget { client } => clients::forget(&mut admin, client, json).await,
+            ClientsCommand::List(filter) => {
+                let mut admin = target.connect().await?;
+                clients::list(&mut admin, filter, json).await?;
+            }
+            ClientsCommand::Forget { client } => {
+                let mut admin = target.connect().await?;
+                clients::forget(&mut admin, client, json).await?;
+            }
         },
-        Command::Backup(file) => backup::backup(&mut admin, &file, json).await,
-        Command::Dns { command } => dns::run(&mut admin, command, json).await,
-        Command::Certificates { command } => certificates::run(&mut admin, command, json).await,
-        Command::Dkim { command } => dkim::run(&mut admin, command, json).await,
+        Command::Backup(file) => {
+            let mut admin = target.connect().await?;
+            backup::backup(&mut admin, &file, json).await?;
+        }
+        Command::Dns { command } => {
+            let mut admin = target.connect().await?;
+            dns::run(&mut admin, command, json).await?;
+        }
+        Command::Certificates { command } => {
+            let mut admin = target.connect().await?;
+            certificates::run(&mut admin, command, json).await?;
+        }
+        Command::Dkim { command } => {
+            let mut admin = target.connect().await?;
+            dkim::run(&mut admin, command, json).await?;
+        }
         Command::Secrets { command: SecretsCommand::Rotate } => {
-            dkim::rotate_secret(&mut admin, json).await
+            let mut admin = target.connect().await?;
+            dkim::rotate_secret(&mut admin, json).await?;
         }
         Command::Resume { destination } => {
-            standing::cancel(&mut admin, Vec::new(), &destination, json).await
+            let mut admin = target.connect().await?;
+            standing::cancel(&mut admin, Vec::new(), &destination, json).await?;
         }
-        Command::Domains { command } => operate_domains(&mut admin, command, json).await,
-        Command::Log(filter) => mail_log::log(&mut admin, filter, json).await,
-        Command::Trace(filter) => trace::trace(&mut admin, filter, json).await,
+        Command::Log(filter) => {
+            let mut admin = target.connect().await?;
+            mail_log::log(&mut admin, filter, json).await?;
+        }
+        Command::Trace(filter) => {
+            let mut admin = target.connect().await?;
+            trace::trace(&mut admin, filter, json).await?;
+        }
         Command::Events { since, node, duration } => {
             let options = events::Options { since, node, duration };
-            events::events(&cluster, options, json).await
+            events::events(&address::find(&target)?, options, json).await?;
         }
-        Command::SoftBounce(options) => soft_bounce::run(&mut admin, options, json).await,
-        // Handled by `run`.
-        Command::Route { .. }
-        | Command::Session(_)
-        | Command::Restore(_)
-        | Command::Top { .. }
-        | Command::Policy { .. }
-        | Command::Completions { .. }
-        | Command::Import { .. }
-        | Command::Man { .. } => Ok(()),
+        Command::SoftBounce(options) => {
+            let mut admin = target.connect().await?;
+            soft_bounce::run(&mut admin, options, json).await?;
+        }
+        Command::Top { count } => top::top(&address::find(&target)?, count, json).await?,
+        Command::Route(query) => {
+            let mut explainer = unpushed::Explainer::of(&target, &query.unpushed).await?;
+            return route::route(&mut explainer, &query, json).await;
+        }
+        Command::Session(session) => {
+            let explainer = unpushed::Explainer::of(&target, &session.unpushed).await?;
+            explain::session(explainer, &session, json).await?;
+        }
+        Command::Restore(restore) => backup::restore(&target, &restore, json).await?,
+        Command::Policy { command } => return run_policy(&target, command, json).await,
+        Command::Import { command } => return postfix::import(&command, json).await,
+        Command::Completions { shell } => pages::completions(shell),
+        Command::Man { dir } => pages::man(&dir, json)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn run_policy(
+    target: &Target,
+    command: PolicyCommand,
+    json: bool,
+) -> Result<ExitCode, Failure> {
+    match command {
+        PolicyCommand::New(options) => starter::write(
+            &options.dir,
+            &options.domain,
+            &options.hostname,
+            options.no_examples,
+            json,
+        ),
+        PolicyCommand::Check { dir } => Ok(policy::check(&dir, json).await),
+        PolicyCommand::Test(options) => offline::test(&options, json).await,
+        PolicyCommand::Replay(options) => replay::replay(&options, json).await,
+        PolicyCommand::Push(options) => {
+            let mut admin = target.connect().await?;
+            tables::push(&mut admin, options, json).await?;
+            Ok(ExitCode::SUCCESS)
+        }
     }
 }
 
-async fn operate_domains(
-    admin: &mut address::Admin,
+async fn run_queue(
+    admin: &mut Admin,
+    command: QueueCommand,
+    json: bool,
+) -> Result<ExitCode, Failure> {
+    match command {
+        QueueCommand::Summary(filter) => queue::summary(admin, filter, json).await?,
+        QueueCommand::Groups { by, filter } => {
+            queue::groups(admin, by, filter, json).await?;
+        }
+        QueueCommand::List(filter) => queue::list(admin, filter, json).await?,
+        QueueCommand::Show { id } => queue::show(admin, &id, json).await?,
+        QueueCommand::Cat { id } => queue::cat(admin, id).await?,
+        QueueCommand::Rules => standing::list(admin, json).await?,
+        QueueCommand::Cancel { rules } => standing::cancel(admin, rules, "", json).await?,
+        QueueCommand::Retry(selection) => {
+            return operate::operate(admin, Verb::Retry, &selection, json).await;
+        }
+        QueueCommand::Hold(selection) => {
+            return operate::operate(admin, Verb::Hold, &selection, json).await;
+        }
+        QueueCommand::Release(selection) => {
+            return operate::operate(admin, Verb::Release, &selection, json).await;
+        }
+        QueueCommand::Bounce(selection) => {
+            return operate::operate(admin, Verb::Bounce, &selection, json).await;
+        }
+        QueueCommand::Drop(selection) => {
+            return operate::operate(admin, Verb::Drop, &selection, json).await;
+        }
+        QueueCommand::Redirect { selection, to } => {
+            return operate::operate(admin, Verb::Redirect { to }, &selection, json).await;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn run_tables(
+    admin: &mut Admin,
+    command: TablesCommand,
+    json: bool,
+) -> Result<ExitCode, Failure> {
+    match command {
+        TablesCommand::Push(options) => tables::push(admin, options, json).await?,
+        TablesCommand::Versions => tables::versions(admin, json).await?,
+        TablesCommand::Diff { a, b, dir, table, limit } => {
+            let sides = unpushed::sides(a, b, dir);
+            tables::diff(admin, sides, table.as_deref(), limit, json).await?;
+        }
+        TablesCommand::Export { table } => tables::export(admin, &table, json).await?,
+        TablesCommand::Rollback { version, reason, author } => {
+            tables::roll_back(admin, version, author, reason, json).await?;
+        }
+        TablesCommand::Status => tables::status(admin, json).await?,
+        TablesCommand::Set { table, file, reason, force } => {
+            let (place, name) = tables::place(&table);
+            tables::set(admin, place, &[(name, Some(file))], reason, force, json).await?;
+        }
+        TablesCommand::Reset { table, reason } => {
+            let (place, name) = tables::place(&table);
+            tables::reset(admin, place, &[name], reason, json).await?;
+        }
+        TablesCommand::Get { table, key, search } => {
+            return look_up::get(admin, &table, &key, search.as_deref(), json).await;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn run_domains(
+    admin: &mut Admin,
     command: DomainsCommand,
     json: bool,
-) -> Result<(), Failure> {
+) -> Result<ExitCode, Failure> {
     match command {
-        DomainsCommand::List => domains::list(admin, json).await,
-        DomainsCommand::Show { domain } => domains::show(admin, &domain, json).await,
-        DomainsCommand::Set(set) => domains::set(admin, set, json).await,
+        DomainsCommand::List => domains::list(admin, json).await?,
+        DomainsCommand::Show { domain } => domains::show(admin, &domain, json).await?,
+        DomainsCommand::Set(set) => domains::set(admin, set, json).await?,
         DomainsCommand::Reset { domain, reason } => {
             let names = ["aliases", "managers"];
-            tables::reset(admin, &format!("domains/{domain}"), &names, reason, json).await
+            tables::reset(admin, &format!("domains/{domain}"), &names, reason, json).await?;
         }
-        DomainsCommand::Unset { domain } => domains::unset(admin, &domain, json).await,
-        DomainsCommand::Check { domain, mail } => domains::check(admin, &domain, mail, json).await,
-        // Handled by `run`.
-        DomainsCommand::Fetch { .. } => Ok(()),
+        DomainsCommand::Unset { domain } => domains::unset(admin, &domain, json).await?,
+        DomainsCommand::Check { domain, mail } => {
+            domains::check(admin, &domain, mail, json).await?
+        }
+        DomainsCommand::Fetch { domain, force } => {
+            return domains::fetch(admin, &domain, force, json).await;
+        }
     }
+    Ok(ExitCode::SUCCESS)
 }

@@ -1,13 +1,13 @@
 //! `node remove` and `placement`.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
 use ppsw_base::units::{counted, format_duration};
 use ppsw_control::{state::node_names, unknown_partitions};
 use ppsw_proto::control::{
     RebuiltPartition, RemoveNodeRequest, SetPlacementRequest, Settings, StatusReply,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -61,21 +61,15 @@ pub(crate) async fn remove(
     };
     let partition = status.partitions.iter().find(|partition| u64::from(partition.id) == node);
     let messages = partition.map_or(0, |partition| partition.messages);
-    if as_json {
-        let rebuilt = Value::from_iter(rebuilt.iter().map(rebuild_json));
-        let result =
-            json!({ "node": node, "state": "removed", "messages": messages, "rebuilt": rebuilt });
-        say!("{result}");
-        return Ok(());
-    }
-    say!("{name}: removed from the cluster; its number will not be reused");
-    if let Some(partition) = partition {
-        say!(
-            "partition {node} still has {}, which node {} delivers",
-            counted(messages, "message"),
-            partition.leader
-        );
-    }
+    let report = Removed {
+        node,
+        state: "removed",
+        messages,
+        rebuilt: rebuilt.iter().map(Rebuilt::new).collect(),
+        name: &name,
+        leader: partition.map(|partition| partition.leader),
+    };
+    crate::print(&report, as_json);
     Ok(())
 }
 
@@ -97,14 +91,55 @@ fn describe_rebuild(rebuilt: &RebuiltPartition) -> String {
     )
 }
 
-fn rebuild_json(rebuilt: &RebuiltPartition) -> Value {
-    let RebuiltPartition { partition, node, empty, silent } = rebuilt;
-    json!({ "partition": partition, "node": node, "empty": empty, "silent": silent })
+#[derive(Serialize)]
+struct Removed<'a> {
+    node: u64,
+    state: &'static str,
+    messages: u64,
+    rebuilt: Vec<Rebuilt<'a>>,
+    #[serde(skip)]
+    name: &'a str,
+    #[serde(skip)]
+    leader: Option<u64>,
+}
+
+impl fmt::Display for Removed<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { node, messages, name, .. } = self;
+        writeln!(f, "{name}: removed from the cluster; its number will not be reused")?;
+        if let Some(leader) = self.leader {
+            writeln!(
+                f,
+                "partition {node} still has {}, which node {leader} delivers",
+                counted(messages, "message"),
+            )?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct Rebuilt<'a> {
+    partition: u32,
+    node: u64,
+    empty: bool,
+    silent: &'a [u64],
+}
+
+impl<'a> Rebuilt<'a> {
+    fn new(rebuilt: &'a RebuiltPartition) -> Self {
+        Self {
+            partition: rebuilt.partition,
+            node: rebuilt.node,
+            empty: rebuilt.empty,
+            silent: &rebuilt.silent,
+        }
+    }
 }
 
 pub(crate) async fn show_placement(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let status = status::ask(admin).await?;
-    show(status.settings.unwrap_or_default(), as_json);
+    crate::print(&Placement::new(status.settings.unwrap_or_default()), as_json);
     Ok(())
 }
 
@@ -124,14 +159,23 @@ pub(crate) async fn set_placement(
     show_placement(admin, as_json).await
 }
 
-fn show(settings: Settings, as_json: bool) {
-    let Settings { voters, replace_after_ms, feature_level: _ } = settings;
-    if as_json {
-        say!("{}", json!({ "voters": voters, "replace_after_ms": replace_after_ms }));
-    } else {
-        let time = format_duration(Duration::from_millis(replace_after_ms));
-        say!("voters per partition: {voters}");
-        say!("unreachable nodes are replaced after: {time}");
+#[derive(Serialize)]
+pub(crate) struct Placement {
+    voters: u32,
+    replace_after_ms: u64,
+}
+
+impl Placement {
+    pub(crate) fn new(settings: Settings) -> Self {
+        Self { voters: settings.voters, replace_after_ms: settings.replace_after_ms }
+    }
+}
+
+impl fmt::Display for Placement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = format_duration(Duration::from_millis(self.replace_after_ms));
+        writeln!(f, "voters per partition: {}", self.voters)?;
+        writeln!(f, "unreachable nodes are replaced after: {time}")
     }
 }
 

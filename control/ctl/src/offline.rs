@@ -1,6 +1,6 @@
 //! Loads a directory for an offline evaluation, and runs its test cases (`policy test`).
 
-use std::{path::Path, process::ExitCode, sync::Arc};
+use std::{fmt, path::Path, process::ExitCode, sync::Arc};
 
 use ppsw_base::units::counted;
 use ppsw_mail::message::clean;
@@ -12,7 +12,7 @@ use ppsw_policy::{
         cases::{Cases, FILE_BYTES_MAX},
     },
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::{Failure, args::PolicyTest, import::Import};
 
@@ -63,21 +63,38 @@ pub(crate) async fn test(options: &PolicyTest, as_json: bool) -> Result<ExitCode
     for case in &cases {
         let failures = case.failures(&simulator).await;
         if !failures.is_empty() {
-            failed.push((case, failures));
+            failed.push(FailedCase { name: &case.name, line: case.line, failures });
         }
     }
     let passed = cases.len() - failed.len();
-    if as_json {
-        let shown = failed.iter().map(|(case, failures)| {
-            json!({ "name": case.name, "line": case.line, "failures": failures })
-        });
-        say!("{}", json!({ "passed": passed, "failed": Value::from_iter(shown) }));
-    } else {
-        for (case, failures) in &failed {
-            say!("{}:{}: FAILED: {}", path.display(), case.line, clean(&case.name));
-            failures.iter().for_each(|failure| say!("    {}", clean(failure)));
-        }
-        say!("{} passed, {} failed", counted(passed, "test"), failed.len());
-    }
+    let report = TestRun { passed, failed: &failed, path: &path };
+    crate::print(&report, as_json);
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+#[derive(Serialize)]
+struct TestRun<'a> {
+    passed: usize,
+    failed: &'a [FailedCase<'a>],
+    #[serde(skip)]
+    path: &'a Path,
+}
+
+impl fmt::Display for TestRun<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for case in self.failed {
+            writeln!(f, "{}:{}: FAILED: {}", self.path.display(), case.line, clean(case.name))?;
+            for failure in &case.failures {
+                writeln!(f, "    {}", clean(failure))?;
+            }
+        }
+        writeln!(f, "{} passed, {} failed", counted(self.passed, "test"), self.failed.len())
+    }
+}
+
+#[derive(Serialize)]
+struct FailedCase<'a> {
+    name: &'a str,
+    line: u32,
+    failures: Vec<String>,
 }

@@ -1,65 +1,37 @@
 //! `queue retry|hold|release|bounce|drop|redirect`.
 
-use std::process::ExitCode;
+use std::{fmt, process::ExitCode};
 
 use ppsw_base::units::counted;
 use ppsw_control::{Verb, Wanted};
 use ppsw_proto::control::{OperateRequest, Operated};
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::{
     Failure,
     address::Admin,
-    args::{QueueCommand, Selection},
+    args::Selection,
+    gaps::Gaps,
+    non_empty,
     preview::{self, Plan, Preview},
     queue, standing,
 };
-
-/// A command that changes queued messages, and its selection.
-pub(crate) struct Operation<'a> {
-    verb: Verb,
-    selection: &'a Selection,
-}
-
-impl<'a> Operation<'a> {
-    /// Returns `None` for commands that change nothing.
-    pub(crate) fn of(command: &'a QueueCommand) -> Option<Self> {
-        let (verb, selection) = match command {
-            QueueCommand::Retry(selection) => (Verb::Retry, selection),
-            QueueCommand::Hold(selection) => (Verb::Hold, selection),
-            QueueCommand::Release(selection) => (Verb::Release, selection),
-            QueueCommand::Bounce(selection) => (Verb::Bounce, selection),
-            QueueCommand::Drop(selection) => (Verb::Drop, selection),
-            QueueCommand::Redirect { selection, to } => {
-                (Verb::Redirect { to: to.clone() }, selection)
-            }
-            QueueCommand::Summary(_)
-            | QueueCommand::Groups { .. }
-            | QueueCommand::List(_)
-            | QueueCommand::Show { .. }
-            | QueueCommand::Cat { .. }
-            | QueueCommand::Rules
-            | QueueCommand::Cancel { .. } => return None,
-        };
-        Some(Self { verb, selection })
-    }
-}
 
 /// Runs the operation, and prints the result for each message. Exit code 1 if a message was refused, an id is not in the queue, or
 /// the leader of a partition did not answer.
 pub(crate) async fn operate(
     admin: &mut Admin,
-    operation: &Operation<'_>,
+    verb: Verb,
+    selection: &Selection,
     as_json: bool,
 ) -> Result<ExitCode, Failure> {
-    let selection = operation.selection;
     let (before, filter) = queue::prepare(admin, selection.filter.clone()).await?;
     let node = filter.node;
     let mut missing = filter.ids.clone();
-    let (verb, to) = operation.verb.to_proto();
+    let (wire_verb, to) = verb.to_proto();
     let mut request = OperateRequest {
         filter: Some(filter),
-        verb: verb.into(),
+        verb: wire_verb.into(),
         reason: selection.reason.clone().unwrap_or_default(),
         to,
         by: String::new(),
@@ -69,10 +41,10 @@ pub(crate) async fn operate(
     };
     // These commands cannot be undone.
     let needs_confirmation =
-        operation.verb.is_about_recipients() && !selection.yes && preview::is_interactive();
+        verb.is_about_recipients() && !selection.yes && preview::is_interactive();
     if selection.dry_run || needs_confirmation {
         check(&request, selection.dry_run)?;
-        let plan = Plan { verb: &operation.verb, standing: selection.standing };
+        let plan = Plan { verb: &verb, standing: selection.standing };
         let filter = request.filter.get_or_insert_default();
         let preview = Preview::new(admin, &before, filter).await?;
         if selection.dry_run {
@@ -87,7 +59,7 @@ pub(crate) async fn operate(
         standing::add(admin, request, duration, as_json).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    let past = operation.verb.past();
+    let past = verb.past();
     let mut pages = admin.operate(request).await?.into_inner();
     let (mut items, mut silent): (Vec<Operated>, Vec<u64>) = Default::default();
     let (mut done, mut refused) = (0_u64, 0_u64);
@@ -103,30 +75,23 @@ pub(crate) async fn operate(
             if as_json {
                 items.push(item);
             } else {
-                say!("{}", line(&item, past));
+                crate::print(&Item::new(&item, past), false);
             }
         }
     }
     let gaps = before.gaps(admin, node, &silent).await;
     gaps.warn();
-    if as_json {
-        let messages = Value::from_iter(items.iter().map(item_json));
-        say!(
-            "{}",
-            json!({
-                "done": past,
-                "messages": messages,
-                "missing": missing,
-                "silent": silent,
-                "missing_partitions": gaps.partitions,
-            })
-        );
-    } else {
-        for id in &missing {
-            say!("{}", gaps.not_found(id));
-        }
-        say!("{} {past}, {refused} refused", counted(done, "message"));
-    }
+    let report = Outcome {
+        done: past,
+        messages: items.iter().map(|item| Item::new(item, past)).collect(),
+        missing: &missing,
+        silent: &silent,
+        missing_partitions: &gaps.partitions,
+        gaps: &gaps,
+        changed: done,
+        refused,
+    };
+    crate::print(&report, as_json);
     let all_done = refused == 0 && gaps.is_empty() && missing.is_empty();
     Ok(if all_done { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -141,18 +106,59 @@ fn check(request: &OperateRequest, dry_run: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-fn item_json(item: &Operated) -> Value {
-    json!({
-        "id": item.id,
-        "node": item.node,
-        "recipients": item.recipients,
-        "refused": (!item.refused.is_empty()).then_some(&item.refused),
-    })
+/// The text leaves out the messages, because each was printed when it arrived.
+#[derive(Serialize)]
+struct Outcome<'a> {
+    done: &'static str,
+    messages: Vec<Item<'a>>,
+    missing: &'a [String],
+    silent: &'a [u64],
+    missing_partitions: &'a [u32],
+    #[serde(skip)]
+    gaps: &'a Gaps,
+    #[serde(skip)]
+    changed: u64,
+    #[serde(skip)]
+    refused: u64,
 }
 
-fn line(item: &Operated, past: &str) -> String {
-    match item.refused.as_str() {
-        "" => format!("{}: {past}, {}", item.id, counted(item.recipients, "recipient")),
-        why => format!("{}: not {past}: {why}", item.id),
+impl fmt::Display for Outcome<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for id in self.missing {
+            writeln!(f, "{}", self.gaps.not_found(id))?;
+        }
+        writeln!(f, "{} {}, {} refused", counted(self.changed, "message"), self.done, self.refused)
+    }
+}
+
+#[derive(Serialize)]
+struct Item<'a> {
+    id: &'a str,
+    node: u64,
+    recipients: u32,
+    refused: Option<&'a str>,
+    #[serde(skip)]
+    past: &'static str,
+}
+
+impl<'a> Item<'a> {
+    fn new(item: &'a Operated, past: &'static str) -> Self {
+        Self {
+            id: &item.id,
+            node: item.node,
+            recipients: item.recipients,
+            refused: non_empty(&item.refused),
+            past,
+        }
+    }
+}
+
+impl fmt::Display for Item<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { id, past, .. } = self;
+        match self.refused {
+            None => writeln!(f, "{id}: {past}, {}", counted(self.recipients, "recipient")),
+            Some(why) => writeln!(f, "{id}: not {past}: {why}"),
+        }
     }
 }

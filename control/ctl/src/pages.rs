@@ -1,11 +1,11 @@
 //! `completions` and `man`.
 
-use std::{io, path::Path};
+use std::{fmt, io, path::Path};
 
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
 use ppsw_policy::files;
-use serde_json::json;
+use serde::Serialize;
 
 use crate::{Failure, args::Args};
 
@@ -24,11 +24,7 @@ pub(crate) fn man(dir: &Path, as_json: bool) -> Result<(), Failure> {
     let mut written = Vec::new();
     page(&command, NAME, dir, &mut written)
         .map_err(|error| Failure::Usage(format!("{}: {error}", dir.display())))?;
-    if as_json {
-        say!("{}", json!({ "pages": written }));
-    } else {
-        say!("{} man pages written", written.len());
-    }
+    crate::print(&Written { pages: written }, as_json);
     Ok(())
 }
 
@@ -45,4 +41,15 @@ fn page(command: &Command, name: &str, dir: &Path, written: &mut Vec<String>) ->
     files::write(&dir.join(&file), &page)?;
     written.push(file);
     Ok(())
+}
+
+#[derive(Serialize)]
+struct Written {
+    pages: Vec<String>,
+}
+
+impl fmt::Display for Written {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{} man pages written", self.pages.len())
+    }
 }

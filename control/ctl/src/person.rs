@@ -1,8 +1,11 @@
 //! `user show|rename|remove|restore`.
 
+use std::fmt;
+
 use ppsw_proto::control::{
     ChangeUserReply, ChangeUserRequest, ShowUserRequest, change_user_request::Change,
 };
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{Failure, address::Admin, args::UserChange};
@@ -11,11 +14,7 @@ pub(crate) async fn show(admin: &mut Admin, user: String, as_json: bool) -> Resu
     let reply = admin.show_user(ShowUserRequest { user }).await?.into_inner();
     let person: Value = serde_json::from_str(&reply.json)
         .map_err(|error| Failure::Refused(format!("cannot read the node's answer: {error}")))?;
-    if as_json {
-        say!("{person}");
-    } else {
-        say!("{}", outline(&person).join("\n"));
-    }
+    crate::print(&Person(&person), as_json);
     let missing = outline(&person["missing"]);
     if !missing.is_empty() {
         return Err(Failure::Incomplete(format!("the report lacks:\n{}", missing.join("\n"))));
@@ -32,20 +31,41 @@ pub(crate) async fn change(
     let request =
         ChangeUserRequest { reason: reason.unwrap_or_default(), dry_run, change: Some(change) };
     let ChangeUserReply { changed, remaining } = admin.change_user(request).await?.into_inner();
-    if as_json {
-        say!("{}", json!({ "dry_run": dry_run, "changed": changed, "remaining": remaining }));
-        return Ok(());
-    }
-    if changed.is_empty() {
-        say!("There is nothing to change.");
-    }
-    let heading = if dry_run { "Without --dry-run, this would be done" } else { "Done" };
-    for part in [json!({ heading: changed }), json!({ "Left for you": remaining })] {
-        for line in outline(&part) {
-            say!("{line}");
-        }
-    }
+    crate::print(&Changes { dry_run, changed, remaining }, as_json);
     Ok(())
+}
+
+/// The node decides which fields there are.
+#[derive(Serialize)]
+struct Person<'a>(&'a Value);
+
+impl fmt::Display for Person<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", outline(self.0).join("\n"))
+    }
+}
+
+#[derive(Serialize)]
+struct Changes {
+    dry_run: bool,
+    changed: Vec<String>,
+    remaining: Vec<String>,
+}
+
+impl fmt::Display for Changes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { dry_run, changed, remaining } = self;
+        if changed.is_empty() {
+            writeln!(f, "There is nothing to change.")?;
+        }
+        let heading = if *dry_run { "Without --dry-run, this would be done" } else { "Done" };
+        for part in [json!({ heading: changed }), json!({ "Left for you": remaining })] {
+            for line in outline(&part) {
+                writeln!(f, "{line}")?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Formats a value as indented lines, without its empty parts.

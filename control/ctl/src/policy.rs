@@ -8,7 +8,7 @@ use ppsw_policy::{
     passwords,
     tables::{TableError, Tables},
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::{Failure, import::Import};
 
@@ -31,7 +31,8 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
     let mut faults = import.errors;
     faults.extend(files.iter().flat_map(faults_of));
     if as_json {
-        say!("{}", Value::from_iter(problems.iter().map(problem).chain(faults.iter().map(fault))));
+        let errors = problems.iter().map(problem).chain(faults.iter().map(fault));
+        say!("{}", serde_json::json!(Vec::from_iter(errors)));
     } else {
         for problem in &problems {
             note!("{}", problem.report);
@@ -115,22 +116,32 @@ async fn print_signing(configuration: &Configuration) {
     }
 }
 
-fn problem(problem: &Problem) -> Value {
-    json!({
-        "file": problem.file,
-        "line": problem.line,
-        "column": problem.column,
-        "error": problem.what,
-        "help": problem.help,
-    })
+/// An error for scripts. It has no text, because people get theirs on standard error.
+#[derive(Serialize)]
+struct Mistake<'a> {
+    file: Option<&'a str>,
+    line: Option<usize>,
+    column: Option<usize>,
+    error: &'a str,
+    help: Option<&'a str>,
 }
 
-fn fault(fault: &TableError) -> Value {
-    json!({
-        "file": fault.file,
-        "line": fault.line,
-        "column": null,
-        "error": fault.what,
-        "help": null,
-    })
+fn problem(problem: &Problem) -> Mistake<'_> {
+    Mistake {
+        file: problem.file.as_deref(),
+        line: problem.line,
+        column: problem.column,
+        error: &problem.what,
+        help: problem.help.as_deref(),
+    }
+}
+
+fn fault(fault: &TableError) -> Mistake<'_> {
+    Mistake {
+        file: Some(fault.file.as_str()),
+        line: Some(fault.line),
+        column: None,
+        error: &fault.what,
+        help: None,
+    }
 }

@@ -1,6 +1,7 @@
 //! `import postfix`.
 
 use std::{
+    fmt,
     fs::{DirBuilder, OpenOptions},
     io::{self, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
@@ -10,8 +11,8 @@ use std::{
 
 use ppsw_base::units::counted;
 use ppsw_policy::{files, limits::TABLE_BYTES_MAX};
-use ppsw_postfix::{Choices, Directory, Finding, REPORT, Severity};
-use serde_json::{Value, json};
+use ppsw_postfix::{Choices, Directory, Finding, Imported, REPORT, Severity};
+use serde::Serialize;
 
 use crate::{
     Failure,
@@ -42,7 +43,7 @@ impl Directory for Folder {
 /// Translates a configuration. Exit code 1 if something needs attention.
 pub(crate) async fn import(command: &ImportCommand, as_json: bool) -> Result<ExitCode, Failure> {
     let ImportCommand::Postfix { dir, out, no_local_mailboxes, node_files } = command;
-    let unusable = |error: &dyn std::fmt::Display| {
+    let unusable = |error: &dyn fmt::Display| {
         Failure::Usage(format!(
             "{}: {error}; name the directory that contains main.cf",
             dir.display()
@@ -70,36 +71,7 @@ pub(crate) async fn import(command: &ImportCommand, as_json: bool) -> Result<Exi
         write_private(&beside, name, content)
             .map_err(|error| unwritable(&beside.join(name), &error))?;
     }
-    if as_json {
-        let findings = Value::from_iter(imported.findings.iter().map(finding));
-        let files: Vec<_> = imported.files.keys().collect();
-        say!(
-            "{}",
-            json!({ "complete": imported.is_complete(), "files": files, "findings": findings, "needs": imported.needs })
-        );
-    } else {
-        for finding in &imported.findings {
-            say!("{finding}");
-        }
-        say!("Each node needs:");
-        for need in &imported.needs {
-            say!("  * {need}");
-        }
-        if !imported.node_files.is_empty() {
-            say!(
-                "Wrote {} for the nodes to {}. Keep that directory out of version control.",
-                counted(imported.node_files.len(), "file"),
-                beside.display()
-            );
-        }
-        let open = imported.findings.iter().filter(|one| one.severity == Severity::Attention);
-        let verdict = match open.count() {
-            0 => "The policy is complete.".to_owned(),
-            1 => format!("1 finding needs attention; see {REPORT}."),
-            count => format!("{count} findings need attention; see {REPORT}."),
-        };
-        say!("Wrote {} to {}. {verdict}", counted(imported.files.len(), "file"), out.display());
-    }
+    crate::print(&Translation::new(&imported, out, &beside), as_json);
     Ok(if imported.is_complete() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
@@ -124,15 +96,82 @@ fn write_private(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     }
 }
 
-fn finding(finding: &Finding) -> Value {
-    json!({
-        "severity": match finding.severity {
-            Severity::Attention => "attention",
-            Severity::Note => "note",
-        },
-        "file": finding.origin.file,
-        "line": (finding.origin.line > 0).then_some(finding.origin.line),
-        "what": finding.what,
-        "advice": finding.advice,
-    })
+#[derive(Serialize)]
+struct Translation<'a> {
+    complete: bool,
+    files: Vec<&'a String>,
+    findings: Vec<Remark<'a>>,
+    needs: &'a [String],
+    #[serde(skip)]
+    imported: &'a Imported,
+    #[serde(skip)]
+    out: &'a Path,
+    #[serde(skip)]
+    beside: &'a Path,
+}
+
+impl<'a> Translation<'a> {
+    fn new(imported: &'a Imported, out: &'a Path, beside: &'a Path) -> Self {
+        Self {
+            complete: imported.is_complete(),
+            files: imported.files.keys().collect(),
+            findings: imported.findings.iter().map(Remark::new).collect(),
+            needs: &imported.needs,
+            imported,
+            out,
+            beside,
+        }
+    }
+}
+
+impl fmt::Display for Translation<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { imported, out, beside, .. } = self;
+        for finding in &imported.findings {
+            writeln!(f, "{finding}")?;
+        }
+        writeln!(f, "Each node needs:")?;
+        for need in self.needs {
+            writeln!(f, "  * {need}")?;
+        }
+        if !imported.node_files.is_empty() {
+            writeln!(
+                f,
+                "Wrote {} for the nodes to {}. Keep that directory out of version control.",
+                counted(imported.node_files.len(), "file"),
+                beside.display()
+            )?;
+        }
+        let open = imported.findings.iter().filter(|one| one.severity == Severity::Attention);
+        let verdict = match open.count() {
+            0 => "The policy is complete.".to_owned(),
+            1 => format!("1 finding needs attention; see {REPORT}."),
+            count => format!("{count} findings need attention; see {REPORT}."),
+        };
+        writeln!(f, "Wrote {} to {}. {verdict}", counted(self.files.len(), "file"), out.display())
+    }
+}
+
+#[derive(Serialize)]
+struct Remark<'a> {
+    severity: &'static str,
+    file: &'a str,
+    line: Option<usize>,
+    what: &'a str,
+    advice: &'a str,
+}
+
+impl<'a> Remark<'a> {
+    fn new(finding: &'a Finding) -> Self {
+        Self {
+            severity: match finding.severity {
+                Severity::Attention => "attention",
+                Severity::Note => "note",
+            },
+            file: &finding.origin.file,
+            line: (finding.origin.line > 0).then_some(finding.origin.line),
+            what: &finding.what,
+            advice: &finding.advice,
+        }
+    }
 }

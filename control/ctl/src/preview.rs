@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashSet,
+    fmt,
     io::{self, IsTerminal, Write as _},
     process::ExitCode,
     time::{Duration, Instant},
@@ -14,7 +15,7 @@ use ppsw_base::{
 use ppsw_control::{Pattern, Verb};
 use ppsw_mail::AddrSpec;
 use ppsw_proto::control::{QueueFilter, QueueItem, QueueRecipient, QueueRequest};
-use serde_json::json;
+use serde::Serialize;
 use tokio::task::spawn_blocking;
 
 use crate::{
@@ -119,26 +120,7 @@ impl Preview {
 
     /// Prints what would be changed. Returns the exit code that the change would have, as far as it is known.
     pub(crate) fn print(&self, plan: Plan<'_>, as_json: bool) -> ExitCode {
-        if as_json {
-            say!(
-                "{}",
-                json!({
-                    "dry_run": true,
-                    "would_be": plan.verb.past(),
-                    "messages": self.messages,
-                    "senders": self.senders.len(),
-                    "recipients": self.recipients,
-                    "missing": self.missing,
-                    "silent": self.silent,
-                    "missing_partitions": self.gaps.partitions,
-                })
-            );
-        } else {
-            for id in &self.missing {
-                say!("{}", self.gaps.not_found(id));
-            }
-            say!("{}", self.sentence(plan, "would"));
-        }
+        crate::print(&DryRun::new(self, plan), as_json);
         let is_whole = self.gaps.is_empty() && self.missing.is_empty();
         if is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
@@ -206,6 +188,48 @@ impl RecipientFilter {
 
 /// States of recipients that are still to be delivered.
 const PENDING: [&str; 2] = ["new", "deferred"];
+
+#[derive(Serialize)]
+struct DryRun<'a> {
+    dry_run: bool,
+    would_be: &'static str,
+    messages: u64,
+    senders: usize,
+    recipients: u64,
+    missing: &'a [String],
+    silent: &'a [u64],
+    missing_partitions: &'a [u32],
+    #[serde(skip)]
+    gaps: &'a Gaps,
+    #[serde(skip)]
+    sentence: String,
+}
+
+impl<'a> DryRun<'a> {
+    fn new(preview: &'a Preview, plan: Plan<'_>) -> Self {
+        Self {
+            dry_run: true,
+            would_be: plan.verb.past(),
+            messages: preview.messages,
+            senders: preview.senders.len(),
+            recipients: preview.recipients,
+            missing: &preview.missing,
+            silent: &preview.silent,
+            missing_partitions: &preview.gaps.partitions,
+            gaps: &preview.gaps,
+            sentence: preview.sentence(plan, "would"),
+        }
+    }
+}
+
+impl fmt::Display for DryRun<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for id in self.missing {
+            writeln!(f, "{}", self.gaps.not_found(id))?;
+        }
+        writeln!(f, "{}", self.sentence)
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -1,27 +1,29 @@
 //! `queue summary|list|show|cat`.
 
+use std::fmt;
+
 use comfy_table::{Table, presets};
 use ppsw_base::units::counted;
 use ppsw_control::{
     Pattern,
     listing::{address, item_json, item_lines, scheduler_state},
-    report::QueueGroups,
+    report::{QueueGroups, Time},
     slowed::Slowed,
     state,
 };
 use ppsw_proto::control::{
-    BrowseRequest, CatRequest, QueueFilter, QueueItem, QueueRequest, QueueSummary, StatusRequest,
-    browse_request,
+    AgeSummary, BrowseRequest, CatRequest, DomainSummary, QueueFilter, QueueItem, QueueRequest,
+    QueueSummary, StatusRequest, browse_request,
 };
-use serde_json::{Value, json};
+use serde::{Serialize, Serializer};
 
 use crate::{
     Failure,
     address::Admin,
-    age::{Age, now_ms, rfc3339, span},
+    age::{Age, now_ms, span},
     args::{Filter, Grouping},
     gaps::{Gaps, LeadersBefore},
-    mail_log, status,
+    mail_log, non_empty, status,
 };
 
 /// A list is requested again when a partition has changed its leader meanwhile, up to this many times.
@@ -44,45 +46,11 @@ pub(crate) async fn summary(
         }
     };
     let slowed = Slowed::all(&admin.status(StatusRequest {}).await?.into_inner());
-    if as_json {
-        let mut json = summary_json(&summary, &gaps.partitions);
-        json["slowed"] = slowed.iter().map(slowed_json).collect();
-        say!("{json}");
-        return gaps.check();
-    }
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_BORDERS_ONLY);
-    table.set_header(["domain", "recipients", "deferred", "oldest", "next retry", "last error"]);
-    let now = now_ms();
-    for domain in &summary.domains {
-        table.add_row([
-            domain.domain.clone(),
-            domain.recipients.to_string(),
-            domain.deferred.to_string(),
-            span(now.saturating_sub(domain.oldest_ms)),
-            match domain.next_retry_ms {
-                0 => "-".to_owned(),
-                due if due <= now => "now".to_owned(),
-                due => span(due - now),
-            },
-            domain.last_error.clone(),
-        ]);
-    }
-    say!("{table}");
-    let unconfirmed = match summary.unconfirmed {
-        0 => String::new(),
-        1 => "; 1 message is unconfirmed".to_owned(),
-        messages => format!("; {messages} messages are unconfirmed"),
+    let report = Summary {
+        totals: Totals::new(&summary, &gaps.partitions),
+        slowed: slowed.iter().map(Slowdown::new).collect(),
     };
-    say!(
-        "{}, {}, {} bytes{unconfirmed}",
-        counted(summary.messages, "message"),
-        counted(summary.recipients, "recipient"),
-        summary.bytes
-    );
-    for one in &slowed {
-        say!("{}", slowed_lines(one));
-    }
+    crate::print(&report, as_json);
     gaps.check()
 }
 
@@ -100,16 +68,85 @@ fn slowed_lines(slowed: &Slowed) -> String {
     format!("\n{name} is slowed to {limits}. {queue}.\n    Reason: {reason}")
 }
 
-fn slowed_json(slowed: &Slowed) -> Value {
-    let Slowed(one) = slowed;
-    json!({
-        "destination": one.name,
-        "reply": (!one.reply.is_empty()).then_some(&one.reply),
-        "connections": (one.connections > 0).then_some(one.connections),
-        "messages_per_hour": (one.allowed_per_hour > 0).then_some(one.allowed_per_hour),
-        "waiting": one.waiting,
-        "empty_in_seconds": slowed.empty_in().map(|time| time.as_secs()),
-    })
+#[derive(Serialize)]
+struct Summary<'a> {
+    #[serde(flatten)]
+    totals: Totals<'a>,
+    slowed: Vec<Slowdown<'a>>,
+}
+
+impl fmt::Display for Summary<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut table = Table::new();
+        table.load_style(presets::UTF8_BORDERS_ONLY);
+        table.set_header([
+            "domain",
+            "recipients",
+            "deferred",
+            "oldest",
+            "next retry",
+            "last error",
+        ]);
+        let now = now_ms();
+        for domain in &self.totals.domains {
+            table.add_row([
+                domain.domain.to_owned(),
+                domain.recipients.to_string(),
+                domain.deferred.to_string(),
+                span(now.saturating_sub(domain.oldest.0)),
+                match domain.next_retry.0 {
+                    0 => "-".to_owned(),
+                    due if due <= now => "now".to_owned(),
+                    due => span(due - now),
+                },
+                domain.last_error.unwrap_or_default().to_owned(),
+            ]);
+        }
+        writeln!(f, "{table}")?;
+        let unconfirmed = match self.totals.unconfirmed {
+            0 => String::new(),
+            1 => "; 1 message is unconfirmed".to_owned(),
+            messages => format!("; {messages} messages are unconfirmed"),
+        };
+        writeln!(
+            f,
+            "{}, {}, {} bytes{unconfirmed}",
+            counted(self.totals.messages, "message"),
+            counted(self.totals.recipients, "recipient"),
+            self.totals.bytes
+        )?;
+        for one in &self.slowed {
+            writeln!(f, "{}", one.text)?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct Slowdown<'a> {
+    destination: &'a str,
+    reply: Option<&'a str>,
+    connections: Option<u32>,
+    messages_per_hour: Option<u64>,
+    waiting: u64,
+    empty_in_seconds: Option<u64>,
+    #[serde(skip)]
+    text: String,
+}
+
+impl<'a> Slowdown<'a> {
+    fn new(slowed: &'a Slowed) -> Self {
+        let Slowed(one) = slowed;
+        Self {
+            destination: &one.name,
+            reply: non_empty(&one.reply),
+            connections: (one.connections > 0).then_some(one.connections),
+            messages_per_hour: (one.allowed_per_hour > 0).then_some(one.allowed_per_hour),
+            waiting: one.waiting,
+            empty_in_seconds: slowed.empty_in().map(|time| time.as_secs()),
+            text: slowed_lines(slowed),
+        }
+    }
 }
 
 pub(crate) async fn groups(
@@ -139,14 +176,8 @@ pub(crate) async fn groups(
 pub(crate) async fn list(admin: &mut Admin, filter: Filter, as_json: bool) -> Result<(), Failure> {
     let recipient = filter.recipient.clone();
     let (items, gaps) = fetch(admin, filter).await?;
-    if as_json {
-        say!("{}", Value::from_iter(items.iter().map(item_json)));
-        return gaps.check();
-    }
-    let now = now_ms();
-    for item in &items {
-        say!("{}", item_lines(item, now, recipient.as_ref()));
-    }
+    let report = Listing { messages: items.iter().map(Message).collect(), recipient };
+    crate::print(&report, as_json);
     gaps.check()
 }
 
@@ -164,62 +195,95 @@ pub(crate) async fn show(admin: &mut Admin, id: &str, as_json: bool) -> Result<(
             _ => Failure::Refused(format!("no message {id} in the queue")),
         });
     };
-    if as_json {
-        say!("{}", item_json(item));
-        return gaps.check();
-    }
-    let text = |ms| rfc3339(ms).as_str().unwrap_or("-").to_owned();
-    let origin = item.origin.clone().unwrap_or_default();
-    let unconfirmed = if item.unconfirmed { " (unconfirmed)" } else { "" };
-    say!(
-        "{}: {} on node {}, partition {}{unconfirmed}",
-        item.id,
-        item.state,
-        item.node,
-        item.partition
-    );
-    // An older node gives a reason only for locked users.
-    let reason = if item.reason.is_empty() { &item.lock } else { &item.reason };
-    if !reason.is_empty() {
-        say!("  held       {}", reason);
-    }
-    say!("  sender     <{}>", item.sender);
-    if !item.sent_by.is_empty() {
-        say!("  sent by    {}", item.sent_by);
-    }
-    if !item.author.is_empty() {
-        let signature = if item.signs { "may be signed" } else { "is not signed" };
-        say!("  author     {} ({signature})", item.author);
-    }
-    if !origin.authenticated.is_empty() {
-        say!("  user       {}", origin.authenticated);
-    }
-    if !origin.client.is_empty() {
-        say!(
-            "  client     {}",
-            format!("{} {}", address(&origin.client), origin.client_name).trim()
-        );
-    }
-    say!("  size       {} bytes", item.size);
-    say!(
-        "  received   {} from {} [{}] by {}",
-        text(item.received_ms),
-        origin.helo,
-        origin.client,
-        origin.personality
-    );
-    if let Some(state) = scheduler_state(item) {
-        say!("  scheduler  {state}");
-    }
-    say!("  next retry {}", text(item.next_retry_ms));
-    say!("  given up   {}", text(item.given_up_ms));
-    for recipient in &item.recipients {
-        say!("  {} {}, {} attempts", recipient.address, recipient.state, recipient.attempts);
-        if !recipient.last_error.is_empty() {
-            say!("      {}", recipient.last_error);
-        }
-    }
+    crate::print(&Message(item), as_json);
     gaps.check()
+}
+
+#[derive(Serialize)]
+#[serde(transparent)]
+struct Listing<'a> {
+    messages: Vec<Message<'a>>,
+    #[serde(skip)]
+    recipient: Option<Pattern>,
+}
+
+impl fmt::Display for Listing<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let now = now_ms();
+        for message in &self.messages {
+            writeln!(f, "{}", item_lines(message.0, now, self.recipient.as_ref()))?;
+        }
+        Ok(())
+    }
+}
+
+struct Message<'a>(&'a QueueItem);
+
+impl Serialize for Message<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        item_json(self.0).serialize(serializer)
+    }
+}
+
+impl fmt::Display for Message<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let item = self.0;
+        let origin = item.origin.clone().unwrap_or_default();
+        let unconfirmed = if item.unconfirmed { " (unconfirmed)" } else { "" };
+        writeln!(
+            f,
+            "{}: {} on node {}, partition {}{unconfirmed}",
+            item.id, item.state, item.node, item.partition
+        )?;
+        // An older node gives a reason only for locked users.
+        let reason = if item.reason.is_empty() { &item.lock } else { &item.reason };
+        if !reason.is_empty() {
+            writeln!(f, "  held       {reason}")?;
+        }
+        writeln!(f, "  sender     <{}>", item.sender)?;
+        if !item.sent_by.is_empty() {
+            writeln!(f, "  sent by    {}", item.sent_by)?;
+        }
+        if !item.author.is_empty() {
+            let signature = if item.signs { "may be signed" } else { "is not signed" };
+            writeln!(f, "  author     {} ({signature})", item.author)?;
+        }
+        if !origin.authenticated.is_empty() {
+            writeln!(f, "  user       {}", origin.authenticated)?;
+        }
+        if !origin.client.is_empty() {
+            writeln!(
+                f,
+                "  client     {}",
+                format!("{} {}", address(&origin.client), origin.client_name).trim()
+            )?;
+        }
+        writeln!(f, "  size       {} bytes", item.size)?;
+        writeln!(
+            f,
+            "  received   {} from {} [{}] by {}",
+            Time(item.received_ms),
+            origin.helo,
+            origin.client,
+            origin.personality
+        )?;
+        if let Some(state) = scheduler_state(item) {
+            writeln!(f, "  scheduler  {state}")?;
+        }
+        writeln!(f, "  next retry {}", Time(item.next_retry_ms))?;
+        writeln!(f, "  given up   {}", Time(item.given_up_ms))?;
+        for recipient in &item.recipients {
+            writeln!(
+                f,
+                "  {} {}, {} attempts",
+                recipient.address, recipient.state, recipient.attempts
+            )?;
+            if !recipient.last_error.is_empty() {
+                writeln!(f, "      {}", recipient.last_error)?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Prints the raw bytes of a message, even with `--json`: they may be in any character set.
@@ -304,34 +368,75 @@ pub(crate) async fn prepare(
     Ok((LeadersBefore::new(status), filter))
 }
 
-/// `missing`: the partitions whose messages may be missing.
-pub(crate) fn summary_json(summary: &QueueSummary, missing: &[u32]) -> Value {
-    let domains = summary.domains.iter().map(|d| {
-        json!({
-            "domain": d.domain,
-            "recipients": d.recipients,
-            "deferred": d.deferred,
-            "oldest": rfc3339(d.oldest_ms),
-            "bounces": d.bounces,
-            "next_retry": rfc3339(d.next_retry_ms),
-            "last_error": (!d.last_error.is_empty()).then_some(&d.last_error),
-        })
-    });
-    json!({
-        "messages": summary.messages,
-        "recipients": summary.recipients,
-        "bytes": summary.bytes,
-        "oldest": rfc3339(summary.oldest_ms),
-        "domains": Value::from_iter(domains),
-        "held": summary.held,
-        "deferred": summary.deferred,
-        "bounces": summary.bounces,
-        "ages": summary.ages.iter().map(|age| json!({
-            "from_seconds": age.from_ms / 1000,
-            "messages": age.messages,
-        })).collect::<Value>(),
-        "silent": summary.silent,
-        "missing_partitions": missing,
-        "unconfirmed": summary.unconfirmed,
-    })
+/// The part of `queue summary` that `top` shows, too.
+#[derive(Serialize)]
+pub(crate) struct Totals<'a> {
+    messages: u64,
+    recipients: u64,
+    bytes: u64,
+    oldest: Time,
+    domains: Vec<Domain<'a>>,
+    held: u64,
+    deferred: Option<u64>,
+    bounces: u64,
+    ages: Vec<AgeGroup>,
+    silent: &'a [u64],
+    missing_partitions: Vec<u32>,
+    unconfirmed: u64,
+}
+
+impl<'a> Totals<'a> {
+    pub(crate) fn new(summary: &'a QueueSummary, missing_partitions: &[u32]) -> Self {
+        Self {
+            messages: summary.messages,
+            recipients: summary.recipients,
+            bytes: summary.bytes,
+            oldest: Time(summary.oldest_ms),
+            domains: summary.domains.iter().map(Domain::new).collect(),
+            held: summary.held,
+            deferred: summary.deferred,
+            bounces: summary.bounces,
+            ages: summary.ages.iter().map(AgeGroup::new).collect(),
+            silent: &summary.silent,
+            missing_partitions: missing_partitions.to_vec(),
+            unconfirmed: summary.unconfirmed,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Domain<'a> {
+    domain: &'a str,
+    recipients: u64,
+    deferred: u64,
+    oldest: Time,
+    bounces: u64,
+    next_retry: Time,
+    last_error: Option<&'a str>,
+}
+
+impl<'a> Domain<'a> {
+    fn new(summary: &'a DomainSummary) -> Self {
+        Self {
+            domain: &summary.domain,
+            recipients: summary.recipients,
+            deferred: summary.deferred,
+            oldest: Time(summary.oldest_ms),
+            bounces: summary.bounces,
+            next_retry: Time(summary.next_retry_ms),
+            last_error: non_empty(&summary.last_error),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct AgeGroup {
+    from_seconds: u64,
+    messages: u64,
+}
+
+impl AgeGroup {
+    fn new(age: &AgeSummary) -> Self {
+        Self { from_seconds: age.from_ms / 1000, messages: age.messages }
+    }
 }

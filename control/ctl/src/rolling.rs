@@ -2,12 +2,12 @@
 
 mod health;
 
-use std::{collections::BTreeSet, process::Stdio, time::Duration};
+use std::{collections::BTreeSet, fmt, process::Stdio, time::Duration};
 
 use ppsw_base::units::counted;
 use ppsw_control::state::{Layout, Survival, UnsafeStop};
 use ppsw_proto::control::{NodeStatus, StatusReply};
-use serde_json::json;
+use serde::Serialize;
 use tokio::{
     process::Command,
     time::{Instant, sleep, timeout},
@@ -77,11 +77,7 @@ pub(crate) async fn restart(
             });
         }
     }
-    if as_json {
-        say!("{}", json!({ "restarted": nodes }));
-    } else {
-        say!("{} restarted", counted(nodes.len(), "node"));
-    }
+    crate::print(&Restarted { restarted: &nodes }, as_json);
     Ok(())
 }
 
@@ -210,6 +206,17 @@ fn command(exec: &str, node: &NodeStatus) -> String {
         .replace(HOST_NAME, &member.host_name)
         .replace("{name}", &member.name)
         .replace("{id}", &member.id.to_string())
+}
+
+#[derive(Serialize)]
+struct Restarted<'a> {
+    restarted: &'a [u64],
+}
+
+impl fmt::Display for Restarted<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{} restarted", counted(self.restarted.len(), "node"))
+    }
 }
 
 #[cfg(test)]

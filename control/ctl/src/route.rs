@@ -1,6 +1,6 @@
 //! `route`: shows how mail for an address would be routed, and what each router decides.
 
-use std::process::ExitCode;
+use std::{fmt, process::ExitCode};
 
 use ppsw_policy::{
     offline::{ASSUMED_ADDRESS, Simulator},
@@ -11,16 +11,18 @@ use ppsw_proto::control::{
     RouteHost, RouteReply, RouteRequest, RouteStop, RouteTarget, RouteTls, TriedRouter,
     route_target::Fate,
 };
+use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::{Failure, args::Route, unpushed::Explainer};
+use crate::{Failure, args::Route, non_empty, unpushed::Explainer};
 
 pub(crate) async fn route(
     explainer: &mut Explainer,
     query: &Route,
     as_json: bool,
 ) -> Result<ExitCode, Failure> {
-    let (mut worst, mut all) = (0, Vec::new());
+    let mut worst = 0;
+    let mut all = Vec::new();
     let personality = if query.local { "local" } else { &query.personality };
     for address in &query.addresses {
         let request = RouteRequest {
@@ -40,10 +42,12 @@ pub(crate) async fn route(
             Explainer::Offline(simulator) => offline(simulator, &request).await?,
         };
         worst = reply.targets.iter().map(exit_code).max().unwrap_or(2).max(worst);
+        let report = Routing::new(&reply, address, query.short);
+        // People see each address at once, but scripts get one array.
         if as_json {
-            all.push(in_json(address, &reply));
+            all.push(json!(report));
         } else {
-            print(&reply, query.short);
+            crate::print(&report, false);
         }
     }
     if as_json {
@@ -89,166 +93,269 @@ fn exit_code(target: &RouteTarget) -> u8 {
     }
 }
 
-fn print(reply: &RouteReply, short: bool) {
-    for number in children(reply, 0) {
-        print_stop(reply, number, 0, short);
-    }
-    for target in &reply.targets {
-        print_target(target);
-    }
+#[derive(Serialize)]
+struct Routing<'a> {
+    address: &'a str,
+    stops: Vec<Stop<'a>>,
+    targets: Vec<Target<'a>>,
+    #[serde(skip)]
+    short: bool,
 }
 
-/// Indices (from 0) of the stops that stop number `parent` (from 1) produced.
-fn children(reply: &RouteReply, parent: u32) -> impl Iterator<Item = usize> {
-    let stops = reply.stops.iter().enumerate();
-    stops.filter(move |(_, stop)| stop.parent == parent).map(|(number, _)| number)
-}
-
-/// Prints an address, the routers that were tried, and the addresses that they produced.
-fn print_stop(reply: &RouteReply, number: usize, depth: usize, short: bool) {
-    let Some(stop) = reply.stops.get(number) else { return };
-    // Routing never goes this deep: a deeper tree comes from a broken reply.
-    if depth > 64 {
-        return;
-    }
-    let indent = 2 * depth;
-    say!("{:indent$}{}", "", stop.address);
-    for router in stop.routers.iter().filter(|router| !short || router.decides) {
-        say!("{:indent$} {:>4}  {}: {}", "", router.line, router.name, router.outcome);
-        for lookup in &router.lookups {
-            say!("{:indent$}         {lookup}", "");
+impl<'a> Routing<'a> {
+    fn new(reply: &'a RouteReply, address: &'a str, short: bool) -> Self {
+        Self {
+            address,
+            stops: reply.stops.iter().map(Stop::new).collect(),
+            targets: reply.targets.iter().map(Target::new).collect(),
+            short,
         }
     }
-    let number = u32::try_from(number + 1).unwrap_or(u32::MAX);
-    for child in children(reply, number) {
-        print_stop(reply, child, depth + 1, short);
-    }
-}
 
-fn print_target(target: &RouteTarget) {
-    let from = match target.errors_to.as_deref() {
-        None => String::new(),
-        Some(from) => format!(", errors to <{from}>"),
-    };
-    let copy = if target.copy.is_empty() { "" } else { " (a copy)" };
-    match &target.fate {
-        Some(Fate::Deliver(to)) => {
-            let (router, transport) = (&to.router, &to.transport);
-            say!("=> {}{copy}: router {router}, transport {transport}{from}", target.address);
-            for host in &to.hosts {
-                let addresses = host.addresses.join("] [");
-                let (name, port, preference) = (&host.name, host.port, host.preference);
-                say!("   host {name} [{addresses}]:{port} preference {preference}");
-                if let Some(tls) = &host.tls {
-                    print_tls(tls);
+    /// Writes the addresses that `parent` produced, each with the routers that were tried and the addresses that they produced.
+    fn write_stops(
+        &self,
+        f: &mut fmt::Formatter<'_>,
+        parent: Option<u32>,
+        depth: usize,
+    ) -> fmt::Result {
+        // Routing never goes this deep: a deeper tree comes from a broken reply.
+        if depth > 64 {
+            return Ok(());
+        }
+        let indent = 2 * depth;
+        for (index, stop) in (0_u32..).zip(&self.stops).filter(|(_, stop)| stop.parent == parent) {
+            writeln!(f, "{:indent$}{}", "", stop.address)?;
+            for router in stop.routers.iter().filter(|router| !self.short || router.decides) {
+                writeln!(
+                    f,
+                    "{:indent$} {:>4}  {}: {}",
+                    "", router.line, router.router, router.outcome
+                )?;
+                for lookup in router.lookups {
+                    writeln!(f, "{:indent$}         {lookup}", "")?;
                 }
             }
-            if !to.command.is_empty() {
-                say!("   command {}", to.command.join(" "));
+            self.write_stops(f, Some(index), depth + 1)?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Routing<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write_stops(f, None, 0)?;
+        for target in &self.targets {
+            write!(f, "{target}")?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct Stop<'a> {
+    address: &'a str,
+    parent: Option<u32>,
+    routers: Vec<Router<'a>>,
+}
+
+impl<'a> Stop<'a> {
+    fn new(stop: &'a RouteStop) -> Self {
+        Self {
+            address: &stop.address,
+            parent: stop.parent.checked_sub(1),
+            routers: stop.routers.iter().map(Router::new).collect(),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Router<'a> {
+    router: &'a str,
+    line: u32,
+    outcome: &'a str,
+    lookups: &'a [String],
+    decides: bool,
+}
+
+impl<'a> Router<'a> {
+    fn new(tried: &'a TriedRouter) -> Self {
+        Self {
+            router: &tried.name,
+            line: tried.line,
+            outcome: &tried.outcome,
+            lookups: &tried.lookups,
+            decides: tried.decides,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Target<'a> {
+    address: &'a str,
+    parents: &'a [String],
+    errors_to: &'a str,
+    discards_errors: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    copy: Option<&'a str>,
+    #[serde(flatten)]
+    outcome: Option<Outcome<'a>>,
+}
+
+impl<'a> Target<'a> {
+    fn new(target: &'a RouteTarget) -> Self {
+        Self {
+            address: &target.address,
+            parents: &target.parents,
+            errors_to: target.errors_to.as_deref().unwrap_or_default(),
+            discards_errors: target.errors_to.as_deref() == Some(""),
+            copy: non_empty(&target.copy),
+            outcome: target.fate.as_ref().map(Outcome::new),
+        }
+    }
+}
+
+impl fmt::Display for Target<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let from = match self.errors_to {
+            "" if !self.discards_errors => String::new(),
+            from => format!(", errors to <{from}>"),
+        };
+        let copy = if self.copy.is_some() { " (a copy)" } else { "" };
+        match &self.outcome {
+            Some(Outcome::Deliver { router, transport, hosts, command }) => {
+                writeln!(
+                    f,
+                    "=> {}{copy}: router {router}, transport {transport}{from}",
+                    self.address
+                )?;
+                for host in hosts {
+                    write!(f, "{host}")?;
+                }
+                if let Some(command) = command {
+                    writeln!(f, "   command {}", command.join(" "))?;
+                }
             }
-        }
-        Some(Fate::Defer(why)) => say!("== {}{copy}: {why}{from}", target.address),
-        Some(Fate::Fail(why)) => say!("** {}{copy}: {why}{from}", target.address),
-        None => {}
-    }
-    if !target.parents.is_empty() {
-        say!("   by way of {}", target.parents.join(", "));
-    }
-}
-
-fn print_tls(tls: &RouteTls) {
-    let dane = match (tls.dane.as_slice(), tls.dane_error.as_str()) {
-        ([], "") => "no signed TLSA records",
-        ([], error) => error,
-        (records, _) => &records.join("; "),
-    };
-    say!("     DANE: {dane}");
-    let policy = if tls.mta_sts.is_empty() { "no policy" } else { &tls.mta_sts };
-    say!("     MTA-STS: {policy}");
-    let accepted = match tls.accepted.as_str() {
-        "none" => "mail is sent without TLS",
-        "optional" => "TLS with any certificate if the host offers it, otherwise none",
-        "required" => "TLS with any certificate",
-        "verified" => "TLS with a certificate for the host's name from a trusted CA",
-        "dane" => "TLS with a certificate that matches a TLSA record",
-        "refused" => "nothing: the host gets no mail",
-        other => other,
-    };
-    say!("     accepted: {accepted}");
-}
-
-fn in_json(address: &str, reply: &RouteReply) -> Value {
-    let router = |tried: &TriedRouter| {
-        json!({
-            "router": tried.name,
-            "line": tried.line,
-            "outcome": tried.outcome,
-            "lookups": tried.lookups,
-            "decides": tried.decides,
-        })
-    };
-    let stop = |stop: &RouteStop| {
-        json!({
-            "address": stop.address,
-            "parent": stop.parent.checked_sub(1),
-            "routers": Value::from_iter(stop.routers.iter().map(router)),
-        })
-    };
-    json!({
-        "address": address,
-        "stops": Value::from_iter(reply.stops.iter().map(stop)),
-        "targets": Value::from_iter(reply.targets.iter().map(target_json)),
-    })
-}
-
-fn host_json(host: &RouteHost) -> Value {
-    let mut shown = json!({
-        "name": host.name,
-        "addresses": host.addresses,
-        "port": host.port,
-        "preference": host.preference,
-    });
-    if let Some(RouteTls { dane, dane_error, mta_sts, accepted }) = &host.tls {
-        let optional = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
-        shown["tls"] = json!({
-            "dane": dane,
-            "dane_error": optional(dane_error),
-            "mta_sts": optional(mta_sts),
-            "accepted": accepted,
-        });
-    }
-    shown
-}
-
-fn target_json(target: &RouteTarget) -> Value {
-    let mut shown = json!({
-        "address": target.address,
-        "parents": target.parents,
-        "errors_to": target.errors_to.as_deref().unwrap_or_default(),
-        "discards_errors": target.errors_to.as_deref() == Some(""),
-    });
-    if !target.copy.is_empty() {
-        shown["copy"] = target.copy.clone().into();
-    }
-    match &target.fate {
-        Some(Fate::Deliver(to)) => {
-            shown["result"] = "deliver".into();
-            shown["router"] = to.router.clone().into();
-            shown["transport"] = to.transport.clone().into();
-            shown["hosts"] = Value::from_iter(to.hosts.iter().map(host_json));
-            if !to.command.is_empty() {
-                shown["command"] = to.command.clone().into();
+            Some(Outcome::Defer { reason }) => {
+                writeln!(f, "== {}{copy}: {reason}{from}", self.address)?
             }
+            Some(Outcome::Fail { reason }) => {
+                writeln!(f, "** {}{copy}: {reason}{from}", self.address)?
+            }
+            None => {}
         }
-        Some(Fate::Defer(why)) => {
-            shown["result"] = "defer".into();
-            shown["reason"] = why.clone().into();
+        if !self.parents.is_empty() {
+            writeln!(f, "   by way of {}", self.parents.join(", "))?;
         }
-        Some(Fate::Fail(why)) => {
-            shown["result"] = "fail".into();
-            shown["reason"] = why.clone().into();
-        }
-        None => {}
+        Ok(())
     }
-    shown
+}
+
+#[derive(Serialize)]
+#[serde(tag = "result", rename_all = "lowercase")]
+enum Outcome<'a> {
+    Deliver {
+        router: &'a str,
+        transport: &'a str,
+        hosts: Vec<Host<'a>>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        command: Option<&'a [String]>,
+    },
+    Defer {
+        reason: &'a str,
+    },
+    Fail {
+        reason: &'a str,
+    },
+}
+
+impl<'a> Outcome<'a> {
+    fn new(fate: &'a Fate) -> Self {
+        match fate {
+            Fate::Deliver(to) => Self::Deliver {
+                router: &to.router,
+                transport: &to.transport,
+                hosts: to.hosts.iter().map(Host::new).collect(),
+                command: (!to.command.is_empty()).then_some(to.command.as_slice()),
+            },
+            Fate::Defer(reason) => Self::Defer { reason },
+            Fate::Fail(reason) => Self::Fail { reason },
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Host<'a> {
+    name: &'a str,
+    addresses: &'a [String],
+    port: u32,
+    preference: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tls: Option<Tls<'a>>,
+}
+
+impl<'a> Host<'a> {
+    fn new(host: &'a RouteHost) -> Self {
+        Self {
+            name: &host.name,
+            addresses: &host.addresses,
+            port: host.port,
+            preference: host.preference,
+            tls: host.tls.as_ref().map(Tls::new),
+        }
+    }
+}
+
+impl fmt::Display for Host<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { name, port, preference, .. } = self;
+        let addresses = self.addresses.join("] [");
+        writeln!(f, "   host {name} [{addresses}]:{port} preference {preference}")?;
+        if let Some(tls) = &self.tls {
+            write!(f, "{tls}")?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct Tls<'a> {
+    dane: &'a [String],
+    dane_error: Option<&'a str>,
+    mta_sts: Option<&'a str>,
+    accepted: &'a str,
+}
+
+impl<'a> Tls<'a> {
+    fn new(tls: &'a RouteTls) -> Self {
+        Self {
+            dane: &tls.dane,
+            dane_error: non_empty(&tls.dane_error),
+            mta_sts: non_empty(&tls.mta_sts),
+            accepted: &tls.accepted,
+        }
+    }
+}
+
+impl fmt::Display for Tls<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let dane = match (self.dane, self.dane_error) {
+            ([], None) => "no signed TLSA records",
+            ([], Some(error)) => error,
+            (records, _) => &records.join("; "),
+        };
+        writeln!(f, "     DANE: {dane}")?;
+        let policy = self.mta_sts.unwrap_or("no policy");
+        writeln!(f, "     MTA-STS: {policy}")?;
+        let accepted = match self.accepted {
+            "none" => "mail is sent without TLS",
+            "optional" => "TLS with any certificate if the host offers it, otherwise none",
+            "required" => "TLS with any certificate",
+            "verified" => "TLS with a certificate for the host's name from a trusted CA",
+            "dane" => "TLS with a certificate that matches a TLSA record",
+            "refused" => "nothing: the host gets no mail",
+            other => other,
+        };
+        writeln!(f, "     accepted: {accepted}")
+    }
 }

@@ -1,11 +1,18 @@
 //! `soft-bounce`: a standing rule that turns rejections and bounces into deferrals.
 
+use std::fmt;
+
 use ppsw_base::levels::REHEARSAL_LEVEL;
 use ppsw_control::state::require_level;
 use ppsw_proto::control::{AddStandingRequest, CancelStandingRequest};
-use serde_json::json;
+use serde::Serialize;
 
-use crate::{Failure, address::Admin, args::SoftBounce, status};
+use crate::{
+    Failure,
+    address::Admin,
+    args::SoftBounce,
+    status::{self, SoftBounceRule},
+};
 
 pub(crate) async fn run(
     admin: &mut Admin,
@@ -30,12 +37,23 @@ pub(crate) async fn run(
             None
         }
     };
-    match &rule {
-        _ if as_json => {
-            say!("{}", json!({ "soft_bounce": rule.as_ref().map(status::soft_bounce_json) }))
-        }
-        Some(rule) => say!("{}", status::soft_bounce_text(rule)),
-        None => say!("soft bounce has ended: rejections and bounces are permanent again"),
-    }
+    let report = Switched { soft_bounce: rule.as_ref().map(SoftBounceRule::new) };
+    crate::print(&report, as_json);
     Ok(())
+}
+
+#[derive(Serialize)]
+struct Switched<'a> {
+    soft_bounce: Option<SoftBounceRule<'a>>,
+}
+
+impl fmt::Display for Switched<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.soft_bounce {
+            Some(rule) => write!(f, "{rule}"),
+            None => {
+                writeln!(f, "soft bounce has ended: rejections and bounces are permanent again")
+            }
+        }
+    }
 }

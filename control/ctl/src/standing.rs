@@ -1,16 +1,16 @@
 //! Standing rules: `queue … --standing`, `queue rules|cancel`, `suspend`, `resume` and `shed`.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
 use comfy_table::{Table, presets};
-use ppsw_control::Pattern;
+use ppsw_control::{Pattern, report::Time};
 use ppsw_proto::control::{
     AddStandingRequest, CancelStandingRequest, ListStandingRequest, OperateRequest, QueueFilter,
     QueueVerb, Shed, StandingRule,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use crate::{Failure, address::Admin, age::rfc3339};
+use crate::{Failure, address::Admin, non_empty};
 
 pub(crate) async fn add(
     admin: &mut Admin,
@@ -97,42 +97,75 @@ pub(crate) async fn cancel(
 }
 
 fn print_rules(rules: &[StandingRule], as_json: bool) {
-    if as_json {
-        say!("{}", Value::from_iter(rules.iter().map(rule_json)));
-        return;
-    }
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_BORDERS_ONLY);
-    table.set_header(["rule", "action", "applies to", "until", "by", "reason"]);
-    for rule in rules {
-        let until = rfc3339(rule.until_ms).as_str().unwrap_or("-").to_owned();
-        let (id, scope) = (rule.id.to_string(), scope(rule));
-        table.add_row([id, verb(rule), scope, until, rule.by.clone(), rule.reason.clone()]);
-    }
-    say!("{table}");
+    crate::print(&Rules(rules.iter().map(Rule::new).collect()), as_json);
 }
 
-fn rule_json(rule: &StandingRule) -> Value {
-    let order = rule.order.as_ref();
-    let filter = order.and_then(|order| order.filter.clone()).unwrap_or_default();
-    let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-    json!({
-        "id": rule.id,
-        "verb": verb(rule),
-        "destination": given(&rule.destination),
-        "personality": rule.shed.as_ref().map(|shed| &shed.personality),
-        "percent": rule.shed.as_ref().map(|shed| shed.percent),
-        "sender": filter.sender,
-        "recipient": filter.recipient,
-        "domain": filter.domain,
-        "user": filter.user,
-        "client": filter.client,
-        "to": order.and_then(|order| given(&order.to)),
-        "since": rfc3339(rule.since_ms),
-        "until": rfc3339(rule.until_ms),
-        "by": rule.by,
-        "reason": rule.reason,
-    })
+#[derive(Serialize)]
+struct Rules<'a>(Vec<Rule<'a>>);
+
+impl fmt::Display for Rules<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut table = Table::new();
+        table.load_style(presets::UTF8_BORDERS_ONLY);
+        table.set_header(["rule", "action", "applies to", "until", "by", "reason"]);
+        for rule in &self.0 {
+            table.add_row([
+                rule.id.to_string(),
+                rule.verb.clone(),
+                rule.scope.clone(),
+                rule.until.to_string(),
+                rule.by.to_owned(),
+                rule.reason.to_owned(),
+            ]);
+        }
+        writeln!(f, "{table}")
+    }
+}
+
+#[derive(Serialize)]
+struct Rule<'a> {
+    id: u64,
+    verb: String,
+    destination: Option<&'a str>,
+    personality: Option<&'a str>,
+    percent: Option<u32>,
+    sender: Option<String>,
+    recipient: Option<String>,
+    domain: Option<String>,
+    user: Option<String>,
+    client: Option<String>,
+    to: Option<&'a str>,
+    since: Time,
+    until: Time,
+    by: &'a str,
+    reason: &'a str,
+    #[serde(skip)]
+    scope: String,
+}
+
+impl<'a> Rule<'a> {
+    fn new(rule: &'a StandingRule) -> Self {
+        let order = rule.order.as_ref();
+        let filter = order.and_then(|order| order.filter.clone()).unwrap_or_default();
+        Self {
+            id: rule.id,
+            verb: verb(rule),
+            destination: non_empty(&rule.destination),
+            personality: rule.shed.as_ref().map(|shed| shed.personality.as_str()),
+            percent: rule.shed.as_ref().map(|shed| shed.percent),
+            sender: filter.sender,
+            recipient: filter.recipient,
+            domain: filter.domain,
+            user: filter.user,
+            client: filter.client,
+            to: order.and_then(|order| non_empty(&order.to)),
+            since: Time(rule.since_ms),
+            until: Time(rule.until_ms),
+            by: &rule.by,
+            reason: &rule.reason,
+            scope: scope(rule),
+        }
+    }
 }
 
 fn verb(rule: &StandingRule) -> String {

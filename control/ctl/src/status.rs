@@ -1,23 +1,25 @@
 //! `status`, `traffic` and `node list`.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fmt};
 
 use comfy_table::{Table, presets};
 use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::{
     expiry, kept, no_leader,
-    report::{Flow, Traffic},
+    report::{Flow, Time, Traffic},
     state::Survival,
     unknown_partitions,
 };
 use ppsw_healing::fitness;
 use ppsw_proto::control::{
-    BusySender, BusySenders, CertificateInfo, GroupStatus, NodeStatus, StandingRule, StatusReply,
-    StatusRequest, TrafficRequest, traffic_request::Period,
+    self as pb, BusySender, BusySenders, CertificateInfo, GroupStatus, NodeStatus, StandingRule,
+    StatusReply, StatusRequest, TrafficRequest, traffic_request::Period,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use crate::{Failure, address::Admin, age::rfc3339, args::TrafficPeriod, impact, names};
+use crate::{
+    Failure, address::Admin, args::TrafficPeriod, impact::Grace, names, node::Placement, non_empty,
+};
 
 /// A smaller offset may be an error of the measurement.
 const CLOCK_OFFSET_SHOWN_MS: u64 = 3_000;
@@ -25,25 +27,10 @@ const CLOCK_OFFSET_SHOWN_MS: u64 = 3_000;
 pub(crate) async fn status(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let status = ask(admin).await?;
     let unknown = unknown_partitions(&status);
-    if as_json {
-        say!("{}", to_json(&status));
-        return Failure::if_unknown(&unknown);
+    crate::print(&Status::new(&status), as_json);
+    if !as_json {
+        warn_of_control(&status);
     }
-    if let Some(verdict) = status.flow.clone() {
-        say!("{}", Flow::from(verdict));
-    }
-    say!("cluster {}, as seen by node {}", status.cluster, status.asked);
-    say!("{}", node_table(&status));
-    say!("{}", group_table(&status));
-    say!("the cluster {}", Survival::of(&status));
-    status.soft_bounce.iter().for_each(|rule| say!("{}", soft_bounce_text(rule)));
-    status.push_grace.iter().for_each(|rule| say!("{}", impact::grace_text(rule)));
-    warnings(&status.certificates).for_each(|text| say!("{text}"));
-    open_relays(&status).iter().for_each(|text| say!("warning: {text}"));
-    if let Some(busiest) = status.busy.as_ref().and_then(busiest) {
-        say!("{busiest}");
-    }
-    warn_of_control(&status);
     Failure::if_unknown(&unknown)
 }
 
@@ -64,18 +51,7 @@ pub(crate) async fn traffic(
 
 pub(crate) async fn nodes(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let status = ask(admin).await?;
-    if as_json {
-        say!("{}", nodes_json(&status));
-    } else {
-        say!("{}", node_table(&status));
-        for gone in &status.removed {
-            let name = match gone.host_name.as_str() {
-                "" => String::new(),
-                name => format!(" ({name})"),
-            };
-            say!("node {}{name} was removed by {} ({})", gone.node, gone.by, gone.reason);
-        }
-    }
+    crate::print(&NodeList::new(&status), as_json);
     warn_of_control(&status);
     Ok(())
 }
@@ -101,17 +77,6 @@ pub(crate) async fn ask(admin: &mut Admin) -> Result<StatusReply, Failure> {
     Ok(admin.status(StatusRequest {}).await?.into_inner())
 }
 
-pub(crate) fn soft_bounce_text(rule: &StandingRule) -> String {
-    let until = rfc3339(rule.until_ms);
-    let (until, by, reason) = (until.as_str().unwrap_or("-"), &rule.by, &rule.reason);
-    format!("soft bounce is on until {until} ({by}: {reason}): rejections and bounces are deferred")
-}
-
-pub(crate) fn soft_bounce_json(rule: &StandingRule) -> Value {
-    let (since, until) = (rfc3339(rule.since_ms), rfc3339(rule.until_ms));
-    json!({ "since": since, "until": until, "by": rule.by, "reason": rule.reason })
-}
-
 /// Names the busiest user, sender and client. `None` if there was no mail.
 pub(crate) fn busiest(busy: &BusySenders) -> Option<String> {
     let kinds = [("user", &busy.users), ("sender", &busy.senders), ("client", &busy.clients)];
@@ -125,18 +90,34 @@ pub(crate) fn busiest(busy: &BusySenders) -> Option<String> {
 }
 
 /// The busiest senders, with all their recipients in the last hour.
-pub(crate) fn busy_json(busy: Option<&BusySenders>) -> Value {
-    let busy = busy.cloned().unwrap_or_default();
-    let all = |senders: Vec<BusySender>| {
-        let one =
-            |sender: BusySender| json!({ "name": sender.name, "recipients": sender.recipients });
-        Value::from_iter(senders.into_iter().map(one))
-    };
-    json!({
-        "users": all(busy.users),
-        "senders": all(busy.senders),
-        "clients": all(busy.clients),
-    })
+#[derive(Default, Serialize)]
+pub(crate) struct Busy<'a> {
+    users: Vec<Sender<'a>>,
+    senders: Vec<Sender<'a>>,
+    clients: Vec<Sender<'a>>,
+}
+
+impl<'a> Busy<'a> {
+    pub(crate) fn new(busy: Option<&'a BusySenders>) -> Self {
+        let Some(busy) = busy else { return Self::default() };
+        Self {
+            users: busy.users.iter().map(Sender::new).collect(),
+            senders: busy.senders.iter().map(Sender::new).collect(),
+            clients: busy.clients.iter().map(Sender::new).collect(),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Sender<'a> {
+    name: &'a str,
+    recipients: u64,
+}
+
+impl<'a> Sender<'a> {
+    fn new(sender: &'a BusySender) -> Self {
+        Self { name: &sender.name, recipients: sender.recipients }
+    }
 }
 
 /// Finds a node by number or name, and returns its number. If several nodes have the name, says which one it is.
@@ -153,126 +134,320 @@ pub(crate) fn find_node(status: &StatusReply, given: &str) -> Result<u64, Failur
     Ok(named.node)
 }
 
-fn to_json(status: &StatusReply) -> Value {
-    json!({
-        "cluster": status.cluster,
-        "asked": status.asked,
-        "flow": status.flow.clone().map(Flow::from),
-        "nodes": nodes_json(status),
-        "partitions": status.partitions.iter().map(group_json).collect::<Value>(),
-        "control": status.control.as_ref().map(group_json),
-        "placement": {
-            "voters": status.settings.unwrap_or_default().voters,
-            "replace_after_ms": status.settings.unwrap_or_default().replace_after_ms,
-        },
-        "survives": survival_json(&Survival::of(status)),
-        "removed": status.removed.iter().map(|removal| json!({
-            "id": removal.node,
-            "host_name": (!removal.host_name.is_empty()).then_some(&removal.host_name),
-            "since": removal.since_ms,
-            "by": removal.by,
-            "reason": removal.reason,
-        })).collect::<Value>(),
-        "certificates": certificates_json(&status.certificates),
-        "busy": busy_json(status.busy.as_ref()),
-        "soft_bounce": status.soft_bounce.as_ref().map(soft_bounce_json),
-        "push_grace": status.push_grace.as_ref().map(impact::grace_json),
-        "open_relays": open_relays(status),
-    })
+#[derive(Serialize)]
+struct Status<'a> {
+    cluster: &'a str,
+    asked: u64,
+    flow: Option<Flow>,
+    nodes: NodeList<'a>,
+    partitions: Vec<Group<'a>>,
+    control: Option<Group<'a>>,
+    placement: Placement,
+    survives: Survives,
+    removed: Vec<Removed<'a>>,
+    certificates: Vec<Certificate<'a>>,
+    busy: Busy<'a>,
+    soft_bounce: Option<SoftBounceRule<'a>>,
+    push_grace: Option<Grace>,
+    open_relays: BTreeSet<&'a str>,
+    #[serde(skip)]
+    reply: &'a StatusReply,
 }
 
-fn survival_json(survival: &Survival) -> Value {
-    json!({
-        "text": survival.to_string(),
-        "nodes": survival.nodes,
-        "any_site": survival.any_site(),
-        "sites": survival.sites.iter().map(|loss| json!({
-            "site": (!loss.site.is_empty()).then_some(&loss.site),
-            "survives": loss.stops.is_empty(),
-            "stops": loss.stops,
-        })).collect::<Value>(),
-    })
+impl<'a> Status<'a> {
+    fn new(reply: &'a StatusReply) -> Self {
+        Self {
+            cluster: &reply.cluster,
+            asked: reply.asked,
+            flow: reply.flow.clone().map(Flow::from),
+            nodes: NodeList::new(reply),
+            partitions: reply.partitions.iter().map(Group::new).collect(),
+            control: reply.control.as_ref().map(Group::new),
+            placement: Placement::new(reply.settings.unwrap_or_default()),
+            survives: Survives::new(&Survival::of(reply)),
+            removed: reply.removed.iter().map(Removed::new).collect(),
+            certificates: reply.certificates.iter().map(Certificate::new).collect(),
+            busy: Busy::new(reply.busy.as_ref()),
+            soft_bounce: reply.soft_bounce.as_ref().map(SoftBounceRule::new),
+            push_grace: reply.push_grace.as_ref().map(Grace::new),
+            open_relays: open_relays(reply),
+            reply,
+        }
+    }
 }
 
-fn certificates_json(all: &[CertificateInfo]) -> Value {
-    let one = |info: &CertificateInfo| {
-        json!({
-            "kind": info.kind,
-            "name": info.name,
-            "expires": rfc3339(info.expires_ms),
-            "problem": (!info.problem.is_empty()).then_some(&info.problem),
-        })
-    };
-    all.iter().map(one).collect()
+impl fmt::Display for Status<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(flow) = &self.flow {
+            writeln!(f, "{flow}")?;
+        }
+        writeln!(f, "cluster {}, as seen by node {}", self.cluster, self.asked)?;
+        writeln!(f, "{}", node_table(self.reply))?;
+        writeln!(f, "{}", group_table(self.reply))?;
+        writeln!(f, "the cluster {}", self.survives.text)?;
+        if let Some(rule) = &self.soft_bounce {
+            write!(f, "{rule}")?;
+        }
+        if let Some(grace) = &self.push_grace {
+            write!(f, "{grace}")?;
+        }
+        for text in warnings(&self.reply.certificates) {
+            writeln!(f, "{text}")?;
+        }
+        for text in &self.open_relays {
+            writeln!(f, "warning: {text}")?;
+        }
+        if let Some(busiest) = self.reply.busy.as_ref().and_then(busiest) {
+            writeln!(f, "{busiest}")?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct Removed<'a> {
+    id: u64,
+    host_name: Option<&'a str>,
+    since: u64,
+    by: &'a str,
+    reason: &'a str,
+}
+
+impl<'a> Removed<'a> {
+    fn new(removal: &'a pb::Removal) -> Self {
+        Self {
+            id: removal.node,
+            host_name: non_empty(&removal.host_name),
+            since: removal.since_ms,
+            by: &removal.by,
+            reason: &removal.reason,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Survives {
+    text: String,
+    nodes: usize,
+    any_site: Option<bool>,
+    sites: Vec<Site>,
+}
+
+impl Survives {
+    fn new(survival: &Survival) -> Self {
+        let sites = survival.sites.iter().map(|loss| Site {
+            site: non_empty(&loss.site).map(str::to_owned),
+            survives: loss.stops.is_empty(),
+            stops: loss.stops.clone(),
+        });
+        Self {
+            text: survival.to_string(),
+            nodes: survival.nodes,
+            any_site: survival.any_site(),
+            sites: sites.collect(),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Site {
+    site: Option<String>,
+    survives: bool,
+    stops: Vec<u32>,
+}
+
+#[derive(Serialize)]
+struct Certificate<'a> {
+    kind: &'a str,
+    name: &'a str,
+    expires: Time,
+    problem: Option<&'a str>,
+}
+
+impl<'a> Certificate<'a> {
+    fn new(info: &'a CertificateInfo) -> Self {
+        Self {
+            kind: &info.kind,
+            name: &info.name,
+            expires: Time(info.expires_ms),
+            problem: non_empty(&info.problem),
+        }
+    }
+}
+
+#[derive(Serialize)]
+#[serde(transparent)]
+struct NodeList<'a> {
+    nodes: Vec<Node<'a>>,
+    #[serde(skip)]
+    reply: &'a StatusReply,
+}
+
+impl<'a> NodeList<'a> {
+    fn new(reply: &'a StatusReply) -> Self {
+        let survival = Survival::of(reply);
+        let nodes = reply.nodes.iter().map(|node| Node::new(node, &survival)).collect();
+        Self { nodes, reply }
+    }
+}
+
+impl fmt::Display for NodeList<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", node_table(self.reply))?;
+        for gone in &self.reply.removed {
+            let name = match gone.host_name.as_str() {
+                "" => String::new(),
+                name => format!(" ({name})"),
+            };
+            writeln!(f, "node {}{name} was removed by {} ({})", gone.node, gone.by, gone.reason)?;
+        }
+        Ok(())
+    }
+}
+
+/// What a node reports about itself is `None` if it has not answered.
+#[derive(Serialize)]
+struct Node<'a> {
+    id: u64,
+    name: String,
+    host_name: Option<String>,
+    site: Option<String>,
+    witness: bool,
+    state: &'a str,
+    control: String,
+    http: String,
+    version: Option<&'a str>,
+    not_ready: Option<&'a [String]>,
+    shedding: Option<Shedding<'a>>,
+    certificates: Option<Vec<Certificate<'a>>>,
+    clock_offset_seconds: Option<f64>,
+    may_stop: bool,
+    needed: Option<String>,
+    defects: Vec<String>,
+    faults: Option<Vec<Fault<'a>>>,
+    stands_aside: Option<bool>,
+    returns_at: Option<Time>,
+    feature_level: Option<u32>,
+    kept: Option<Vec<&'a str>>,
+    away_since: Option<u64>,
+    removing: Option<Removing<'a>>,
+}
+
+impl<'a> Node<'a> {
+    fn new(node: &'a NodeStatus, survival: &Survival) -> Self {
+        let member = node.member.clone().unwrap_or_default();
+        let report = node.report.as_ref();
+        let needed = survival.may_stop(member.id).err().map(|why| why.to_string());
+        Self {
+            id: member.id,
+            name: member.name,
+            host_name: non_empty(&member.host_name).map(str::to_owned),
+            site: non_empty(&member.site).map(str::to_owned),
+            witness: member.witness,
+            state: &node.state,
+            control: member.control,
+            http: member.http,
+            version: report.map(|r| r.version.as_str()),
+            not_ready: report.map(|r| r.not_ready.as_slice()),
+            shedding: report.and_then(|r| r.shedding.as_ref()).map(Shedding::new),
+            certificates: report.map(|r| r.certificates.iter().map(Certificate::new).collect()),
+            clock_offset_seconds: report
+                .and_then(|r| r.clock_offset_ms)
+                .map(|ms| ms as f64 / 1000.0),
+            may_stop: needed.is_none(),
+            needed,
+            defects: survival.defects(member.id),
+            faults: report.map(|r| r.faults.iter().map(Fault::new).collect()),
+            stands_aside: report.map(|r| r.stands_aside),
+            returns_at: report.and_then(|r| r.returns_at_ms).map(Time),
+            feature_level: report.map(|r| r.feature_level),
+            kept: report.map(|r| r.kept.iter().map(|it| it.path.as_str()).collect()),
+            away_since: node.away.as_ref().map(|away| away.since_ms),
+            removing: node.removal.as_ref().map(|removal| Removing::new(removal, &node.groups)),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Shedding<'a> {
+    signal: &'a str,
+    percent: u32,
+}
+
+impl<'a> Shedding<'a> {
+    fn new(shedding: &'a pb::Shedding) -> Self {
+        Self { signal: &shedding.signal, percent: shedding.percent }
+    }
+}
+
+#[derive(Serialize)]
+struct Fault<'a> {
+    cause: String,
+    text: &'a str,
+}
+
+impl<'a> Fault<'a> {
+    fn new(fault: &'a pb::NodeFault) -> Self {
+        Self { cause: fitness::label(fault.kind()), text: &fault.text }
+    }
+}
+
+#[derive(Serialize)]
+struct Removing<'a> {
+    since: u64,
+    by: &'a str,
+    reason: &'a str,
+    forced: bool,
+    left: &'a [u32],
+}
+
+impl<'a> Removing<'a> {
+    fn new(removal: &'a pb::Removal, left: &'a [u32]) -> Self {
+        Self {
+            since: removal.since_ms,
+            by: &removal.by,
+            reason: &removal.reason,
+            forced: removal.forced,
+            left,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Group<'a> {
+    id: u32,
+    leader: Option<u64>,
+    unknown: bool,
+    voters: &'a [u64],
+    learners: &'a [u64],
+    joint: Vec<&'a [u64]>,
+    wanted: &'a [u64],
+    term: u64,
+    messages: u64,
+    orphaned: bool,
+}
+
+impl<'a> Group<'a> {
+    fn new(group: &'a GroupStatus) -> Self {
+        Self {
+            id: group.id,
+            leader: (group.leader != 0).then_some(group.leader),
+            unknown: group.leader == 0,
+            voters: &group.voters,
+            learners: &group.learners,
+            joint: group.joint.iter().map(|set| set.nodes.as_slice()).collect(),
+            wanted: &group.wanted,
+            term: group.term,
+            messages: group.messages,
+            orphaned: group.orphaned,
+        }
+    }
 }
 
 /// Returns the present and coming problems of certificates.
 fn warnings(all: &[CertificateInfo]) -> impl Iterator<Item = String> {
     let now = SystemClock.now();
     all.iter().filter_map(move |info| expiry::warning(info, now))
-}
-
-fn nodes_json(status: &StatusReply) -> Value {
-    let survival = Survival::of(status);
-    status.nodes.iter().map(|node| node_json(node, &survival)).collect()
-}
-
-fn node_json(node: &NodeStatus, survival: &Survival) -> Value {
-    let member = node.member.clone().unwrap_or_default();
-    let report = node.report.as_ref();
-    let needed = survival.may_stop(member.id).err().map(|why| why.to_string());
-    json!({
-        "id": member.id,
-        "name": member.name,
-        "host_name": (!member.host_name.is_empty()).then_some(&member.host_name),
-        "site": (!member.site.is_empty()).then_some(&member.site),
-        "witness": member.witness,
-        "state": node.state,
-        "control": member.control,
-        "http": member.http,
-        "version": report.map(|r| r.version.clone()),
-        "not_ready": report.map(|r| r.not_ready.clone()),
-        "shedding": report.and_then(|r| r.shedding.as_ref()).map(|shedding| json!({
-            "signal": shedding.signal,
-            "percent": shedding.percent,
-        })),
-        "certificates": report.map(|r| certificates_json(&r.certificates)),
-        "clock_offset_seconds": report.and_then(|r| r.clock_offset_ms).map(|ms| ms as f64 / 1000.0),
-        "may_stop": needed.is_none(),
-        "needed": needed,
-        "defects": survival.defects(member.id),
-        "faults": report.map(|r| r.faults.iter().map(|fault| json!({
-            "cause": fitness::label(fault.kind()),
-            "text": fault.text,
-        })).collect::<Value>()),
-        "stands_aside": report.map(|r| r.stands_aside),
-        "returns_at": report.and_then(|r| r.returns_at_ms).map(rfc3339),
-        "feature_level": report.map(|r| r.feature_level),
-        "kept": report.map(|r| r.kept.iter().map(|it| it.path.clone()).collect::<Value>()),
-        "away_since": node.away.as_ref().map(|away| away.since_ms),
-        "removing": node.removal.as_ref().map(|removal| json!({
-            "since": removal.since_ms,
-            "by": removal.by,
-            "reason": removal.reason,
-            "forced": removal.forced,
-            "left": node.groups,
-        })),
-    })
-}
-
-fn group_json(group: &GroupStatus) -> Value {
-    json!({
-        "id": group.id,
-        "leader": (group.leader != 0).then_some(group.leader),
-        "unknown": group.leader == 0,
-        "voters": group.voters,
-        "learners": group.learners,
-        "joint": group.joint.iter().map(|set| set.nodes.as_slice()).collect::<Value>(),
-        "wanted": group.wanted,
-        "term": group.term,
-        "messages": group.messages,
-        "orphaned": group.orphaned,
-    })
 }
 
 fn node_table(status: &StatusReply) -> Table {
@@ -384,9 +559,39 @@ fn numbers(all: &[u64]) -> String {
     all.iter().map(u64::to_string).collect::<Vec<_>>().join(" ")
 }
 
+#[derive(Serialize)]
+pub(crate) struct SoftBounceRule<'a> {
+    since: Time,
+    until: Time,
+    by: &'a str,
+    reason: &'a str,
+}
+
+impl<'a> SoftBounceRule<'a> {
+    pub(crate) fn new(rule: &'a StandingRule) -> Self {
+        Self {
+            since: Time(rule.since_ms),
+            until: Time(rule.until_ms),
+            by: &rule.by,
+            reason: &rule.reason,
+        }
+    }
+}
+
+impl fmt::Display for SoftBounceRule<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { until, by, reason, .. } = self;
+        writeln!(
+            f,
+            "soft bounce is on until {until} ({by}: {reason}): rejections and bounces are deferred"
+        )
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use ppsw_proto::control::VoterSet;
+    use serde_json::json;
 
     use super::*;
 
@@ -398,8 +603,8 @@ mod tests {
         let changing = GroupStatus { joint, learners: vec![4], ..settled.clone() };
         assert_eq!(voters(&settled), "1 2 3");
         assert_eq!(voters(&changing), "changing: 1 2 → 1 2 3 + 4");
-        assert_eq!(group_json(&settled)["joint"], json!([]));
-        assert_eq!(group_json(&changing)["joint"], json!([[1, 2], [1, 2, 3]]));
-        assert_eq!(group_json(&changing)["voters"], json!([1, 2, 3]));
+        assert_eq!(json!(Group::new(&settled))["joint"], json!([]));
+        assert_eq!(json!(Group::new(&changing))["joint"], json!([[1, 2], [1, 2, 3]]));
+        assert_eq!(json!(Group::new(&changing))["voters"], json!([1, 2, 3]));
     }
 }

@@ -1,24 +1,23 @@
 //! `tables push|versions|diff|rollback|get|export|status`, and changes of single tables for `domains` and `lists`.
 
-use std::path::PathBuf;
+use std::{fmt, path::PathBuf};
 
 use bytes::Bytes;
 use comfy_table::{Table, presets};
 use ppsw_base::units::counted;
-use ppsw_control::{client, versions::is_table_path};
+use ppsw_control::{client, report::Time, versions::is_table_path};
 use ppsw_mail::canonical_path;
 use ppsw_policy::{files, limits::TABLE_BYTES_MAX};
 use ppsw_proto::control::{
     self as pb, activate_reply::Result as Done, activation::Kind, file_diff::Kind as FileKind,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::{
     Failure,
     address::Admin,
-    age::rfc3339,
     args::Push,
-    impact,
+    impact::{Grace, Impact},
     import::Import,
     unpushed::{self, Side, normalize},
 };
@@ -37,7 +36,7 @@ pub(crate) async fn push(admin: &mut Admin, options: Push, as_json: bool) -> Res
     {
         crate::policy::warn_of_open_relays(&done.open_relays);
     }
-    let sent = json!({ "files": pushed.sent_files, "bytes": pushed.sent_bytes });
+    let sent = Sent { files: pushed.sent_files, bytes: pushed.sent_bytes };
     if !as_json && pushed.sent_files > 0 {
         say!("sent {}, {}", counted(pushed.sent_files, "file"), counted(pushed.sent_bytes, "byte"));
     }
@@ -125,7 +124,7 @@ pub(crate) async fn reset(
 }
 
 /// Prints the result of a push, a rollback or a change. Nodes that lag behind are not a failure: they catch up.
-fn report(done: Done, sent: Option<Value>, as_json: bool) -> Result<(), Failure> {
+fn report(done: Done, sent: Option<Sent>, as_json: bool) -> Result<(), Failure> {
     let done = match done {
         Done::Refused(pb::Refusal { lines, forcible, open_relay }) => {
             let more = match (open_relay, forcible) {
@@ -136,153 +135,269 @@ fn report(done: Done, sent: Option<Value>, as_json: bool) -> Result<(), Failure>
             return Err(Failure::Refused(format!("{}{more}", lines.join("\n"))));
         }
         Done::Unchanged(pb::Activated { generation, version }) => {
-            if as_json {
-                say!(
-                    "{}",
-                    json!({ "changed": false, "version": version, "generation": generation })
-                );
-            } else {
-                say!("nothing to do: version {version} is active and has the same content");
-            }
+            let report = Unchanged { changed: false, version, generation };
+            crate::print(&report, as_json);
             return Ok(());
         }
         Done::Activated(done) => done,
     };
-    let behind = done.behind.iter().map(|left| json!({ "node": left.node, "why": left.why }));
-    if as_json {
-        let mut all = json!({
-            "changed": true,
-            "version": done.version,
-            "generation": done.generation,
-            "nodes": done.running,
-            "behind": Value::from_iter(behind),
-            "kept": done.kept,
-            "entries": done.entries,
-            "prepared_ms": done.prepared_ms,
-            "took_ms": done.took_ms,
-        });
-        if let Some(sent) = sent {
-            all["sent"] = sent;
-        }
-        if let Some(impact) = &done.impact {
-            all["impact"] = impact::to_json(impact);
-        }
-        if let Some(rule) = &done.grace {
-            all["push_grace"] = impact::grace_json(rule);
-        }
-        say!("{all}");
-        return Ok(());
-    }
-    let nodes: Vec<String> = done.running.iter().map(ToString::to_string).collect();
-    say!(
-        "version {} (generation {}) runs on nodes {}: {}, {} ms to prepare, {} ms in all",
-        done.version,
-        done.generation,
-        nodes.join(", "),
-        counted(done.entries, "entry"),
-        done.prepared_ms,
-        done.took_ms
-    );
-    for path in done.kept.iter().take(KEPT_SHOWN) {
-        say!("{path} stays as it was set separately");
-    }
-    if done.kept.len() > KEPT_SHOWN {
-        say!("{} tables stay in all: `ppswctl tables diff` shows the differences", done.kept.len());
-    }
-    for left in &done.behind {
-        say!("node {} does not run it yet: {}", left.node, left.why);
-    }
-    if let Some(impact) = &done.impact {
-        impact::print(impact, done.grace.is_some());
-    }
-    done.grace.iter().for_each(|rule| say!("{}", impact::grace_text(rule)));
+    crate::print(&Activated::new(&done, sent), as_json);
     Ok(())
+}
+
+#[derive(Serialize)]
+struct Sent {
+    files: usize,
+    bytes: u64,
+}
+
+#[derive(Serialize)]
+struct Unchanged {
+    changed: bool,
+    version: u64,
+    generation: u64,
+}
+
+impl fmt::Display for Unchanged {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "nothing to do: version {} is active and has the same content", self.version)
+    }
+}
+
+#[derive(Serialize)]
+struct Activated<'a> {
+    changed: bool,
+    version: u64,
+    generation: u64,
+    nodes: &'a [u64],
+    behind: Vec<Behind<'a>>,
+    kept: &'a [String],
+    entries: u64,
+    prepared_ms: u64,
+    took_ms: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sent: Option<Sent>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    impact: Option<Impact<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    push_grace: Option<Grace>,
+}
+
+impl<'a> Activated<'a> {
+    fn new(done: &'a pb::ActivatedEverywhere, sent: Option<Sent>) -> Self {
+        Self {
+            changed: true,
+            version: done.version,
+            generation: done.generation,
+            nodes: &done.running,
+            behind: done.behind.iter().map(Behind::new).collect(),
+            kept: &done.kept,
+            entries: done.entries,
+            prepared_ms: done.prepared_ms,
+            took_ms: done.took_ms,
+            sent,
+            impact: done.impact.as_ref().map(|impact| Impact::new(impact, done.grace.is_some())),
+            push_grace: done.grace.as_ref().map(Grace::new),
+        }
+    }
+}
+
+impl fmt::Display for Activated<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let nodes: Vec<String> = self.nodes.iter().map(ToString::to_string).collect();
+        writeln!(
+            f,
+            "version {} (generation {}) runs on nodes {}: {}, {} ms to prepare, {} ms in all",
+            self.version,
+            self.generation,
+            nodes.join(", "),
+            counted(self.entries, "entry"),
+            self.prepared_ms,
+            self.took_ms
+        )?;
+        for path in self.kept.iter().take(KEPT_SHOWN) {
+            writeln!(f, "{path} stays as it was set separately")?;
+        }
+        if self.kept.len() > KEPT_SHOWN {
+            writeln!(
+                f,
+                "{} tables stay in all: `ppswctl tables diff` shows the differences",
+                self.kept.len()
+            )?;
+        }
+        for left in &self.behind {
+            writeln!(f, "node {} does not run it yet: {}", left.node, left.why)?;
+        }
+        if let Some(impact) = &self.impact {
+            write!(f, "{impact}")?;
+        }
+        if let Some(grace) = &self.push_grace {
+            write!(f, "{grace}")?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct Behind<'a> {
+    node: u64,
+    why: &'a str,
+}
+
+impl<'a> Behind<'a> {
+    fn new(left: &'a pb::LeftBehind) -> Self {
+        Self { node: left.node, why: &left.why }
+    }
 }
 
 pub(crate) async fn versions(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let reply = admin.list_versions(pb::ListVersionsRequest {}).await?.into_inner();
     let versions = reply.versions.unwrap_or_default();
-    if as_json {
-        say!("{}", versions_json(&versions));
-        return Ok(());
-    }
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_BORDERS_ONLY);
-    table.set_header(["version", "pushed", "by", "files", "entries", "reason"]);
-    for version in versions.kept.iter().rev() {
-        let credit = version.credit.clone().unwrap_or_default();
-        let content = version.content.clone().unwrap_or_default();
-        let mark = if version.number == versions.active { " active" } else { "" };
-        table.add_row([
-            format!("{}{mark}", version.number),
-            time(credit.at_ms),
-            who(&credit),
-            content.files.to_string(),
-            content.entries.to_string(),
-            credit.reason,
-        ]);
-    }
-    say!("{table}");
-    for change in &versions.changes {
-        let credit = change.credit.clone().unwrap_or_default();
-        say!("set separately: {} by {} at {}", change.path, who(&credit), time(credit.at_ms));
-    }
+    crate::print(&Versions::new(&versions), as_json);
     Ok(())
 }
 
-fn versions_json(versions: &pb::Versions) -> Value {
-    let credit = |credit: &Option<pb::Credit>| {
-        let credit = credit.clone().unwrap_or_default();
-        json!({
-            "by": credit.by, "author": credit.author, "reason": credit.reason,
-            "at": rfc3339(credit.at_ms),
-        })
-    };
-    let kept = versions.kept.iter().rev().map(|version| {
+#[derive(Serialize)]
+struct Versions<'a> {
+    active: u64,
+    generation: u64,
+    versions: Vec<Version>,
+    changes: Vec<Change<'a>>,
+    history: Vec<Activation<'a>>,
+}
+
+impl<'a> Versions<'a> {
+    fn new(all: &'a pb::Versions) -> Self {
+        Self {
+            active: all.active,
+            generation: all.generation,
+            versions: all.kept.iter().rev().map(|kept| Version::new(kept, all.active)).collect(),
+            changes: all.changes.iter().map(Change::new).collect(),
+            history: all.history.iter().rev().map(Activation::new).collect(),
+        }
+    }
+}
+
+impl fmt::Display for Versions<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut table = Table::new();
+        table.load_style(presets::UTF8_BORDERS_ONLY);
+        table.set_header(["version", "pushed", "by", "files", "entries", "reason"]);
+        for version in &self.versions {
+            let mark = if version.active { " active" } else { "" };
+            table.add_row([
+                format!("{}{mark}", version.version),
+                version.credit.at.to_string(),
+                version.credit.who(),
+                version.files.to_string(),
+                version.entries.to_string(),
+                version.credit.reason.clone(),
+            ]);
+        }
+        writeln!(f, "{table}")?;
+        for Change { path, credit, .. } in &self.changes {
+            writeln!(f, "set separately: {path} by {} at {}", credit.who(), credit.at)?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct Version {
+    version: u64,
+    active: bool,
+    files: u32,
+    bytes: u64,
+    entries: u64,
+    forced: bool,
+    #[serde(flatten)]
+    credit: Credit,
+}
+
+impl Version {
+    fn new(version: &pb::Version, active: u64) -> Self {
         let content = version.content.clone().unwrap_or_default();
-        let mut one = json!({
-            "version": version.number,
-            "active": version.number == versions.active,
-            "files": content.files, "bytes": content.bytes, "entries": content.entries,
-            "forced": content.forced,
-        });
-        merge(&mut one, credit(&version.credit));
-        one
-    });
-    let changes = versions.changes.iter().map(|change| {
-        let mut one = json!({
-            "path": change.path, "entries": change.entries, "bytes": change.bytes,
-            "source": if change.source() == pb::Source::Https { "https" } else { "edit" },
-            "generation": change.generation,
-        });
-        merge(&mut one, credit(&change.credit));
-        one
-    });
-    let history = versions.history.iter().rev().map(|activation| {
+        Self {
+            version: version.number,
+            active: version.number == active,
+            files: content.files,
+            bytes: content.bytes,
+            entries: content.entries,
+            forced: content.forced,
+            credit: Credit::new(version.credit.clone().unwrap_or_default()),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Change<'a> {
+    path: &'a str,
+    entries: u64,
+    bytes: u64,
+    source: &'static str,
+    generation: u64,
+    #[serde(flatten)]
+    credit: Credit,
+}
+
+impl<'a> Change<'a> {
+    fn new(change: &'a pb::ChangedPath) -> Self {
+        Self {
+            path: &change.path,
+            entries: change.entries,
+            bytes: change.bytes,
+            source: if change.source() == pb::Source::Https { "https" } else { "edit" },
+            generation: change.generation,
+            credit: Credit::new(change.credit.clone().unwrap_or_default()),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Activation<'a> {
+    generation: u64,
+    version: u64,
+    kind: &'static str,
+    paths: &'a [String],
+    #[serde(flatten)]
+    credit: Credit,
+}
+
+impl<'a> Activation<'a> {
+    fn new(activation: &'a pb::Activation) -> Self {
         let kind = match activation.kind() {
             Kind::Push => "push",
             Kind::Rollback => "rollback",
             Kind::Change | Kind::Unspecified => "change",
         };
-        let mut one = json!({
-            "generation": activation.generation, "version": activation.version, "kind": kind,
-            "paths": activation.paths,
-        });
-        merge(&mut one, credit(&activation.credit));
-        one
-    });
-    json!({
-        "active": versions.active,
-        "generation": versions.generation,
-        "versions": Value::from_iter(kept),
-        "changes": Value::from_iter(changes),
-        "history": Value::from_iter(history),
-    })
+        Self {
+            generation: activation.generation,
+            version: activation.version,
+            kind,
+            paths: &activation.paths,
+            credit: Credit::new(activation.credit.clone().unwrap_or_default()),
+        }
+    }
 }
 
-fn merge(into: &mut Value, more: Value) {
-    if let (Value::Object(into), Value::Object(more)) = (into, more) {
-        into.extend(more);
+#[derive(Serialize)]
+struct Credit {
+    by: String,
+    author: String,
+    reason: String,
+    at: Time,
+}
+
+impl Credit {
+    fn new(credit: pb::Credit) -> Self {
+        Self { by: credit.by, author: credit.author, reason: credit.reason, at: Time(credit.at_ms) }
+    }
+
+    fn who(&self) -> String {
+        match self.author.as_str() {
+            "" => self.by.clone(),
+            author => format!("{author} ({})", self.by),
+        }
     }
 }
 
@@ -300,45 +415,83 @@ pub(crate) async fn diff(
     };
     let path = table.map(path_of).unwrap_or_default();
     let reply = admin.diff(pb::DiffRequest { a, b, limit, path, directory }).await?.into_inner();
-    if as_json {
-        let files = reply.files.iter().map(|file| {
-            let shown = file.shown.iter().map(
-                |entry| json!({ "key": entry.key, "before": entry.before, "after": entry.after }),
-            );
-            json!({
-                "path": file.path, "kind": kind(file), "added": file.added,
-                "removed": file.removed, "changed": file.changed,
-                "shown": Value::from_iter(shown),
-            })
-        });
-        say!("{}", json!({ "files": Value::from_iter(files), "omitted": reply.omitted }));
-        return Ok(());
+    crate::print(&Diff::new(&reply), as_json);
+    Ok(())
+}
+
+#[derive(Serialize)]
+struct Diff<'a> {
+    files: Vec<FileDiff<'a>>,
+    omitted: u32,
+}
+
+impl<'a> Diff<'a> {
+    fn new(reply: &'a pb::DiffReply) -> Self {
+        Self { files: reply.files.iter().map(FileDiff::new).collect(), omitted: reply.omitted }
     }
-    for file in &reply.files {
-        say!(
-            "{} {}: {} added, {} removed, {} changed",
-            kind(file),
-            file.path,
-            file.added,
-            file.removed,
-            file.changed
-        );
-        for entry in &file.shown {
-            for (sign, value) in [('-', &entry.before), ('+', &entry.after)] {
-                if let Some(value) = value {
-                    say!("  {sign} {}", format!("{} {value}", entry.key).trim());
+}
+
+impl fmt::Display for Diff<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for file in &self.files {
+            writeln!(
+                f,
+                "{} {}: {} added, {} removed, {} changed",
+                file.kind, file.path, file.added, file.removed, file.changed
+            )?;
+            for entry in &file.shown {
+                for (sign, value) in [('-', &entry.before), ('+', &entry.after)] {
+                    if let Some(value) = value {
+                        writeln!(f, "  {sign} {}", format!("{} {value}", entry.key).trim())?;
+                    }
                 }
             }
+            let all = file.added + file.removed + file.changed;
+            if all > file.shown.len() as u64 {
+                writeln!(f, "  … and {} more", all - file.shown.len() as u64)?;
+            }
         }
-        let all = file.added + file.removed + file.changed;
-        if all > file.shown.len() as u64 {
-            say!("  … and {} more", all - file.shown.len() as u64);
+        if self.omitted > 0 {
+            writeln!(f, "… and {}", counted(self.omitted, "more file"))?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct FileDiff<'a> {
+    path: &'a str,
+    kind: &'static str,
+    added: u64,
+    removed: u64,
+    changed: u64,
+    shown: Vec<EntryDiff<'a>>,
+}
+
+impl<'a> FileDiff<'a> {
+    fn new(file: &'a pb::FileDiff) -> Self {
+        Self {
+            path: &file.path,
+            kind: kind(file),
+            added: file.added,
+            removed: file.removed,
+            changed: file.changed,
+            shown: file.shown.iter().map(EntryDiff::new).collect(),
         }
     }
-    if reply.omitted > 0 {
-        say!("… and {}", counted(reply.omitted, "more file"));
+}
+
+#[derive(Serialize)]
+struct EntryDiff<'a> {
+    key: &'a str,
+    before: Option<&'a str>,
+    after: Option<&'a str>,
+}
+
+impl<'a> EntryDiff<'a> {
+    fn new(entry: &'a pb::EntryDiff) -> Self {
+        Self { key: &entry.key, before: entry.before.as_deref(), after: entry.after.as_deref() }
     }
-    Ok(())
 }
 
 fn kind(file: &pb::FileDiff) -> &'static str {
@@ -379,78 +532,109 @@ pub(crate) async fn export(admin: &mut Admin, table: &str, as_json: bool) -> Res
         content.extend_from_slice(&chunk.data);
     }
     let text = String::from_utf8_lossy(&content);
-    if as_json {
-        say!("{}", json!({ "path": path, "text": text }));
-    } else if !text.is_empty() {
-        say!("{}", text.strip_suffix('\n').unwrap_or(&text));
-    }
+    crate::print(&Exported { path: &path, text: &text }, as_json);
     Ok(())
+}
+
+#[derive(Serialize)]
+struct Exported<'a> {
+    path: &'a str,
+    text: &'a str,
+}
+
+impl fmt::Display for Exported<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.text.is_empty() {
+            writeln!(f, "{}", self.text.strip_suffix('\n').unwrap_or(self.text))?;
+        }
+        Ok(())
+    }
 }
 
 pub(crate) async fn status(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let reply = admin.tables_status(pb::TablesStatusRequest {}).await?.into_inner();
     let active = reply.versions.unwrap_or_default();
-    if as_json {
-        let rows = reply.nodes.iter().map(|node| match &node.report {
-            Some(report) => json!({
-                "node": node.node, "name": node.name, "version": report.version,
-                "generation": report.generation, "since": rfc3339(report.since_ms),
-                "tables": report.tables, "entries": report.entries, "bytes": report.bytes,
-                "current": report.generation == active.generation,
-                "trouble": report.trouble,
-            }),
-            None => json!({
-                "node": node.node, "name": node.name, "version": null, "generation": null,
-                "since": null, "tables": null, "entries": null, "bytes": null,
-                "current": false, "trouble": "does not answer",
-            }),
-        });
-        say!("{}", Value::from_iter(rows));
-        return Ok(());
-    }
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_BORDERS_ONLY);
-    table.set_header(["node", "version", "generation", "since", "entries", "memory", "notes"]);
-    for node in reply.nodes {
-        let Some(report) = node.report else {
-            let mut row = vec![node.node.to_string()];
-            row.extend(["-"; 5].map(str::to_owned));
-            row.push("does not answer".to_owned());
-            table.add_row(row);
-            continue;
-        };
-        let behind = report.generation != active.generation;
-        let notes = match (behind, report.trouble) {
-            (false, _) => String::new(),
-            (true, why) if why.is_empty() => "behind".to_owned(),
-            (true, why) => format!("behind: {why}"),
-        };
-        let version = match report.version {
-            0 => "local directory".to_owned(),
-            version => version.to_string(),
-        };
-        table.add_row([
-            node.node.to_string(),
-            version,
-            report.generation.to_string(),
-            time(report.since_ms),
-            report.entries.to_string(),
-            format!("{:.1} MiB", report.bytes as f64 / 1_048_576.0),
-            notes,
-        ]);
-    }
-    say!("{table}");
-    say!("active: version {}, generation {}", active.active, active.generation);
+    let nodes = reply.nodes.iter().map(|node| Node::new(node, active.generation)).collect();
+    crate::print(&Status { nodes, active: &active }, as_json);
     Ok(())
 }
 
-fn time(unix_ms: u64) -> String {
-    rfc3339(unix_ms).as_str().unwrap_or("-").to_owned()
+#[derive(Serialize)]
+#[serde(transparent)]
+struct Status<'a> {
+    nodes: Vec<Node<'a>>,
+    #[serde(skip)]
+    active: &'a pb::Versions,
 }
 
-fn who(credit: &pb::Credit) -> String {
-    match credit.author.as_str() {
-        "" => credit.by.clone(),
-        author => format!("{author} ({})", credit.by),
+impl fmt::Display for Status<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut table = Table::new();
+        table.load_style(presets::UTF8_BORDERS_ONLY);
+        table.set_header(["node", "version", "generation", "since", "entries", "memory", "notes"]);
+        for node in &self.nodes {
+            let Some(report) = node.report else {
+                let mut row = vec![node.node.to_string()];
+                row.extend(["-"; 5].map(str::to_owned));
+                row.push(node.trouble.to_owned());
+                table.add_row(row);
+                continue;
+            };
+            let notes = match (node.current, node.trouble) {
+                (true, _) => String::new(),
+                (false, "") => "behind".to_owned(),
+                (false, why) => format!("behind: {why}"),
+            };
+            let version = match report.version {
+                0 => "local directory".to_owned(),
+                version => version.to_string(),
+            };
+            table.add_row([
+                node.node.to_string(),
+                version,
+                report.generation.to_string(),
+                Time(report.since_ms).to_string(),
+                report.entries.to_string(),
+                format!("{:.1} MiB", report.bytes as f64 / 1_048_576.0),
+                notes,
+            ]);
+        }
+        writeln!(f, "{table}")?;
+        writeln!(f, "active: version {}, generation {}", self.active.active, self.active.generation)
+    }
+}
+
+#[derive(Serialize)]
+struct Node<'a> {
+    node: u64,
+    name: &'a str,
+    version: Option<u64>,
+    generation: Option<u64>,
+    tables: Option<u64>,
+    entries: Option<u64>,
+    bytes: Option<u64>,
+    since: Option<Time>,
+    current: bool,
+    trouble: &'a str,
+    #[serde(skip)]
+    report: Option<&'a pb::TablesReport>,
+}
+
+impl<'a> Node<'a> {
+    fn new(node: &'a pb::NodeTables, active_generation: u64) -> Self {
+        let report = node.report.as_ref();
+        Self {
+            node: node.node,
+            name: &node.name,
+            version: report.map(|report| report.version),
+            generation: report.map(|report| report.generation),
+            tables: report.map(|report| report.tables),
+            entries: report.map(|report| report.entries),
+            bytes: report.map(|report| report.bytes),
+            since: report.map(|report| Time(report.since_ms)),
+            current: report.is_some_and(|report| report.generation == active_generation),
+            trouble: report.map_or("does not answer", |report| report.trouble.as_str()),
+            report,
+        }
     }
 }

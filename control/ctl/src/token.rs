@@ -1,12 +1,13 @@
 //! `token create|list|revoke`.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
 use comfy_table::{Table, presets};
-use ppsw_proto::control::{DropTokenRequest, ListTokensRequest, MakeTokenRequest};
-use serde_json::{Value, json};
+use ppsw_control::report::Time;
+use ppsw_proto::control::{DropTokenRequest, ListTokensRequest, MakeTokenRequest, TokenInfo};
+use serde::Serialize;
 
-use crate::{Failure, address::Admin, age::rfc3339};
+use crate::{Failure, address::Admin};
 
 pub(crate) async fn create(
     admin: &mut Admin,
@@ -15,49 +16,86 @@ pub(crate) async fn create(
 ) -> Result<(), Failure> {
     let lifetime_ms = u64::try_from(expires.as_millis()).unwrap_or(u64::MAX);
     let made = admin.make_token(MakeTokenRequest { lifetime_ms }).await?.into_inner();
-    if as_json {
-        let expires = rfc3339(made.expires_ms);
-        say!("{}", json!({ "id": made.id, "token": made.token, "expires": expires }));
-    } else {
-        say!("{}", made.token);
-    }
+    let report = Created { id: made.id, token: made.token, expires: Time(made.expires_ms) };
+    crate::print(&report, as_json);
     Ok(())
 }
 
 pub(crate) async fn list(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let tokens = admin.list_tokens(ListTokensRequest {}).await?.into_inner().tokens;
-    if as_json {
-        let all = tokens.iter().map(|t| {
-            json!({
-                "id": t.id,
-                "created": rfc3339(t.created_ms),
-                "expires": rfc3339(t.expires_ms),
-                "by": t.by,
-                "expired": t.expired,
-            })
-        });
-        say!("{}", Value::from_iter(all));
-        return Ok(());
-    }
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_BORDERS_ONLY);
-    table.set_header(["id", "created", "expires", "by"]);
-    for token in tokens {
-        let text = |value: Value| value.as_str().unwrap_or("-").to_owned();
-        let expires = text(rfc3339(token.expires_ms));
-        let expires = if token.expired { format!("{expires} (expired)") } else { expires };
-        table.add_row([token.id, text(rfc3339(token.created_ms)), expires, token.by]);
-    }
-    say!("{table}");
+    crate::print(&Tokens(tokens.iter().map(Token::new).collect()), as_json);
     Ok(())
 }
 
 pub(crate) async fn revoke(admin: &mut Admin, id: &str, as_json: bool) -> Result<(), Failure> {
     admin.drop_token(DropTokenRequest { id: id.to_owned() }).await?;
-    if as_json {
-        say!("{}", json!({ "id": id, "revoked": true }));
-    } else {
-        say!("token {id}: revoked");
-    }
+    crate::print(&Revoked { id, revoked: true }, as_json);
     Ok(())
+}
+
+#[derive(Serialize)]
+struct Created {
+    id: String,
+    token: String,
+    expires: Time,
+}
+
+impl fmt::Display for Created {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.token)
+    }
+}
+
+#[derive(Serialize)]
+struct Tokens<'a>(Vec<Token<'a>>);
+
+impl fmt::Display for Tokens<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut table = Table::new();
+        table.load_style(presets::UTF8_BORDERS_ONLY);
+        table.set_header(["id", "created", "expires", "by"]);
+        for token in &self.0 {
+            let mark = if token.expired { " (expired)" } else { "" };
+            table.add_row([
+                token.id.to_owned(),
+                token.created.to_string(),
+                format!("{}{mark}", token.expires),
+                token.by.to_owned(),
+            ]);
+        }
+        writeln!(f, "{table}")
+    }
+}
+
+#[derive(Serialize)]
+struct Token<'a> {
+    id: &'a str,
+    created: Time,
+    expires: Time,
+    by: &'a str,
+    expired: bool,
+}
+
+impl<'a> Token<'a> {
+    fn new(token: &'a TokenInfo) -> Self {
+        Self {
+            id: &token.id,
+            created: Time(token.created_ms),
+            expires: Time(token.expires_ms),
+            by: &token.by,
+            expired: token.expired,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Revoked<'a> {
+    id: &'a str,
+    revoked: bool,
+}
+
+impl fmt::Display for Revoked<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "token {}: revoked", self.id)
+    }
 }

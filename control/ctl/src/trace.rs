@@ -1,18 +1,19 @@
 //! `trace`: live SMTP dialogue.
 
-use std::time::Duration;
+use std::{fmt, time::Duration};
 
 use ppsw_base::units::counted;
 use ppsw_control::Pattern;
 use ppsw_proto::control::{TraceLine, TracePage, TraceRequest, trace_line::Way};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::Value;
 
 use crate::{
     Failure,
     address::Admin,
     age::{clock, moment},
     args::Trace,
-    status,
+    non_empty, status,
 };
 
 pub(crate) async fn trace(admin: &mut Admin, filter: Trace, as_json: bool) -> Result<(), Failure> {
@@ -35,11 +36,7 @@ pub(crate) async fn trace(admin: &mut Admin, filter: Trace, as_json: bool) -> Re
         };
         for line in &page.lines {
             print_lost(page.node, line.lost, as_json);
-            if as_json {
-                say!("{}", line_json(page.node, line));
-            } else {
-                say!("{}", words(page.node, line));
-            }
+            crate::print(&Line::new(line, page.node), as_json);
             left = left.map(|left| left - 1);
             if left == Some(0) {
                 return Ok(());
@@ -76,41 +73,68 @@ fn print_state(page: &TracePage) {
 }
 
 fn print_lost(node: u64, lost: u64, as_json: bool) {
-    if lost > 0 && as_json {
-        say!("{}", json!({ "node": node, "lost": lost }));
-    } else if lost > 0 {
-        say!("node-{node}: {} lost", counted(lost, "line"));
+    if lost > 0 {
+        crate::print(&Lost { node, lost }, as_json);
+    }
+}
+
+#[derive(Serialize)]
+struct Lost {
+    node: u64,
+    lost: u64,
+}
+
+impl fmt::Display for Lost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "node-{}: {} lost", self.node, counted(self.lost, "line"))
     }
 }
 
 /// `14:02:31.123 node-1 in 17 192.0.2.1 <- MAIL FROM:<a@b>`
-fn words(node: u64, line: &TraceLine) -> String {
-    let direction = if line.incoming { "in" } else { "out" };
-    let mark = match line.way() {
-        Way::Note => "--",
-        Way::Heard => "<-",
-        Way::Said => "->",
-    };
-    let (time, TraceLine { session, peer, text, .. }) = (clock(line.time_ms), line);
-    format!("{time} node-{node} {direction} {session} {peer} {mark} {text}")
+#[derive(Serialize)]
+struct Line<'a> {
+    time: Value,
+    node: u64,
+    direction: &'static str,
+    session: u64,
+    peer: &'a str,
+    host: Option<&'a str>,
+    way: &'static str,
+    text: &'a str,
+    #[serde(skip)]
+    time_ms: u64,
+    #[serde(skip)]
+    mark: &'static str,
 }
 
-fn line_json(node: u64, line: &TraceLine) -> Value {
-    let way = match line.way() {
-        Way::Note => "note",
-        Way::Heard => "received",
-        Way::Said => "sent",
-    };
-    json!({
-        "time": moment(line.time_ms),
-        "node": node,
-        "direction": if line.incoming { "in" } else { "out" },
-        "session": line.session,
-        "peer": line.peer,
-        "host": (!line.host.is_empty()).then_some(&line.host),
-        "way": way,
-        "text": line.text,
-    })
+impl<'a> Line<'a> {
+    fn new(line: &'a TraceLine, node: u64) -> Self {
+        let (way, mark) = match line.way() {
+            Way::Note => ("note", "--"),
+            Way::Heard => ("received", "<-"),
+            Way::Said => ("sent", "->"),
+        };
+        Self {
+            time: moment(line.time_ms),
+            node,
+            direction: if line.incoming { "in" } else { "out" },
+            session: line.session,
+            peer: &line.peer,
+            host: non_empty(&line.host),
+            way,
+            text: &line.text,
+            time_ms: line.time_ms,
+            mark,
+        }
+    }
+}
+
+impl fmt::Display for Line<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { node, direction, session, peer, mark, text, .. } = self;
+        let time = clock(self.time_ms);
+        writeln!(f, "{time} node-{node} {direction} {session} {peer} {mark} {text}")
+    }
 }
 
 fn ms(time: Duration) -> u64 {
@@ -132,8 +156,11 @@ mod tests {
             text: "MAIL FROM:<a@b>".into(),
             ..TraceLine::default()
         };
-        assert_eq!(words(1, &line), "14:02:31.123 node-1 in 17 192.0.2.1 <- MAIL FROM:<a@b>");
-        let shown = line_json(1, &line);
+        assert_eq!(
+            Line::new(&line, 1).to_string(),
+            "14:02:31.123 node-1 in 17 192.0.2.1 <- MAIL FROM:<a@b>\n"
+        );
+        let shown = serde_json::json!(Line::new(&line, 1));
         assert_eq!((&shown["direction"], &shown["way"]), (&"in".into(), &"received".into()));
         assert_eq!(shown["time"], "2025-11-29T14:02:31.123Z");
         assert!(shown["host"].is_null());

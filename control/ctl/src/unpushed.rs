@@ -13,8 +13,8 @@ use ppsw_proto::control::FileRef;
 
 use crate::{
     Failure,
-    address::{self, Admin},
-    args::{Args, Unpushed},
+    address::{self, Admin, Target},
+    args::Unpushed,
     import::Import,
     offline, status,
 };
@@ -27,8 +27,8 @@ pub(crate) enum Explainer {
 }
 
 impl Explainer {
-    pub(crate) async fn of(args: &Args, options: &Unpushed) -> Result<Self, Failure> {
-        let is_offline = options.offline || !address::is_given(args);
+    pub(crate) async fn of(target: &Target, options: &Unpushed) -> Result<Self, Failure> {
+        let is_offline = options.offline || !address::is_given(target);
         if let Some(dir) = options.dir.as_ref().filter(|_| is_offline) {
             let simulator = Simulator::new(offline::configuration(dir)?, offline::zone(dir)?);
             note!(
@@ -36,7 +36,7 @@ impl Explainer {
             );
             return Ok(Self::Offline(simulator));
         }
-        let mut admin = address::connect(&address::find(args)?).await?;
+        let mut admin = target.connect().await?;
         let directory = match &options.dir {
             Some(dir) => upload(&mut admin, dir).await?,
             None => Vec::new(),

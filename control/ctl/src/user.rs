@@ -1,19 +1,20 @@
 //! Runs the verbs of `user`, and implements those for locks.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 use comfy_table::{Table, presets};
+use ppsw_control::report::Time;
 use ppsw_mail::canonical_user;
 use ppsw_proto::control::{
     ListLocksRequest, LockUserRequest, QueueRequest, RenameUser, UnlockUserRequest, UserLock,
     change_user_request::Change,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use crate::{
     Failure,
     address::Admin,
-    age::{now_ms, rfc3339},
+    age::now_ms,
     args::{Filter, UserCommand},
     person, queue,
 };
@@ -67,11 +68,7 @@ async fn lock(
 
 async fn unlock(admin: &mut Admin, user: String, as_json: bool) -> Result<(), Failure> {
     let lock = admin.unlock_user(UnlockUserRequest { user }).await?.into_inner();
-    if as_json {
-        say!("{}", json!([lock_json(&lock, None)]));
-    } else {
-        say!("{} is unlocked; was locked by {}: {}", lock.user, lock.by, lock.reason);
-    }
+    crate::print(&Unlocked(vec![Lock::new(&lock, None)]), as_json);
     Ok(())
 }
 
@@ -94,36 +91,64 @@ async fn show(admin: &mut Admin, locks: Vec<UserLock>, as_json: bool) -> Result<
     let waiting: BTreeMap<String, u64> =
         summary.locked.into_iter().map(|locked| (locked.user, locked.messages)).collect();
     let messages = |lock: &UserLock| waiting.get(&canonical_user(&lock.user)).copied().unwrap_or(0);
-    if as_json {
-        let locks = locks.iter().map(|lock| lock_json(lock, Some(messages(lock))));
-        say!("{}", Value::from_iter(locks));
-        return Ok(());
-    }
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_BORDERS_ONLY);
-    table.set_header(["user", "messages", "since", "until", "by", "reason"]);
-    let time = |ms: u64| rfc3339(ms).as_str().unwrap_or("-").to_owned();
-    for lock in &locks {
-        table.add_row([
-            lock.user.clone(),
-            messages(lock).to_string(),
-            time(lock.since_ms),
-            time(lock.until_ms),
-            lock.by.clone(),
-            lock.reason.clone(),
-        ]);
-    }
-    say!("{table}");
+    let report = Locks(locks.iter().map(|lock| Lock::new(lock, Some(messages(lock)))).collect());
+    crate::print(&report, as_json);
     Ok(())
 }
 
-fn lock_json(lock: &UserLock, messages: Option<u64>) -> Value {
-    json!({
-        "user": lock.user,
-        "messages": messages,
-        "since": rfc3339(lock.since_ms),
-        "until": rfc3339(lock.until_ms),
-        "by": lock.by,
-        "reason": lock.reason,
-    })
+#[derive(Serialize)]
+struct Lock<'a> {
+    user: &'a str,
+    messages: Option<u64>,
+    since: Time,
+    until: Time,
+    by: &'a str,
+    reason: &'a str,
+}
+
+impl<'a> Lock<'a> {
+    fn new(lock: &'a UserLock, messages: Option<u64>) -> Self {
+        Self {
+            user: &lock.user,
+            messages,
+            since: Time(lock.since_ms),
+            until: Time(lock.until_ms),
+            by: &lock.by,
+            reason: &lock.reason,
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Locks<'a>(Vec<Lock<'a>>);
+
+impl fmt::Display for Locks<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut table = Table::new();
+        table.load_style(presets::UTF8_BORDERS_ONLY);
+        table.set_header(["user", "messages", "since", "until", "by", "reason"]);
+        for lock in &self.0 {
+            table.add_row([
+                lock.user.to_owned(),
+                lock.messages.unwrap_or(0).to_string(),
+                lock.since.to_string(),
+                lock.until.to_string(),
+                lock.by.to_owned(),
+                lock.reason.to_owned(),
+            ]);
+        }
+        writeln!(f, "{table}")
+    }
+}
+
+#[derive(Serialize)]
+struct Unlocked<'a>(Vec<Lock<'a>>);
+
+impl fmt::Display for Unlocked<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for lock in &self.0 {
+            writeln!(f, "{} is unlocked; was locked by {}: {}", lock.user, lock.by, lock.reason)?;
+        }
+        Ok(())
+    }
 }

@@ -2,21 +2,20 @@
 
 mod encryption;
 
-use std::{collections::BTreeSet, path::Path};
+use std::{collections::BTreeSet, fmt, path::Path};
 
 use bytes::Bytes;
-use ppsw_control::{client, limits, write_secret_file};
+use ppsw_control::{client, limits, report::Time, write_secret_file};
 use ppsw_policy::files;
 use ppsw_proto::control::{self as pb, activate_reply::Result as Done};
 use prost::Message as _;
-use serde_json::{Value, json};
+use serde::Serialize;
 use zeroize::Zeroizing;
 
 use crate::{
     Failure,
-    address::{self, Admin},
-    age::rfc3339,
-    args::{Args, BackupFile, Restore},
+    address::{Admin, Target},
+    args::{BackupFile, Restore},
 };
 
 /// Largest file with a passphrase.
@@ -50,7 +49,11 @@ pub(crate) async fn backup(
     Ok(())
 }
 
-pub(crate) async fn restore(args: &Args, restore: &Restore) -> Result<(), Failure> {
+pub(crate) async fn restore(
+    target: &Target,
+    restore: &Restore,
+    as_json: bool,
+) -> Result<(), Failure> {
     let (passphrase, path) = (passphrase(&restore.from.passphrase_file)?, &restore.from.file);
     let invalid = |why: String| Failure::Usage(format!("{}: {why}", path.display()));
     let file = files::read(path, BACKUP_BYTES_MAX).map_err(|error| invalid(error.to_string()))?;
@@ -58,10 +61,10 @@ pub(crate) async fn restore(args: &Args, restore: &Restore) -> Result<(), Failur
         encryption::decrypt(&passphrase, &file).map_err(|error| invalid(error.to_string()))?;
     let content = decode(plain.into()).map_err(invalid)?;
     if restore.dry_run {
-        show(&content, "The file is intact. Nothing was changed.", args.json);
+        show(&content, "The file is intact. Nothing was changed.", as_json);
         return Ok(());
     }
-    let mut admin = address::connect(&address::find(args)?).await?;
+    let mut admin = target.connect().await?;
     let mut result = "The backup was restored. It contains no credentials, so create any that are missing with `ppswctl credentials create`."
         .to_owned();
     match client::restore(&mut admin, content.clone(), restore.replace).await? {
@@ -74,7 +77,7 @@ pub(crate) async fn restore(args: &Args, restore: &Restore) -> Result<(), Failur
         }
         Done::Unchanged(_) => {}
     }
-    show(&content, &result, args.json);
+    show(&content, &result, as_json);
     Ok(())
 }
 
@@ -113,33 +116,63 @@ fn show(content: &pb::BackupContent, result: &str, as_json: bool) {
     let credential = |it: &pb::Credential| format!("{} ({})", it.name, it.role);
     let credentials =
         Vec::from_iter(content.credentials.iter().map(credential).collect::<BTreeSet<_>>());
-    let created: Value = rfc3339(content.created_ms);
-    if as_json {
-        let all = json!({
-            "cluster": content.cluster, "created": created,
-            "pushed_files": pushed, "changed_tables": changed,
-            "srs_secrets": secrets.path_secrets.len(), "dkim_keys": keys,
-            "refresh_tokens": secrets.grants.len(), "certificates": certificates,
-            "fetched_domains": domains, "locked_users": locked, "credentials": credentials,
-        });
-        return say!("{all}");
+    let report = Contents {
+        cluster: &content.cluster,
+        created: Time(content.created_ms),
+        pushed_files: pushed,
+        changed_tables: changed,
+        srs_secrets: secrets.path_secrets.len(),
+        dkim_keys: keys,
+        refresh_tokens: secrets.grants.len(),
+        certificates,
+        fetched_domains: domains,
+        locked_users: locked,
+        credentials,
+        result,
+    };
+    crate::print(&report, as_json);
+}
+
+#[derive(Serialize)]
+struct Contents<'a> {
+    cluster: &'a str,
+    created: Time,
+    pushed_files: usize,
+    changed_tables: usize,
+    srs_secrets: usize,
+    dkim_keys: Vec<String>,
+    refresh_tokens: usize,
+    certificates: Vec<String>,
+    fetched_domains: Vec<String>,
+    locked_users: Vec<String>,
+    credentials: Vec<String>,
+    #[serde(skip)]
+    result: &'a str,
+}
+
+impl fmt::Display for Contents<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "backup of the cluster {}, made at {}", self.cluster, self.created)?;
+        writeln!(f, "pushed files: {}", self.pushed_files)?;
+        writeln!(f, "tables changed without a push: {}", self.changed_tables)?;
+        writeln!(f, "SRS secrets: {}", self.srs_secrets)?;
+        writeln!(f, "OAuth refresh tokens: {}", self.refresh_tokens)?;
+        for (kind, names) in [
+            ("DKIM keys", &self.dkim_keys),
+            ("TLS certificates", &self.certificates),
+            ("fetched domains", &self.fetched_domains),
+            ("locked users", &self.locked_users),
+            ("credentials", &self.credentials),
+        ] {
+            writeln!(
+                f,
+                "{kind}: {}",
+                if names.is_empty() { "none".to_owned() } else { names.join(", ") }
+            )?;
+        }
+        if self.pushed_files == 0 {
+            writeln!(f, "No version has been pushed, so the backup has no policy and no tables.")?;
+        }
+        writeln!(f, "{}", self.result)
     }
-    say!("backup of the cluster {}, made at {}", content.cluster, created.as_str().unwrap_or("-"));
-    say!("pushed files: {pushed}");
-    say!("tables changed without a push: {changed}");
-    say!("SRS secrets: {}", secrets.path_secrets.len());
-    say!("OAuth refresh tokens: {}", secrets.grants.len());
-    for (kind, names) in [
-        ("DKIM keys", keys),
-        ("TLS certificates", certificates),
-        ("fetched domains", domains),
-        ("locked users", locked),
-        ("credentials", credentials),
-    ] {
-        say!("{kind}: {}", if names.is_empty() { "none".to_owned() } else { names.join(", ") });
-    }
-    if pushed == 0 {
-        say!("No version has been pushed, so the backup has no policy and no tables.");
-    }
-    say!("{result}");
 }

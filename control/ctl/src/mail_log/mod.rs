@@ -3,13 +3,13 @@
 mod rejected;
 mod text;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, fmt, time::Duration};
 
 use ppsw_base::levels::REHEARSAL_LEVEL;
 use ppsw_control::{state::require_level, unknown_partitions};
 use ppsw_proto::control::MailLogQuery;
 use ppsw_search::{Collected, End, Event, MessageHistory};
-use serde_json::{Value, json};
+use serde::Serialize;
 use tokio::time::sleep;
 use tonic::Code;
 
@@ -18,7 +18,7 @@ use crate::{
     address::Admin,
     age::{Time, now_ms},
     args::LogFilter,
-    status,
+    non_empty, status,
 };
 
 /// Period without `--since`.
@@ -78,15 +78,11 @@ pub(crate) async fn log(
     for reason in &unknown {
         note!("ppswctl: messages may be missing or incomplete: {reason}");
     }
-    if as_json {
-        say!("{}", entries.iter().map(Entry::json).collect::<Value>());
-        return Ok(());
-    }
-    if entries.is_empty() {
+    if entries.is_empty() && !as_json {
         let known = if unknown.is_empty() { "" } else { " in what is known" };
         note!("ppswctl: no message matches{known}");
     }
-    entries.iter().for_each(Entry::print);
+    crate::print(&Messages(entries.iter().map(Entry::message).collect()), as_json);
     Ok(())
 }
 
@@ -104,17 +100,10 @@ impl<'a> Entry<'a> {
         }
     }
 
-    fn json(&self) -> Value {
+    fn message(&self) -> Message<'a> {
         match self {
-            Self::Accepted(history) => to_json(history),
-            Self::Rejected(event) => rejected::to_json(event),
-        }
-    }
-
-    fn print(&self) {
-        match self {
-            Self::Accepted(history) => text::print(history),
-            Self::Rejected(event) => rejected::lines(event).iter().for_each(|line| say!("{line}")),
+            Self::Accepted(history) => Message::new(history),
+            Self::Rejected(event) => rejected::message(event),
         }
     }
 }
@@ -127,11 +116,8 @@ pub(crate) async fn show_end(admin: &mut Admin, id: &str, as_json: bool) -> bool
         ended = find_end(admin, id).await;
     }
     let Some(history) = ended else { return false };
-    if as_json {
-        say!("{}", to_json(&history));
-    } else {
-        text::print_end(&history);
-    }
+    let report = Ended { message: Message::new(&history), history: &history };
+    crate::print(&report, as_json);
     true
 }
 
@@ -195,32 +181,98 @@ fn query(filter: LogFilter, now_ms: u64) -> MailLogQuery {
     }
 }
 
-fn to_json(history: &MessageHistory) -> Value {
-    let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-    let end = |address: &str, end: &End| {
-        json!({
-            "address": address,
-            "state": end.state.name(),
-            "time": text(&end.time),
-            "host": text(&end.host),
-            "reply": text(&end.reply),
-        })
-    };
-    let recipients = history.recipients.iter().map(|recipient| {
-        let mut shown = end(&recipient.address, &recipient.end);
-        shown["led_to"] = recipient.led_to.iter().map(|(address, led)| end(address, led)).collect();
-        shown
-    });
-    json!({
-        "id": history.id,
-        "sender": history.sender,
-        "user": text(&history.user),
-        "client": text(&history.client),
-        "message_id": text(&history.message_id),
-        "about": text(&history.about),
-        "received": history.received,
-        "recipients": recipients.collect::<Value>(),
-    })
+#[derive(Serialize)]
+struct Messages<'a>(Vec<Message<'a>>);
+
+impl fmt::Display for Messages<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for message in &self.0 {
+            match message.entry {
+                Entry::Accepted(history) => text::write_story(f, history)?,
+                Entry::Rejected(event) => writeln!(f, "{}", rejected::lines(event).join("\n"))?,
+            }
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+#[serde(transparent)]
+struct Ended<'a> {
+    message: Message<'a>,
+    #[serde(skip)]
+    history: &'a MessageHistory,
+}
+
+impl fmt::Display for Ended<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        text::write_end(f, self.history)
+    }
+}
+
+#[derive(Serialize)]
+struct Message<'a> {
+    id: Option<&'a str>,
+    sender: Option<&'a str>,
+    user: Option<&'a str>,
+    client: Option<&'a str>,
+    message_id: Option<&'a str>,
+    about: Option<&'a str>,
+    received: &'a str,
+    recipients: Vec<Recipient<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rejected: Option<rejected::Refusal<'a>>,
+    #[serde(skip)]
+    entry: Entry<'a>,
+}
+
+impl<'a> Message<'a> {
+    fn new(history: &'a MessageHistory) -> Self {
+        let recipients = history.recipients.iter().map(|recipient| Recipient {
+            fate: Fate::new(&recipient.end, &recipient.address),
+            led_to: recipient.led_to.iter().map(|(address, end)| Fate::new(end, address)).collect(),
+        });
+        Self {
+            id: Some(history.id.as_str()),
+            sender: Some(history.sender.as_str()),
+            user: non_empty(&history.user),
+            client: non_empty(&history.client),
+            message_id: non_empty(&history.message_id),
+            about: non_empty(&history.about),
+            received: &history.received,
+            recipients: recipients.collect(),
+            rejected: None,
+            entry: Entry::Accepted(history),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Recipient<'a> {
+    #[serde(flatten)]
+    fate: Fate<'a>,
+    led_to: Vec<Fate<'a>>,
+}
+
+#[derive(Serialize)]
+struct Fate<'a> {
+    address: &'a str,
+    state: &'static str,
+    time: Option<&'a str>,
+    host: Option<&'a str>,
+    reply: Option<&'a str>,
+}
+
+impl<'a> Fate<'a> {
+    fn new(end: &'a End, address: &'a str) -> Self {
+        Self {
+            address,
+            state: end.state.name(),
+            time: non_empty(&end.time),
+            host: non_empty(&end.host),
+            reply: non_empty(&end.reply),
+        }
+    }
 }
 
 #[cfg(test)]

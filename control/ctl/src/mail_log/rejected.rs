@@ -6,9 +6,10 @@ use ppsw_search::{
     Event, Kind,
     story::{addresses, origin},
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::text::short;
+use super::{Entry, Fate, Message, Recipient, text::short};
+use crate::non_empty;
 
 pub(super) fn lines(event: &Event) -> Vec<String> {
     let sender = event.sender.as_ref().map(|sender| format!(" <{sender}>")).unwrap_or_default();
@@ -34,33 +35,54 @@ pub(super) fn lines(event: &Event) -> Vec<String> {
 }
 
 /// Returns the fields of a message, so that scripts can treat both alike, and `rejected`.
-pub(super) fn to_json(event: &Event) -> Value {
-    let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
-    let recipient = |address| {
-        json!({
-            "address": address, "state": "rejected", "time": event.time, "host": null,
-            "reply": event.text, "led_to": [],
-        })
-    };
-    json!({
-        "id": null,
-        "sender": event.sender,
-        "user": text(&event.peer().authenticated),
-        "client": text(&event.peer().client),
-        "message_id": null,
-        "about": null,
-        "received": event.time,
-        "recipients": recipients(event).iter().map(recipient).collect::<Value>(),
-        "rejected": {
-            "node": event.node,
-            "stage": stage(event),
-            "reply": event.text,
-            "permanent": is_permanent(event),
-            "soft_bounce": event.soft_bounce,
-            "rule": text(&event.rule_text),
-            "line": (event.rule_line > 0).then_some(event.rule_line),
+pub(super) fn message(event: &Event) -> Message<'_> {
+    let refused = recipients(event).iter().map(|address| Recipient {
+        fate: Fate {
+            address,
+            state: "rejected",
+            time: Some(event.time.as_str()),
+            host: None,
+            reply: Some(event.text.as_str()),
         },
-    })
+        led_to: Vec::new(),
+    });
+    Message {
+        id: None,
+        sender: event.sender.as_deref(),
+        user: non_empty(&event.peer().authenticated),
+        client: non_empty(&event.peer().client),
+        message_id: None,
+        about: None,
+        received: &event.time,
+        recipients: refused.collect(),
+        rejected: Some(Refusal::new(event)),
+        entry: Entry::Rejected(event),
+    }
+}
+
+#[derive(Serialize)]
+pub(super) struct Refusal<'a> {
+    node: u64,
+    stage: &'a str,
+    reply: &'a str,
+    permanent: bool,
+    soft_bounce: bool,
+    rule: Option<&'a str>,
+    line: Option<u32>,
+}
+
+impl<'a> Refusal<'a> {
+    fn new(event: &'a Event) -> Self {
+        Self {
+            node: event.node,
+            stage: stage(event),
+            reply: &event.text,
+            permanent: is_permanent(event),
+            soft_bounce: event.soft_bounce,
+            rule: non_empty(&event.rule_text),
+            line: (event.rule_line > 0).then_some(event.rule_line),
+        }
+    }
 }
 
 fn recipients(event: &Event) -> &[String] {

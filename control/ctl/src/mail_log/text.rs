@@ -1,6 +1,6 @@
 //! Tells the stories of messages to people.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fmt};
 
 use ppsw_mail::message::clean;
 use ppsw_policy::lists::TRANSPORT as LIST_TRANSPORT;
@@ -12,8 +12,8 @@ use ppsw_search::{
 /// Lines for one message. A list has thousands.
 const LINES_MAX: usize = 30;
 
-pub(crate) fn print(history: &MessageHistory) {
-    say!("{} <{}>", history.id, clean(&history.sender));
+pub(super) fn write_story(f: &mut fmt::Formatter<'_>, history: &MessageHistory) -> fmt::Result {
+    writeln!(f, "{} <{}>", history.id, clean(&history.sender))?;
     let nodes: BTreeSet<u64> = history.events.iter().map(|event| event.node).collect();
     let mut lines = timeline(history, LIST_TRANSPORT).into_iter().map(|(event, text)| {
         let node = match event.node {
@@ -23,18 +23,21 @@ pub(crate) fn print(history: &MessageHistory) {
         };
         format!("  {} {node}{}", short(&event.time), clean(&text))
     });
-    lines.by_ref().take(LINES_MAX).for_each(|line| say!("{line}"));
+    for line in lines.by_ref().take(LINES_MAX) {
+        writeln!(f, "{line}")?;
+    }
     let more = lines.count();
     if more > 0 {
-        say!("  and {more} more events; --json shows the end of each recipient");
+        writeln!(f, "  and {more} more events; --json shows the end of each recipient")?;
     }
+    Ok(())
 }
 
-/// Prints how a message ended.
-pub(crate) fn print_end(history: &MessageHistory) {
-    say!("{}: finished", history.id);
-    say!("  sender     <{}>", clean(&history.sender));
-    say!("  received   {}", history.received);
+/// Writes how a message ended.
+pub(super) fn write_end(f: &mut fmt::Formatter<'_>, history: &MessageHistory) -> fmt::Result {
+    writeln!(f, "{}: finished", history.id)?;
+    writeln!(f, "  sender     <{}>", clean(&history.sender))?;
+    writeln!(f, "  received   {}", history.received)?;
     for recipient in &history.recipients {
         let end = &recipient.end;
         let what = match end.state {
@@ -43,8 +46,13 @@ pub(crate) fn print_end(history: &MessageHistory) {
             _ => "bounced for",
         };
         let answer = answer(&end.host, &end.reply);
-        say!("  {}", clean(&format!("{what} {} at {}{answer}", recipient.address, end.time)));
+        writeln!(
+            f,
+            "  {}",
+            clean(&format!("{what} {} at {}{answer}", recipient.address, end.time))
+        )?;
     }
+    Ok(())
 }
 
 /// `2026-11-23 20:00:00`

@@ -68,11 +68,7 @@ pub(crate) async fn replay(options: &Replay, as_json: bool) -> Result<ExitCode, 
     } else {
         mx::check_offline(&mut report, &Simulator::new(configuration, zone)).await;
     }
-    if as_json {
-        say!("{}", report.to_json());
-    } else {
-        say!("{}", report.to_text());
-    }
+    crate::print(&report.summary(), as_json);
     Ok(if report.changed() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

@@ -1,11 +1,11 @@
 //! Adds up the changes by their causes, and prints them.
 
-use std::{cmp::Reverse, collections::BTreeMap, fmt::Write as _, net::IpAddr, path::PathBuf};
+use std::{cmp::Reverse, collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
 
 use ppsw_base::units::counted;
 use ppsw_mail::message::clean;
 use ppsw_policy::offline::Unknown;
-use serde_json::{Value, json};
+use serde::Serialize;
 
 use super::{
     collector::Tally,
@@ -57,7 +57,7 @@ struct Group {
     examples: BTreeMap<(Place, String), Example>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Serialize)]
 struct Example {
     origin: String,
     was: String,
@@ -120,63 +120,6 @@ impl Report {
         self.groups.values().map(|group| group.count).sum()
     }
 
-    pub(super) fn to_text(&self) -> String {
-        let mut text = String::new();
-        for ((kind, cause), group) in self.sorted() {
-            let _ = writeln!(text, "{} {}", counted(group.count, "recipient"), kind.words().1);
-            let _ = writeln!(text, "  cause: {}", printable(cause));
-            for ((place, recipient), Example { origin, was, now }) in &group.examples {
-                let _ = writeln!(
-                    text,
-                    "  {} {} to <{}>",
-                    self.shown(*place),
-                    clean(origin),
-                    clean(recipient)
-                );
-                let _ = writeln!(text, "    was: {}\n    now: {}", clean(was), clean(now));
-            }
-            text.push('\n');
-        }
-        let all = counted(self.recipients, "recipient");
-        let _ = match self.changed() {
-            0 => writeln!(text, "No change for {all}."),
-            changed => writeln!(text, "Of {all}, {changed} would be treated differently."),
-        };
-        let _ = writeln!(
-            text,
-            "Compared {} of {}; {} could not be compared.",
-            self.deliveries,
-            counted(self.tally.deliveries, "delivery"),
-            self.deliveries_not_compared()
-        );
-        for (fact, count) in &self.not_compared {
-            let _ = writeln!(
-                text,
-                "Not compared: {count}, because the log does not show {}.",
-                words(*fact).1
-            );
-        }
-        if self.mx_unchecked > 0 {
-            let why = if self.has_checked_mx {
-                "their lookup failed"
-            } else {
-                "--check-mx looks them up"
-            };
-            let deliveries = counted(self.mx_unchecked, "delivery");
-            let _ = writeln!(text, "Not compared: the hosts of {deliveries} by MX records; {why}.");
-        }
-        if self.tally.instances.len() > 1 {
-            let names = Vec::from_iter(self.tally.instances.iter().map(String::as_str)).join(", ");
-            let names = printable(&names);
-            let _ = writeln!(text, "The logs mix the instances {names}; --instance selects one.");
-        }
-        text + &self.lines()
-    }
-
-    fn deliveries_not_compared(&self) -> usize {
-        self.tally.deliveries.saturating_sub(self.deliveries)
-    }
-
     /// Says how many lines were used, and why the others were not.
     pub(super) fn lines(&self) -> String {
         let Tally { used, unrelated, incomplete, unreadable, first_unreadable, .. } = self.tally;
@@ -188,33 +131,30 @@ impl Report {
         )
     }
 
-    pub(super) fn to_json(&self) -> Value {
+    pub(super) fn summary(&self) -> Summary<'_> {
         let changes = self.sorted().into_iter().map(|((kind, cause), group)| {
+            let (kind, effect) = kind.words();
             let examples = group.examples.iter().map(|((place, recipient), example)| {
-                json!({
-                    "place": self.shown(*place), "origin": example.origin, "recipient": recipient,
-                    "was": example.was, "now": example.now,
-                })
+                PlacedExample { place: self.shown(*place), recipient, example }
             });
-            json!({
-                "kind": kind.words().0, "cause": cause, "recipients": group.count,
-                "examples": Value::from_iter(examples),
-            })
+            Cause { kind, cause, recipients: group.count, examples: examples.collect(), effect }
         });
         let Tally { used, unrelated, incomplete, unreadable, first_unreadable, .. } = self.tally;
+        let first_unreadable = first_unreadable.map(|place| self.shown(place));
         let not_compared = self.not_compared.iter().map(|(fact, count)| (words(*fact).0, *count));
-        json!({
-            "recipients": self.recipients,
-            "deliveries": { "compared": self.deliveries, "not_compared": self.deliveries_not_compared() },
-            "changed": self.changed(),
-            "changes": Value::from_iter(changes),
-            "not_compared": Value::from_iter(not_compared),
-            "mx_not_compared": self.mx_unchecked,
-            "lines": {
-                "used": used, "unrelated": unrelated, "incomplete": incomplete, "unreadable": unreadable,
-                "first_unreadable": first_unreadable.map(|place| self.shown(place)),
+        Summary {
+            recipients: self.recipients,
+            deliveries: Deliveries {
+                compared: self.deliveries,
+                not_compared: self.tally.deliveries.saturating_sub(self.deliveries),
             },
-        })
+            changed: self.changed(),
+            changes: changes.collect(),
+            not_compared: not_compared.collect(),
+            mx_not_compared: self.mx_unchecked,
+            lines: Lines { used, unrelated, incomplete, unreadable, first_unreadable },
+            report: self,
+        }
     }
 
     fn sorted(&self) -> Vec<(&(Kind, String), &Group)> {
@@ -226,6 +166,108 @@ impl Report {
     fn shown(&self, (file, line): Place) -> String {
         format!("{}:{line}", self.files.get(file).map_or("", String::as_str))
     }
+}
+
+/// What is printed of a report.
+#[derive(Serialize)]
+pub(super) struct Summary<'a> {
+    recipients: usize,
+    deliveries: Deliveries,
+    changed: usize,
+    changes: Vec<Cause<'a>>,
+    not_compared: BTreeMap<&'static str, usize>,
+    mx_not_compared: usize,
+    lines: Lines,
+    #[serde(skip)]
+    report: &'a Report,
+}
+
+impl fmt::Display for Summary<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for cause in &self.changes {
+            writeln!(f, "{cause}")?;
+        }
+        let all = counted(self.recipients, "recipient");
+        match self.changed {
+            0 => writeln!(f, "No change for {all}.")?,
+            changed => writeln!(f, "Of {all}, {changed} would be treated differently.")?,
+        }
+        writeln!(
+            f,
+            "Compared {} of {}; {} could not be compared.",
+            self.deliveries.compared,
+            counted(self.report.tally.deliveries, "delivery"),
+            self.deliveries.not_compared
+        )?;
+        for (fact, count) in &self.report.not_compared {
+            writeln!(
+                f,
+                "Not compared: {count}, because the log does not show {}.",
+                words(*fact).1
+            )?;
+        }
+        if self.mx_not_compared > 0 {
+            let why = if self.report.has_checked_mx {
+                "their lookup failed"
+            } else {
+                "--check-mx looks them up"
+            };
+            let deliveries = counted(self.mx_not_compared, "delivery");
+            writeln!(f, "Not compared: the hosts of {deliveries} by MX records; {why}.")?;
+        }
+        if self.report.tally.instances.len() > 1 {
+            let names =
+                Vec::from_iter(self.report.tally.instances.iter().map(String::as_str)).join(", ");
+            let names = printable(&names);
+            writeln!(f, "The logs mix the instances {names}; --instance selects one.")?;
+        }
+        writeln!(f, "{}", self.report.lines())
+    }
+}
+
+#[derive(Serialize)]
+struct Deliveries {
+    compared: usize,
+    not_compared: usize,
+}
+
+#[derive(Serialize)]
+struct Lines {
+    used: u64,
+    unrelated: u64,
+    incomplete: u64,
+    unreadable: u64,
+    first_unreadable: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Cause<'a> {
+    kind: &'static str,
+    cause: &'a str,
+    recipients: usize,
+    examples: Vec<PlacedExample<'a>>,
+    #[serde(skip)]
+    effect: &'static str,
+}
+
+impl fmt::Display for Cause<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{} {}", counted(self.recipients, "recipient"), self.effect)?;
+        writeln!(f, "  cause: {}", printable(self.cause))?;
+        for PlacedExample { place, recipient, example } in &self.examples {
+            writeln!(f, "  {place} {} to <{}>", clean(&example.origin), clean(recipient))?;
+            writeln!(f, "    was: {}\n    now: {}", clean(&example.was), clean(&example.now))?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct PlacedExample<'a> {
+    place: String,
+    recipient: &'a str,
+    #[serde(flatten)]
+    example: &'a Example,
 }
 
 /// Replaces control characters, but leaves the backslashes of a rule as they are.

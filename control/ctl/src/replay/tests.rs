@@ -120,14 +120,14 @@ const ANY_CONTENT: (&str, &str) = (r#"require header="From""#, "");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn facts_that_a_log_lacks_cause_no_change() {
-    let report = replayed(POSTFIX, NO_MISTAKE).to_json();
+    let report = json!(replayed(POSTFIX, NO_MISTAKE).summary());
     assert_eq!((&report["changes"], &report["recipients"]), (&json!([]), &json!(11)), "{report:#}");
     let lines = json!({ "used": 22, "unrelated": 3, "incomplete": 1, "unreadable": 1, "first_unreadable": "log:27" });
     assert_eq!(report["lines"], lines);
     for fact in ["content", "dns_list", "history"] {
         assert!(report["not_compared"][fact].as_u64() > Some(0), "{fact}: {report:#}");
     }
-    let report = replayed(EXIM, NO_MISTAKE).to_json();
+    let report = json!(replayed(EXIM, NO_MISTAKE).summary());
     assert_eq!((&report["changes"], &report["recipients"]), (&json!([]), &json!(7)), "{report:#}");
     assert_eq!(report["lines"]["used"], 10);
 }
@@ -153,7 +153,7 @@ async fn mistakes_are_found_with_their_causes() {
         ),
     ] {
         for log in [POSTFIX, EXIM] {
-            let report = replayed(log, mistake).to_json();
+            let report = json!(replayed(log, mistake).summary());
             let is_it = |change: &Value| {
                 change["kind"] == kind && change["cause"].as_str().unwrap().contains(cause)
             };
@@ -163,7 +163,7 @@ async fn mistakes_are_found_with_their_causes() {
             );
         }
     }
-    let text = replayed(POSTFIX, ("*@spam.example", "*@spa.example")).to_text();
+    let text = replayed(POSTFIX, ("*@spam.example", "*@spa.example")).summary().to_string();
     let expected = "1 recipient would be accepted instead of refused\n  \
         cause: nothing refuses this any more: 554 5.7.1 <…>: Sender address rejected: No spam here\n  \
         log:14 [192.0.2.7]: <a@spam.example> to <anna@x.example>\n";
@@ -228,7 +228,7 @@ async fn local_aliases_are_followed_in_all_forms_of_the_log() {
     ];
     for form in forms {
         let log = log_of(&FORWARDED, form);
-        let report = replayed(&log, ANY_CONTENT).to_json();
+        let report = json!(replayed(&log, ANY_CONTENT).summary());
         assert_eq!(report["changed"], 0, "{report:#}");
         assert_eq!(report["deliveries"], json!({ "compared": 2, "not_compared": 1 }), "{log}");
         for wrong in ["c@home.example", "a@home.example, c@home.example"] {
@@ -247,9 +247,9 @@ async fn one_instance_can_be_selected() {
     let log = first.replace("postfix/", "postfix-out/").replace("b@home", "c@home") + &first;
     let both = replayed(&log, NO_MISTAKE);
     assert_eq!(both.changed(), 1);
-    assert!(both.to_text().contains("instances postfix, postfix-out;"));
+    assert!(both.summary().to_string().contains("instances postfix, postfix-out;"));
     for (name, changed) in [("postfix", 0), ("postfix-out", 1)] {
-        let report = replayed_for(&[name.to_owned()], &log, NO_MISTAKE).to_json();
+        let report = json!(replayed_for(&[name.to_owned()], &log, NO_MISTAKE).summary());
         assert_eq!(report["recipients"], 1);
         assert_eq!(report["changed"], changed);
     }

@@ -1,11 +1,11 @@
 //! `policy new`: writes the starter policy with the names of a site.
 
-use std::{collections::BTreeMap, path::Path, process::ExitCode};
+use std::{collections::BTreeMap, fmt, path::Path, process::ExitCode};
 
 use ppsw_base::units::counted;
 use ppsw_mail::{canonical, smtp::address::is_domain};
 use ppsw_policy::files::TESTS;
-use serde_json::json;
+use serde::Serialize;
 
 use crate::{Failure, policy::write_directory};
 
@@ -47,16 +47,8 @@ pub(crate) fn write(
 ) -> Result<ExitCode, Failure> {
     let files = files(domain, hostname, no_examples);
     write_directory(dir, &files)?;
-    if as_json {
-        say!("{}", json!({ "files": Vec::from_iter(files.keys()) }));
-    } else {
-        let dir = dir.display();
-        say!("Wrote {} to {dir}. Replace the examples in these:", counted(files.len(), "file"));
-        say!("  tables/inside: the networks that may relay without a password");
-        say!("  users/stores, users/passwd: your users, their mail stores and their passwords");
-        say!("  domains/{domain}/aliases: postmaster and other aliases");
-        say!("Then run `ppswctl policy test {dir}` and `ppswctl policy push {dir} --reason TEXT`.");
-    }
+    let report = Written { files: files.into_keys().collect(), dir, domain };
+    crate::print(&report, as_json);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -91,6 +83,37 @@ fn files(domain: &str, hostname: &str, no_examples: bool) -> BTreeMap<String, Ve
         (rename(path), lines.collect::<String>().into_bytes())
     };
     FILES.into_iter().map(adapt).collect()
+}
+
+#[derive(Serialize)]
+struct Written<'a> {
+    files: Vec<String>,
+    #[serde(skip)]
+    dir: &'a Path,
+    #[serde(skip)]
+    domain: &'a str,
+}
+
+impl fmt::Display for Written<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { files, dir, domain } = self;
+        let dir = dir.display();
+        writeln!(
+            f,
+            "Wrote {} to {dir}. Replace the examples in these:",
+            counted(files.len(), "file")
+        )?;
+        writeln!(f, "  tables/inside: the networks that may relay without a password")?;
+        writeln!(
+            f,
+            "  users/stores, users/passwd: your users, their mail stores and their passwords"
+        )?;
+        writeln!(f, "  domains/{domain}/aliases: postmaster and other aliases")?;
+        writeln!(
+            f,
+            "Then run `ppswctl policy test {dir}` and `ppswctl policy push {dir} --reason TEXT`."
+        )
+    }
 }
 
 #[cfg(test)]

@@ -88,11 +88,7 @@ async fn print(poller: &mut Poller, count: u32, as_json: bool) -> Result<(), Fai
         next += INTERVAL;
         sleep_until(next).await;
         view = poller.poll().await?;
-        if as_json {
-            say!("{}", view.to_json());
-        } else {
-            say!("{}", view.to_text());
-        }
+        crate::print(&view.printout(), as_json);
     }
     Failure::if_unknown(&view.unknown())
 }

@@ -370,8 +370,10 @@ mod tests {
         let mut view = view();
         let anna = BusySender { name: "anna".to_owned(), recipients: 2_000 };
         view.status.busy = Some(BusySenders { users: vec![anna], ..BusySenders::default() });
-        assert!(view.to_text().ends_with("user anna: 2000 recipients in the last hour"));
-        assert_eq!(view.to_json()["busy"]["users"][0]["recipients"], 2_000);
+        assert!(
+            view.printout().to_string().ends_with("user anna: 2000 recipients in the last hour\n")
+        );
+        assert_eq!(serde_json::json!(view.printout())["busy"]["users"][0]["recipients"], 2_000);
         let drawn = drawn(&Screen::new(view));
         assert!(
             drawn.contains("mail in the last hour") && drawn.contains("user    anna"),
@@ -388,9 +390,13 @@ mod tests {
         let again = Snapshot::new(start + second, NOW, status(3, 6));
         let view = View::new(Some(&before), &again, QueueSummary::default());
         assert!(view.rates.is_empty(), "the process was restarted in between");
-        let json = view.to_json();
+        let json = serde_json::json!(view.printout());
         assert!(json["nodes"][0]["per_second"].is_null(), "{json}");
         assert_eq!(json["partitions"][1]["leader"], serde_json::Value::Null);
-        assert!(view.to_text().contains("partition 2: no leader"), "{}", view.to_text());
+        assert!(
+            view.printout().to_string().contains("partition 2: no leader"),
+            "{}",
+            view.printout()
+        );
     }
 }

@@ -1,18 +1,15 @@
 //! Snapshots of the cluster, and the rates between two of them. Pure.
 
-use std::{collections::BTreeMap, fmt::Write as _, time::Instant};
+use std::{collections::BTreeMap, fmt, time::Instant};
 
 use ppsw_base::units::counted;
-use ppsw_control::unknown_partitions;
+use ppsw_control::{report::Time, unknown_partitions};
 use ppsw_proto::control::{
     BusySender, BusySenders, GroupStatus, NodeStatus, QueueSummary, StatusReply, Totals,
 };
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use crate::{
-    age::{rfc3339, span},
-    names,
-};
+use crate::{age::span, names, non_empty, queue, status::Busy};
 
 /// Senders of each kind to show.
 const BUSY_SHOWN: usize = 3;
@@ -38,7 +35,7 @@ impl Snapshot {
 }
 
 /// Messages per second.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub(super) struct Rates {
     pub(super) accepted: f64,
     pub(super) delivered: f64,
@@ -100,43 +97,8 @@ impl View {
         if since_ms == 0 { "-".to_owned() } else { span(self.now_ms.saturating_sub(since_ms)) }
     }
 
-    pub(super) fn to_json(&self) -> Value {
-        let nodes = self.status.nodes.iter().map(|node| {
-            let member = node.member.clone().unwrap_or_default();
-            let rates = self.rates.get(&member.id).map(|rates| {
-                json!({
-                    "accepted": rates.accepted,
-                    "delivered": rates.delivered,
-                    "deferred": rates.deferred,
-                    "failed": rates.failed,
-                })
-            });
-            json!({
-                "id": member.id,
-                "name": member.name,
-                "host_name": (!member.host_name.is_empty()).then_some(&member.host_name),
-                "state": node.state,
-                "per_second": rates,
-            })
-        });
-        let partitions = self.status.partitions.iter().map(|group| {
-            json!({
-                "id": group.id,
-                "leader": (group.leader != 0).then_some(group.leader),
-                "unknown": group.leader == 0,
-                "term": group.term,
-                "messages": group.messages,
-            })
-        });
-        json!({
-            "time": rfc3339(self.now_ms),
-            "cluster": self.status.cluster,
-            "nodes": Value::from_iter(nodes),
-            "partitions": Value::from_iter(partitions),
-            "control": self.status.control.as_ref().map(|group| group.leader),
-            "queue": crate::queue::summary_json(&self.queue, &self.missing()),
-            "busy": crate::status::busy_json(self.status.busy.as_ref()),
-        })
+    pub(super) fn printout(&self) -> Printout<'_> {
+        Printout::new(self)
     }
 
     /// Partitions missing from the queue summary: without a leader, or with one that did not answer.
@@ -151,48 +113,122 @@ impl View {
     pub(super) fn unknown(&self) -> Vec<String> {
         unknown_partitions(&self.status)
     }
+}
 
-    /// Plain text, for output that is not a terminal.
-    pub(super) fn to_text(&self) -> String {
-        let mut text = format!("{} in the queue", counted(self.queue.messages, "message"));
-        if self.queue.unconfirmed > 0 {
-            // Writing to a string cannot fail.
-            let _ = write!(text, ", {} of them unconfirmed", self.queue.unconfirmed);
+/// A view for output that is not a terminal.
+#[derive(Serialize)]
+pub(super) struct Printout<'a> {
+    time: Time,
+    cluster: &'a str,
+    nodes: Vec<Node<'a>>,
+    partitions: Vec<Partition>,
+    control: Option<u64>,
+    queue: queue::Totals<'a>,
+    busy: Busy<'a>,
+    #[serde(skip)]
+    view: &'a View,
+}
+
+impl<'a> Printout<'a> {
+    fn new(view: &'a View) -> Self {
+        Self {
+            time: Time(view.now_ms),
+            cluster: &view.status.cluster,
+            nodes: view.status.nodes.iter().map(|node| Node::new(node, view)).collect(),
+            partitions: view.status.partitions.iter().map(Partition::new).collect(),
+            control: view.status.control.as_ref().map(|group| group.leader),
+            queue: queue::Totals::new(&view.queue, &view.missing()),
+            busy: Busy::new(view.status.busy.as_ref()),
+            view,
         }
-        text.push('\n');
-        for node in &self.status.nodes {
-            let member = node.member.clone().unwrap_or_default();
-            let rates = self.rates.get(&member.id).copied().unwrap_or_default();
-            let _ = writeln!(
-                text,
+    }
+}
+
+impl fmt::Display for Printout<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let queue = &self.view.queue;
+        write!(f, "{} in the queue", counted(queue.messages, "message"))?;
+        if queue.unconfirmed > 0 {
+            write!(f, ", {} of them unconfirmed", queue.unconfirmed)?;
+        }
+        writeln!(f)?;
+        for node in &self.nodes {
+            let rates = node.per_second.unwrap_or_default();
+            writeln!(
+                f,
                 "{} {}: {:.1} accepted, {:.1} delivered, {:.1} deferred, {:.1} failed per second",
-                names::label(&member),
+                node.label,
                 node.state,
                 rates.accepted,
                 rates.delivered,
                 rates.deferred,
                 rates.failed
-            );
+            )?;
         }
-        for group in self.groups().filter(|group| group.id != 0) {
+        for group in self.view.groups().filter(|group| group.id != 0) {
             let leader = if group.leader == 0 {
                 "no leader".to_owned()
             } else {
                 format!("led by node {}", group.leader)
             };
-            let _ = writeln!(
-                text,
+            writeln!(
+                f,
                 "partition {}: {leader}, {}",
                 group.id,
                 counted(group.messages, "message")
-            );
+            )?;
         }
-        for (kind, sender) in self.busy() {
-            let (name, recipients) =
-                (sender.name.escape_debug(), counted(sender.recipients, "recipient"));
-            let _ = writeln!(text, "{kind} {name}: {recipients} in the last hour");
+        for (kind, sender) in self.view.busy() {
+            let name = sender.name.escape_debug();
+            let recipients = counted(sender.recipients, "recipient");
+            writeln!(f, "{kind} {name}: {recipients} in the last hour")?;
         }
-        text.truncate(text.trim_end().len());
-        text
+        Ok(())
+    }
+}
+
+#[derive(Serialize)]
+struct Node<'a> {
+    #[serde(skip)]
+    label: String,
+    id: u64,
+    name: String,
+    host_name: Option<String>,
+    state: &'a str,
+    per_second: Option<Rates>,
+}
+
+impl<'a> Node<'a> {
+    fn new(node: &'a NodeStatus, view: &View) -> Self {
+        let member = node.member.clone().unwrap_or_default();
+        Self {
+            label: names::label(&member),
+            id: member.id,
+            name: member.name,
+            host_name: non_empty(&member.host_name).map(str::to_owned),
+            state: &node.state,
+            per_second: view.rates.get(&member.id).copied(),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Partition {
+    id: u32,
+    leader: Option<u64>,
+    unknown: bool,
+    term: u64,
+    messages: u64,
+}
+
+impl Partition {
+    fn new(group: &GroupStatus) -> Self {
+        Self {
+            id: group.id,
+            leader: (group.leader != 0).then_some(group.leader),
+            unknown: group.leader == 0,
+            term: group.term,
+            messages: group.messages,
+        }
     }
 }
