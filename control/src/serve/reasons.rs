@@ -56,7 +56,7 @@ pub(super) fn public_error(reason: Reason, last_error: &str, recipient: &str) ->
 }
 
 /// Replaces mail addresses, what stands alone in angle brackets, and the local part of the recipient.
-fn without_addresses(text: &str, recipient: &str) -> String {
+pub(super) fn without_addresses(text: &str, recipient: &str) -> String {
     let own = bare(AddrSpec::new(recipient).local());
     // A quoted local part may contain spaces.
     let has_quoted = text.contains("\"@");

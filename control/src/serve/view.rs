@@ -13,6 +13,7 @@ use tokio::{join, sync::Mutex};
 use super::{
     queue,
     rates::{History, MailRates},
+    reasons::without_addresses,
     standing,
 };
 use crate::{
@@ -138,9 +139,10 @@ async fn collect(context: &Context) -> (ClusterView, Duration) {
     let nodes: Vec<NodeId> = state.members.keys().copied().collect();
     let request = pb::QueueRequest::default();
     let max_wait = limits::REPORT_TIMEOUT;
-    let ((status, mut summaries), (led, cost)) =
+    let ((mut status, mut summaries), (led, cost)) =
         join!(look(context), queue::summary_of(context, &nodes, &request, max_wait));
     summaries.push(led);
+    hide_addresses(&mut status);
     let view = ClusterView {
         taken: context.now(),
         status,
@@ -152,6 +154,15 @@ async fn collect(context: &Context) -> (ClusterView, Duration) {
         generation: state.versions.generation,
     };
     (view, cost)
+}
+
+/// The name of a slowed destination can contain a sender, and its reply a recipient.
+fn hide_addresses(status: &mut pb::StatusReply) {
+    let reports = status.nodes.iter_mut().filter_map(|node| node.report.as_mut());
+    for slowed in reports.flat_map(|report| &mut report.slowed) {
+        slowed.name = without_addresses(&slowed.name, "");
+        slowed.reply = without_addresses(&slowed.reply, "");
+    }
 }
 
 const _: () = assert!(2 * limits::REPORT_TIMEOUT.as_millis() <= LIFETIME.as_millis());

@@ -9,7 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_tests::{cluster::PATIENCE, wait_for};
+use ppsw_tests::{
+    cluster::{PATIENCE, http_get},
+    wait_for,
+};
 
 use super::office::{CONSOLE, Office};
 use crate::visitor::{DESK, PHONE, Visitor, arrived};
@@ -130,6 +133,8 @@ fn slow_provider_is_explained_in_three_clicks() {
     wait_for("the slowdown", PATIENCE, || {
         office.cluster.ctl(&["queue", "summary"]).1.contains("is slowed").then_some(())
     });
+    let (_, public) = http_get(office.cluster.node(1).http, "/").unwrap();
+    assert!(public.contains("Slowed destinations") && !public.contains("anna@"), "{public}");
     let visitor = operator(&office);
     for screen in SCREENS {
         let task = Task::begin(&office, &visitor, screen);
