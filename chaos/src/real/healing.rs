@@ -118,11 +118,11 @@ fn round(
         round,
         load: Load::start(&run.shared, round, run.seed, SIZE, Mix::Light { dead_share }),
         aside: None,
-        fault_time_min: if run.compares_verdicts { verdicts::FAULT_TIME } else { Duration::ZERO },
+        fault_time_min: if run.compares_verdicts { verdicts::AILMENT_TIME } else { Duration::ZERO },
         times: Vec::new(),
         violations: Vec::new(),
     };
-    let observer = run.observer(round, SIZE);
+    let observer = run.observer(round, SIZE, verdicts::AILMENT_TIME);
     steps(&mut trial)?;
     trial.violations.extend(observer.into_iter().flat_map(Observer::finish));
     let Trial { load, aside, mut times, violations, .. } = trial;

@@ -276,7 +276,7 @@ impl Run<'_> {
         self.shared.set_calm(false);
         // Witnesses have the highest numbers.
         let serving = (1..=plan.nodes).rfind(|node| !self.network.is_witness(*node)).unwrap_or(0);
-        let observer = self.observer(round, plan.nodes);
+        let observer = self.observer(round, plan.nodes, verdicts::FAULT_TIME);
         let mix = if self.compares_verdicts {
             Mix::Light { dead_share: 0.0 }
         } else if plan.reverts() {
@@ -332,8 +332,8 @@ impl Run<'_> {
         self.create_with(nodes, &policy, "")
     }
 
-    fn observer(&self, round: u64, nodes: u16) -> Option<Observer> {
-        self.compares_verdicts.then(|| Observer::start(&self.shared, round, nodes))
+    fn observer(&self, round: u64, nodes: u16, fault_time: Duration) -> Option<Observer> {
+        self.compares_verdicts.then(|| Observer::start(&self.shared, round, nodes, fault_time))
     }
 
     /// `settings` are lines for each `ppswd.toml`.

@@ -12,8 +12,11 @@ use super::{cluster::Node, sink::Shared};
 /// How long each fault lasts in such a run.
 pub(super) const FAULT_TIME: Duration = Duration::from_secs(55);
 
-/// For this long, the page may lag behind the mail.
-const LAG_MAX: Duration = Duration::from_secs(40);
+/// The same for ailments, of which some only show when connections time out.
+pub(super) const AILMENT_TIME: Duration = Duration::from_secs(85);
+
+/// The page may lag behind the mail, but it must agree this long before the fault ends.
+const MARGIN: Duration = Duration::from_secs(15);
 
 /// The time in which flowing mail is expected to be both accepted and delivered.
 const WINDOW: Duration = Duration::from_secs(4);
@@ -25,10 +28,19 @@ pub(super) struct Observer {
 }
 
 impl Observer {
-    pub(super) fn start(shared: &Arc<Shared>, round: u64, nodes: u16) -> Self {
+    pub(super) fn start(
+        shared: &Arc<Shared>,
+        round: u64,
+        nodes: u16,
+        fault_time: Duration,
+    ) -> Self {
+        let lag_max = fault_time.saturating_sub(MARGIN);
         let shared = Arc::clone(shared);
         let (stop, stopped) = mpsc::channel();
-        Self { stop, thread: thread::spawn(move || watch(&shared, round, nodes, &stopped)) }
+        Self {
+            stop,
+            thread: thread::spawn(move || watch(&shared, round, nodes, lag_max, &stopped)),
+        }
     }
 
     /// Returns the violations.
@@ -38,7 +50,13 @@ impl Observer {
     }
 }
 
-fn watch(shared: &Shared, round: u64, nodes: u16, stopped: &mpsc::Receiver<()>) -> Vec<String> {
+fn watch(
+    shared: &Shared,
+    round: u64,
+    nodes: u16,
+    lag_max: Duration,
+    stopped: &mpsc::Receiver<()>,
+) -> Vec<String> {
     let mut before = shared.with(round, |history| history.check());
     let mut agreed = Instant::now();
     let mut printed = BTreeSet::new();
@@ -55,8 +73,8 @@ fn watch(shared: &Shared, round: u64, nodes: u16, stopped: &mpsc::Receiver<()>) 
         }
         match sentences.iter().find(|sentence| !agrees(sentence, is_flowing)) {
             None => agreed = Instant::now(),
-            Some(wrong) if agreed.elapsed() > LAG_MAX => {
-                return vec![format!("mail {truth}, but for {LAG_MAX:?} a page has said: {wrong}")];
+            Some(wrong) if agreed.elapsed() > lag_max => {
+                return vec![format!("mail {truth}, but for {lag_max:?} a page has said: {wrong}")];
             }
             Some(_) => {}
         }

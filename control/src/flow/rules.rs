@@ -13,12 +13,12 @@ const SHED: Advice = Advice {
     runbook: "PpswConnectionsRefused",
 };
 const STANDING: Advice = Advice {
-    next_step: "Run `ppswctl queue rules` to see who made the rule and why, and `ppswctl queue cancel` to end it.",
-    runbook: "PpswQueueLong",
+    next_step: "Run `ppswctl queue rules` to see who made the rule and why, and `ppswctl queue cancel` with its number to end it.",
+    runbook: "A-rule-stops-mail",
 };
 const SOFT_BOUNCE: Advice = Advice {
     next_step: "Check the deferrals with `ppswctl log --rejected` before they become permanent.",
-    runbook: "PpswMailBounces",
+    runbook: "A-rule-stops-mail",
 };
 const PUSH: Advice = Advice {
     next_step: "If the push was a mistake, undo it with `ppswctl tables rollback`.",

@@ -22,7 +22,7 @@ const RESOLVER: Advice = Advice {
     runbook: "PpswLookupsFailing",
 };
 const DEFERRING: Advice = Advice {
-    next_step: "Run `ppswctl log --rejected --since 10m` to see the replies, and roll back a recent push.",
+    next_step: "Run `ppswctl log --rejected --since 10m` to see the rule. Check the service that it asks, or roll back a recent push.",
     runbook: "PpswNoMail",
 };
 const LOGIN: Advice = Advice {
@@ -30,11 +30,11 @@ const LOGIN: Advice = Advice {
     runbook: "PpswPasswordChecksFailing",
 };
 const STORE: Advice = Advice {
-    next_step: "Check that server. The mail waits in the queue, and `ppswctl queue summary` shows the last error.",
+    next_step: "Run `ppswctl log --since 10m` to see the errors. Repair the server or its route, and then run `ppswctl queue retry --all`.",
     runbook: "PpswDeliveriesDeferred",
 };
 const OUTBOUND: Advice = Advice {
-    next_step: "Run `ppswctl queue summary` to see the errors. Check the firewall, the DNS and the blocklists.",
+    next_step: "Run `ppswctl log --since 10m` to see the errors. Check the firewall, the DNS and the blocklists.",
     runbook: "PpswDeliveriesDeferred",
 };
 const TABLE_SOURCE: Advice = Advice {
@@ -111,7 +111,7 @@ pub(super) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
             FlowStep::RequiredFilter => causes.push(finding.required_filter()),
             FlowStep::OptionalFilter => causes.push(finding.optional_filter()),
             FlowStep::Resolver => causes.extend(finding.resolver()),
-            FlowStep::Login => causes.push(finding.login()),
+            FlowStep::Login => effects.push(finding.login()),
             FlowStep::TableSource => causes.push(finding.table_source()),
             FlowStep::Accept => effects.push(finding.deferrals()),
             FlowStep::Store => effects.push(finding.deliveries(name, STORE)),
@@ -203,13 +203,35 @@ impl Finding<'_> {
         if !self.is_on_every_node() {
             return None;
         }
-        Some(match self.refused_mail() {
-            Some(effect) => RESOLVER.critical(format!("{effect}: DNS lookups fail on every node")),
-            None => RESOLVER.warning(format!(
-                "DNS lookups have been failing on every node since {}",
-                self.since()
-            )),
-        })
+        if let Some(effect) = self.refused_mail() {
+            return Some(RESOLVER.critical(format!("{effect}: DNS lookups fail on every node")));
+        }
+        let since = self.since();
+        if self.mail_still_passes() {
+            return Some(
+                RESOLVER
+                    .warning(format!("DNS lookups have been failing on every node since {since}")),
+            );
+        }
+        // A lookup that hangs is not yet a failure of any message.
+        Some(RESOLVER.critical(format!(
+            "Mail that needs the DNS has been delayed since {since}: lookups fail on every node"
+        )))
+    }
+
+    /// Whether mail has been accepted since this step began to fail, and no deliveries are failing.
+    fn mail_still_passes(&self) -> bool {
+        let mut is_accepted = false;
+        for (&(kind, _), step) in self.steps {
+            match kind {
+                FlowStep::Accept => {
+                    is_accepted |= step.has_succeeded_within(self.streak.first_age_ms)
+                }
+                FlowStep::Store | FlowStep::Outbound if !step.failing.is_empty() => return false,
+                _ => {}
+            }
+        }
+        is_accepted
     }
 
     fn login(&self) -> Problem {

@@ -73,7 +73,11 @@ impl QueueGroups {
 impl fmt::Display for QueueGroups {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for QueueGroup { condition, value, messages, oldest, why } in &self.groups {
-            writeln!(f, "{messages:>8}  {condition} {}, since {oldest}", value.escape_debug())?;
+            writeln!(
+                f,
+                "{messages:>8}  {condition} {}, since {oldest}",
+                value.replace(char::is_control, "?")
+            )?;
             writeln!(f, "{:10}{why}", "")?;
         }
         writeln!(f, "{}", self.total())

@@ -71,7 +71,12 @@ impl fmt::Display for Traffic {
         for (title, all) in [("senders", &self.senders), ("destinations", &self.destinations)] {
             writeln!(f, "\nBusiest {title}, by recipients:")?;
             for count in all {
-                writeln!(f, "{:>10}  {}", count.recipients, count.name.escape_debug())?;
+                writeln!(
+                    f,
+                    "{:>10}  {}",
+                    count.recipients,
+                    count.name.replace(char::is_control, "?")
+                )?;
             }
         }
         Ok(())

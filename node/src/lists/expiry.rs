@@ -90,13 +90,21 @@ impl Expiry {
     }
 }
 
-/// Returns the end of a held message, if it has expired.
-fn expiry(message: &QueuedMessage, configuration: &Configuration, now: UnixMs) -> Option<Wanted> {
+/// Returns how long a held message is kept, and the option that says so. `None`: it is kept until somebody acts.
+pub(crate) fn hold_limit(
+    message: &QueuedMessage,
+    configuration: &Configuration,
+) -> Option<(Duration, &'static str)> {
     let reason = message.envelope.quarantine.as_ref().map_or("", |hold| &hold.reason);
-    let (expiry, option) = match is_held_by_list(message) {
+    Some(match is_held_by_list(message) {
         true => (configuration.options().lists_hold_expiry?, "lists_hold_expiry"),
         false => (configuration.hold_expiry(reason)?, "hold_expiry"),
-    };
+    })
+}
+
+/// Returns the end of a held message, if it has expired.
+fn expiry(message: &QueuedMessage, configuration: &Configuration, now: UnixMs) -> Option<Wanted> {
+    let (expiry, option) = hold_limit(message, configuration)?;
     (now.since(message.envelope.received) >= expiry).then(|| Wanted {
         verb: if is_backscatter(message, configuration) {
             Verb::ExpireSilently

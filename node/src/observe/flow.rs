@@ -8,6 +8,7 @@ use std::{
 };
 
 use ppsw_base::MutexExt as _;
+use ppsw_mail::AddrSpec;
 use ppsw_proto::control::{self as pb, FlowStep};
 
 /// Failures that are not repeated within this time are over, unless mail still waits because of them.
@@ -187,7 +188,10 @@ impl Streak {
             _ if self.is_conclusive => {}
             Evidence::Nothing => {}
             Evidence::About(subject) => {
-                self.subjects.insert(subject.to_lowercase());
+                // Anybody can make up further suffixes for one mailbox.
+                let (local, domain) = AddrSpec::new(subject).parts_or("");
+                let name = local.split('+').next().unwrap_or_default();
+                self.subjects.insert(format!("{name}@{domain}").to_lowercase());
             }
             Evidence::Ours => self.repeats += 1,
             Evidence::Proof => self.is_conclusive = true,
@@ -237,9 +241,9 @@ mod tests {
         let now = SystemClock.instant();
         let fail =
             |evidence: Evidence<'_>, at| records.failed(FlowStep::Accept, "", evidence.into(), at);
-        for _ in 0..100 {
+        for number in 0..100 {
             fail(Evidence::Nothing, now);
-            fail(Evidence::About("a"), now);
+            fail(Evidence::About(&format!("a+{number}@x")), now);
         }
         assert!(!is_alarmed(&records, now));
         fail(Evidence::About("b"), now);

@@ -41,6 +41,10 @@ impl HealingHooks for Hooks {
         let (names, scans) = tokio::join!(names, check_filters(front, &running, scanners));
         let failed = Vec::from_iter(dns.is_broken().then(String::new));
         front.activity.flow.tested(FlowStep::Resolver, &failed, front.clock.instant());
+        if !running.options().has_login_server() {
+            // No login would ever show that its failures are over.
+            front.activity.flow.tested(FlowStep::Login, &[], front.clock.instant());
+        }
         if has_peers { [names, scans].concat() } else { Vec::new() }
     }
 

@@ -19,7 +19,7 @@ use ppsw_control::{
 use ppsw_dial::Dialler;
 use ppsw_policy::Configuration;
 use ppsw_proto::control as pb;
-use ppsw_spool::queue::{Import, Observer, Partition, QueuedMessage};
+use ppsw_spool::queue::{Import, MessageState, Observer, Partition, QueuedMessage};
 
 use super::{
     impact::Assessment,
@@ -30,7 +30,7 @@ use crate::{
     config::Sources,
     deliver::{Deliverer, Programs, reports::tls::TlsSessions},
     dns::Resolver,
-    lists::Lists,
+    lists::{Lists, expiry::hold_limit},
     manage::{dns::DnsChecker, domains::Domains},
     observe::{history::HistoryWriter, maillog::MailLog, search::Searcher, trace::Tracer},
     run::explain::Explainer,
@@ -236,6 +236,12 @@ impl SharedStateHooks for Hooks {
 #[async_trait]
 impl QueueHooks for Hooks {
     fn expiry(&self, message: &QueuedMessage) -> Option<UnixMs> {
+        if message.state == MessageState::Held
+            && let Some(running) = self.live.running()
+            && let Some((limit, _)) = hold_limit(message, &running)
+        {
+            return Some(message.envelope.received.plus(limit));
+        }
         self.services.get().and_then(|it| it.deliverer.expiry(message))
     }
 

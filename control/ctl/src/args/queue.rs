@@ -103,8 +103,8 @@ pub(crate) struct Filter {
     /// Client: address, network, or verified host name. `*` matches any characters.
     #[arg(long, value_name = "HOST", value_parser = Pattern::client)]
     pub(crate) client: Option<Pattern>,
-    /// State: `new` before the first attempt, `deferred` after a failed one, or `held`.
-    #[arg(long, value_parser = ["new", "deferred", "held"])]
+    /// State: `new` before the first attempt, `deferred` after a failed one, `held`, or `queued` for all that is not held.
+    #[arg(long, value_parser = ["new", "deferred", "held", "queued"])]
     pub(crate) state: Option<String>,
     /// Why a recipient waits: `new`, `held`, `spam`, `locked`, `suspended`, `other`, or a status code such as 4.4.1.
     #[arg(long)]

@@ -7,7 +7,7 @@ use axum::{
     response::{IntoResponse as _, Redirect, Response},
 };
 use ppsw_base::units::counted;
-use ppsw_control::{HookError, Operated, limits::REASON_BYTES_MAX, report::QueueGroups};
+use ppsw_control::{HookError, Operated, Verb, limits::REASON_BYTES_MAX, report::QueueGroups};
 use ppsw_proto::control::{BrowseRequest, OperateRequest, QueueFilter, browse_request::Grouping};
 use tokio::time::timeout;
 
@@ -111,6 +111,10 @@ impl<'a> Order<'a> {
         let mut filter = selection.filter().map_err(|problems| {
             PageError::Form(problems.iter().map(Problem::sentence).collect::<Vec<_>>().join("\n"))
         })?;
+        if action.verb == Verb::Release {
+            // Other messages would only inflate the count.
+            filter.state.get_or_insert_with(|| "held".to_owned());
+        }
         // An age counts from the time of the count, too.
         let passed_ms = console.site.cluster.now_ms().saturating_sub(counted_ms);
         filter.younger_than_ms = filter.younger_than_ms.map(|ms| ms.saturating_add(passed_ms));

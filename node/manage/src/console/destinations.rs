@@ -109,6 +109,16 @@ async fn suspend(console: &Console, form: &Form) -> Result<(), Problem> {
     }
     let what = format!("suspend {} for {word} ({reason})", destination.text());
     let duration = Duration::from_secs(60 * minutes);
+    let until_ms = console.site.cluster.now_ms() + minutes * 60_000;
+    for rule in console.operator.suspensions() {
+        // A double click would otherwise leave a second rule after the first is resumed.
+        if rule.destination.eq_ignore_ascii_case(destination.text())
+            && rule.reason == reason
+            && rule.until_ms.abs_diff(until_ms) < 60_000
+        {
+            return Ok(());
+        }
+    }
     let suspending = console.run(what, |operator| async move {
         operator.suspend(destination.text(), duration, &reason).await
     });

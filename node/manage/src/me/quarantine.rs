@@ -218,6 +218,11 @@ async fn list_sender(me: &Me<'_>, action: Action, message: &HeldSpam) -> Result<
         return Err(PageError::Form(text.to_owned()));
     };
     let address = AddrSpec::new(&address).key();
+    let is_own = me.configuration.owner_of(&address).is_some_and(|it| it.id() == me.account.id());
+    if is_own && action == Action::Refuse {
+        let text = "The sender has used your own address, so you would refuse your own mail. Delete the message instead.";
+        return Err(PageError::Form(text.to_owned()));
+    }
     me.count_change().await?;
     let add = |record: &mut Record| {
         record.spam.refused.retain(|entry| *entry != address);

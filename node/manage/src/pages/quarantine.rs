@@ -14,6 +14,7 @@ use super::{
     query, success, time,
 };
 use crate::{
+    entry::one_address,
     form::Form,
     quarantine::{Listing, author},
 };
@@ -274,7 +275,8 @@ pub(super) fn reason(message: &HeldSpam) -> &str {
 
 fn actions(frame: &Frame<'_>, message: &HeldSpam, place: Place<'_>) -> Markup {
     let one = std::slice::from_ref(message);
-    let can_list_sender = frame.configuration.offers(UserPage::Spam) && !author(message).is_empty();
+    let can_list_sender =
+        frame.configuration.offers(UserPage::Spam) && one_address(author(message)).is_ok();
     html! {
         div.row role="group" aria-label={ "Message from " (author(message)) " of " (time(message.received_ms)) } {
             (form(frame, Action::Release, "Release", place, one))

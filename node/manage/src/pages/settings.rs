@@ -85,7 +85,7 @@ fn forwarding(
         true => (typed.get("address"), typed.has("keep")),
         false => current.map_or(("", false), |it| (it.address.as_str(), it.keeps_copy)),
     };
-    let hint = "An outside address first gets a mail with a link, with which you confirm it. If mail to it fails, the sender sees the address.";
+    let hint = "An outside address first gets a mail with a link, with which you confirm it. If mail to it fails, a bounce from its provider may show it to the sender.";
     html! {
         section {
             h2 { "Forwarding" }

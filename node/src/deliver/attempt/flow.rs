@@ -8,15 +8,18 @@ use ppsw_policy::route::Protocol;
 use ppsw_proto::control::FlowStep;
 use ppsw_spool::queue::{MessageState, QueuedMessage, Replica};
 
-use super::plan::{Address, Delivery, Plan, UnsentReason};
+use super::{
+    plan::{Address, Delivery, Plan, UnsentReason},
+    result::default_status,
+};
 use crate::{
     client::envelope::{DeliveryAnswer, RecipientResult},
     deliver::{context::DeliveryContext, traits::Routing},
     observe::flow::{Continues, Evidence, Failure},
 };
 
-/// The subject of the enhanced status codes that concern one mailbox (RFC 3463 §3.3).
-const MAILBOX: u16 = 2;
+/// The subjects of the enhanced status codes that concern one address or mailbox (RFC 3463 §3.2, §3.3).
+const OF_ONE_RECIPIENT: [u16; 2] = [1, 2];
 
 pub(super) struct FlowRecorder<'a> {
     pub(super) context: &'a DeliveryContext,
@@ -43,20 +46,28 @@ impl FlowRecorder<'_> {
             true => (FlowStep::Store, host.map_or(&*destination.transport, |host| &host.name)),
             false => (FlowStep::Outbound, ""),
         };
+        // Strangers choose where bounces go, and a blocklist may let them pass.
+        if step == FlowStep::Outbound && self.is_bounce() {
+            return;
+        }
         if answers.iter().any(|it| matches!(it.answer, RecipientResult::Delivered(_))) {
             return self.context.flow.succeeded(step, name, self.context.deps.clock.instant());
         }
-        let why = match &answer.answer {
-            RecipientResult::Deferred { why, .. } => why,
-            // Blocklists cause permanent failures.
-            RecipientResult::Failed(why) if step == FlowStep::Outbound => why,
+        let status = match &answer.answer {
+            RecipientResult::Deferred { why, cause, .. } => {
+                why.status.unwrap_or_else(|| default_status(*cause))
+            }
+            // A content filter is there to refuse mail.
+            RecipientResult::Failed(why) if !destination.client.is_content_filter => {
+                why.status.unwrap_or(Status::UNDEFINED)
+            }
             _ => return,
         };
         // Any computer in our domains can be found through the DNS, but a host that the policy names must work.
         let domain = AddrSpec::new(&address.rcpt.address).domain();
         let is_named = host.is_some_and(|host| !host.mx && !host.name.eq_ignore_ascii_case(domain));
         let is_proof = step == FlowStep::Store && is_named && answer.is_unanswered();
-        self.failure(step, name, address, why.status, is_proof);
+        self.failure(step, name, address, Some(status), is_proof);
     }
 
     /// Records the addresses for which no server could be found.
@@ -80,10 +91,9 @@ impl FlowRecorder<'_> {
         status: Option<Status>,
         is_proof: bool,
     ) {
-        // Strangers choose where bounces go.
-        let is_bounce = self.message.envelope.sender.is_empty();
-        if !is_proof && (is_bounce || status.is_some_and(|it| it.subject_and_detail().0 == MAILBOX))
-        {
+        let is_personal =
+            status.is_some_and(|it| OF_ONE_RECIPIENT.contains(&it.subject_and_detail().0));
+        if !is_proof && (self.is_bounce() || is_personal) {
             return;
         }
         let recipient = &address.rcpt.address;
@@ -99,9 +109,14 @@ impl FlowRecorder<'_> {
             Some(status) => format!("attempts fail with the status {status}"),
             None => "attempts fail".to_owned(),
         };
-        let continues = (step == FlowStep::Store).then(|| self.still_waits(address));
+        let waits = is_proof || !status.is_some_and(Status::is_permanent);
+        let continues = (step == FlowStep::Store && waits).then(|| self.still_waits(address));
         let failure = Failure { evidence, detail, continues };
         self.context.flow.failed(step, name, failure, self.context.deps.clock.instant());
+    }
+
+    fn is_bounce(&self) -> bool {
+        self.message.envelope.sender.is_empty()
     }
 
     /// Whether the message is new, and has arrived since the last success. Old mail for dead domains fails all night.

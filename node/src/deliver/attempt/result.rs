@@ -229,6 +229,9 @@ impl AttemptContext<'_> {
                 Reason::Suspended { rule: *rule }
             }
             (_, Some(status)) => Reason::Local { status },
+            (RecipientResult::Deferred { .. }, None) if remote_status.is_none() => {
+                Reason::Local { status: default_status(cause) }
+            }
             (answer, None) => answer.diagnostic().map(Diagnostic::reason).unwrap_or_default(),
         };
         let (verdict, text, status) = match answer {
@@ -412,7 +415,7 @@ pub(crate) fn success_report_kind(protocol: Protocol) -> Kind {
 }
 
 /// Status code for an answer that has none of its own.
-fn default_status(cause: Cause) -> Status {
+pub(super) fn default_status(cause: Cause) -> Status {
     match cause {
         Cause::Refused | Cause::TimeoutConnect => Status::NO_ANSWER,
         Cause::Timeout | Cause::LostConnection => Status::BAD_CONNECTION,

@@ -63,6 +63,8 @@ impl Session {
         }
         let subject = reply.status().map(|status| status.subject_and_detail().0);
         match (self.dialogue.connection.unverified, rejection.recipient) {
+            // The version before the last push would have accepted it.
+            (_, Some(recipient)) if reply.is_softened() => Evidence::About(recipient),
             // The sender's own server may have chosen the code.
             (Some(Unverified::Sender), _) => Evidence::Nothing,
             (Some(Unverified::Recipient), Some(recipient)) => {

@@ -33,7 +33,7 @@ fn verdict_follows_filters_rules_logins_and_stores() {
     let entry = http_get(office.cluster.node(1).http, "/runbook/ppswfilterskipped").unwrap().1;
     assert!(entry.contains("Repair the scanner") && !entry.contains("###"), "{entry}");
 
-    push(good.replace("deny dmarc=\"reject\"", "defer"));
+    push(good.replace("deny dmarc=\"reject\"", "defer senders=\"*@example.org\""));
     office.says(FLOWING, "");
     assert!((0..3).all(|_| !office.receive(1, FRIEND, "anna")));
     office.says("No mail from the Internet is accepted since", "of the policy.");
@@ -42,9 +42,11 @@ fn verdict_follows_filters_rules_logins_and_stores() {
     assert!(office.receive(1, FRIEND, "anna"));
     office.says(FLOWING, "");
 
+    wait_for("an empty queue", PATIENCE, || (office.queued() == 0).then_some(()));
     office.0.cluster.kill_sink();
     assert!(office.receive(1, FRIEND, "anna"));
-    office.says("No mail has been delivered to 127.", "");
+    office.says("No mail has been delivered to 127.", "connections fail.");
+    assert_eq!(office.cluster.ctl_json(&["queue", "groups", "--cause", "4.4.1"])["messages"], 1);
     office.0.cluster.restart_sink();
     office.ctl("queue retry --all");
     office.says(FLOWING, "");
@@ -55,6 +57,9 @@ fn verdict_follows_filters_rules_logins_and_stores() {
         assert!(client.auth_plain("carl", "secret").is_err());
     }
     office.says("Users have been unable to log in", "Dovecot does not answer on any node.");
+    office.write("policy.kdl", &good);
+    office.cluster.apply_config();
+    office.says(FLOWING, "");
 }
 
 #[test]

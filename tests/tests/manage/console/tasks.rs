@@ -150,7 +150,7 @@ fn slow_provider_is_explained_in_three_clicks() {
         task.click("Suspend", "olga (console)");
         task.click("Resume", "The suspension has ended");
         task.click("Traffic", "Busiest senders");
-        visitor.reloads_until("52 accepted");
+        visitor.reloads_until("accepted: 52");
         task.shows("traffic");
     }
 }

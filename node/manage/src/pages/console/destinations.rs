@@ -65,14 +65,14 @@ fn all_waiting(frame: &Frame, found: &QueueGroups) -> Markup {
         h2 { "Waiting for delivery: " (found.total()) }
         (frame.groups("Destination", &found.groups, &|group| Some(link(&group.value))))
         p.soft { "Held mail is not counted here." }
-        (command(&["queue groups --by destination"]))
+        (command(&["queue groups --by destination --state queued"]))
     }
 }
 
 fn waiting(frame: &Frame, name: &str, found: &QueueGroups, items: &[QueueItem]) -> Markup {
     let mut answers = BTreeMap::new();
     for item in items {
-        let deferred = item.recipients.iter().find(|recipient| !recipient.last_error.is_empty());
+        let deferred = item.recipients.iter().find(|recipient| recipient.attempts > 0);
         answers.extend(deferred.map(|recipient| (item.node, &recipient.last_error)));
     }
     let in_queue = |group: &QueueGroup| {
@@ -101,7 +101,7 @@ fn slowed(all: &[Slowed]) -> Markup {
             tbody {
                 @for slowed in all.iter().take(ROWS_MAX) {
                     tr {
-                        th scope="row" { a href=(link(&slowed.0.name)) { (address(&slowed.0.name)) } }
+                        th scope="row" { (address(&slowed.0.name)) }
                         td data-label="Slowed to" { (slowed.limits()) }
                         td data-label="Waiting" {
                             (slowed.0.waiting)

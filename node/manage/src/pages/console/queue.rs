@@ -76,6 +76,7 @@ fn result(selection: Selection<'_>) -> Option<String> {
         "running" => {
             format!("The messages are being {past}. Reload this page to see the progress.")
         }
+        "0" => format!("No message was left to be {past}."),
         "1" => format!("1 message was {past}."),
         count => format!("{} messages were {past}.", count.parse::<u64>().ok()?),
     })
@@ -86,8 +87,13 @@ fn link(selection: Selection<'_>, changes: &[(&str, &str)]) -> String {
 }
 
 fn filter(frame: &Frame, QueuePage { selection, problems, found, .. }: &QueuePage<'_>) -> Markup {
-    let states =
-        [((), "", "Any"), ((), "new", "New"), ((), "deferred", "Deferred"), ((), "held", "Held")];
+    let states = [
+        ((), "", "Any"),
+        ((), "new", "New"),
+        ((), "deferred", "Deferred"),
+        ((), "held", "Held"),
+        ((), "queued", "Not held"),
+    ];
     let names: Vec<_> =
         frame.members.iter().map(|it| (it.id.to_string(), frame.node(it.id))).collect();
     let mut nodes = vec![((), "", "Any")];
@@ -171,11 +177,12 @@ fn row(frame: &Frame, item: &QueueItem) -> Markup {
             td {
                 label { input type="checkbox" name="id" value=(item.id); code { (item.id) } }
                 div { (address(if item.sender.is_empty() { "<>" } else { &item.sender })) }
-                span.soft { @if !user.is_empty() { "user " bdi { (user) } " · " } (format_size(item.size)) " · " (time(item.received_ms)) }
+                span.soft { @if !user.is_empty() { "user " bdi { (user) } " · " } (format_size(item.size)) }
+                span.soft { (time(item.received_ms)) }
             }
             td {
                 @for recipient in &item.recipients {
-                    div { (address(&recipient.address)) }
+                    div { "to " (address(&recipient.address)) }
                     @if !is_held {
                         span.soft { @if recipient.last_error.is_empty() { "waiting for the first attempt" } @else { bdi { (recipient.last_error) } } }
                     }

@@ -76,7 +76,7 @@ fn chart(traffic: &Traffic, series: &Series) -> Markup {
     let peak = series.counts.iter().position(|count| *count == highest).unwrap_or_default();
     html! {
         figure {
-            figcaption { strong { (series.total) } " " bdi { (series.name) } }
+            figcaption { bdi { (series.name) } ": " strong { (series.total) } }
             svg viewBox=(VIEW_BOX) role="img" aria-label={ "The highest bar is " (highest) ", at " (time(start_of(peak))) } {
                 @for (value, y) in [(top, 0.0), (top / 2, HEIGHT / 2.0), (0, HEIGHT)] {
                     line x1="0" x2=(WIDTH) y1=(y) y2=(y) {}
