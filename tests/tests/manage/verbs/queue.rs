@@ -241,6 +241,9 @@ pub(crate) fn user_unlock(stage: &mut Stage) {
 }
 
 pub(crate) fn groups(stage: &mut Stage) {
+    if stage.predates_0_5() {
+        return stage.failure(1, &["queue", "groups"], "older ppswd");
+    }
     stage.human(0, &["queue", "groups"], &["3  domain example.org", "3 messages for 6 recipients"]);
     let fields = ["messages", "recipients", "groups", "missing_partitions"];
     let by_sender = stage.json(0, &["queue", "groups", "--by", "sender"], &fields);
@@ -249,6 +252,10 @@ pub(crate) fn groups(stage: &mut Stage) {
 }
 
 pub(crate) fn traffic(stage: &mut Stage) {
+    // The answer would depend on which node is asked.
+    if stage.predates_0_5() {
+        return;
+    }
     stage.human(0, &["traffic"], &["accepted", "Busiest senders"]);
     let fields = ["start", "interval_seconds", "outcomes", "refusals", "senders", "destinations"];
     let week = stage.json(0, &["traffic", "--period", "week"], &fields);

@@ -39,6 +39,7 @@ pub(crate) struct Stage {
     lacks_features: bool,
     predates_0_3: bool,
     predates_0_4: bool,
+    predates_0_5: bool,
 }
 
 impl Stage {
@@ -57,6 +58,7 @@ impl Stage {
             lacks_features: false,
             predates_0_3: false,
             predates_0_4: false,
+            predates_0_5: false,
         }
     }
 
@@ -66,13 +68,26 @@ impl Stage {
         // One command stands for all that a version added.
         let (lacks_features, predates_0_3) = (lacks(&["user", "lock"]), lacks(&["soft-bounce"]));
         let predates_0_4 = lacks(&["destination"]);
-        Self { mixed: true, lacks_features, predates_0_3, predates_0_4, ..Self::new(cluster) }
+        let predates_0_5 = lacks(&["traffic"]);
+        Self {
+            mixed: true,
+            lacks_features,
+            predates_0_3,
+            predates_0_4,
+            predates_0_5,
+            ..Self::new(cluster)
+        }
     }
 
     /// Whether a released version does not know a command.
     pub(crate) fn lacks(released: &Path, verb: &[&str]) -> bool {
         let help = Command::new(released.join("ppswctl")).args(verb).arg("--help").output();
         !help.unwrap().status.success()
+    }
+
+    /// Whether nodes of a version before 0.5.0 belong to the cluster.
+    pub(crate) const fn predates_0_5(&self) -> bool {
+        self.predates_0_5
     }
 
     /// Whether nodes of a version before 0.4.0 belong to the cluster.
