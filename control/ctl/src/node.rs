@@ -2,11 +2,9 @@
 
 use std::{fmt, time::Duration};
 
-use ppsw_base::units::{counted, format_duration};
+use ppsw_base::units::counted;
 use ppsw_control::{state::node_names, unknown_partitions};
-use ppsw_proto::control::{
-    RebuiltPartition, RemoveNodeRequest, SetPlacementRequest, Settings, StatusReply,
-};
+use ppsw_proto::control::{RebuiltPartition, RemoveNodeRequest, SetPlacementRequest, StatusReply};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
@@ -139,7 +137,7 @@ impl<'a> Rebuilt<'a> {
 
 pub(crate) async fn show_placement(admin: &mut Admin, as_json: bool) -> Result<(), Failure> {
     let status = status::ask(admin).await?;
-    crate::print(&Placement::new(status.settings.unwrap_or_default()), as_json);
+    crate::print(&status::Placement::new(status.settings.unwrap_or_default()), as_json);
     Ok(())
 }
 
@@ -157,26 +155,6 @@ pub(crate) async fn set_placement(
     let request = SetPlacementRequest { voters: voters.unwrap_or(0), replace_after_ms };
     admin.set_placement(request).await?;
     show_placement(admin, as_json).await
-}
-
-#[derive(Serialize)]
-pub(crate) struct Placement {
-    voters: u32,
-    replace_after_ms: u64,
-}
-
-impl Placement {
-    pub(crate) fn new(settings: Settings) -> Self {
-        Self { voters: settings.voters, replace_after_ms: settings.replace_after_ms }
-    }
-}
-
-impl fmt::Display for Placement {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let time = format_duration(Duration::from_millis(self.replace_after_ms));
-        writeln!(f, "voters per partition: {}", self.voters)?;
-        writeln!(f, "unreachable nodes are replaced after: {time}")
-    }
 }
 
 /// Describes what is left to do; `None` if the node is no longer a member.

@@ -1,9 +1,9 @@
 //! `status`, `traffic` and `node list`.
 
-use std::{collections::BTreeSet, fmt};
+use std::{collections::BTreeSet, fmt, time::Duration};
 
 use comfy_table::{Table, presets};
-use ppsw_base::{Clock as _, SystemClock};
+use ppsw_base::{Clock as _, SystemClock, units::format_duration};
 use ppsw_control::{
     expiry, kept, no_leader,
     report::{Flow, Time, Traffic},
@@ -17,9 +17,7 @@ use ppsw_proto::control::{
 };
 use serde::Serialize;
 
-use crate::{
-    Failure, address::Admin, args::TrafficPeriod, impact::Grace, names, node::Placement, non_empty,
-};
+use crate::{Failure, address::Admin, args::TrafficPeriod, impact::Grace, names, non_empty};
 
 /// A smaller offset may be an error of the measurement.
 const CLOCK_OFFSET_SHOWN_MS: u64 = 3_000;
@@ -132,6 +130,26 @@ pub(crate) fn find_node(status: &StatusReply, given: &str) -> Result<u64, Failur
         note!("ppswctl: {note}");
     }
     Ok(named.node)
+}
+
+#[derive(Serialize)]
+pub(crate) struct Placement {
+    voters: u32,
+    replace_after_ms: u64,
+}
+
+impl Placement {
+    pub(crate) fn new(settings: pb::Settings) -> Self {
+        Self { voters: settings.voters, replace_after_ms: settings.replace_after_ms }
+    }
+}
+
+impl fmt::Display for Placement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = format_duration(Duration::from_millis(self.replace_after_ms));
+        writeln!(f, "voters per partition: {}", self.voters)?;
+        writeln!(f, "unreachable nodes are replaced after: {time}")
+    }
 }
 
 #[derive(Serialize)]
