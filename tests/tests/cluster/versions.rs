@@ -245,8 +245,8 @@ fn nodes_that_die_during_a_push_agree_on_a_version() {
     for round in 0..9_u64 {
         let dir = copy(&cluster, &format!("round-{round}"));
         append(&dir, ALIASES, &format!("round-{round}: spqr1@hermes.cam.ac.uk"));
-        // A large table, so that the push takes a moment.
-        let many: String = (0..60_000).map(|n| format!("r{round}-{n}.example sink\n")).collect();
+        // A large table, so that the push takes a moment. It only grows, because a push routes every name that it removes.
+        let many: String = (0..60_000 + round).map(|n| format!("r{n}.example sink\n")).collect();
         fs::write(dir.join("tables/many"), many).unwrap();
         let control = wait_for("a control leader", PATIENCE, || {
             let leader = cluster.ctl_json(&["status"])["control"]["leader"].as_u64();
