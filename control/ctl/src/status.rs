@@ -323,7 +323,7 @@ impl fmt::Display for NodeList<'_> {
     }
 }
 
-/// What a node reports about itself is `None` if it has not answered.
+/// The fields that a node reports about itself are `None` if it has not answered.
 #[derive(Serialize)]
 struct Node<'a> {
     id: u64,

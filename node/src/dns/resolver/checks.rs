@@ -33,7 +33,7 @@ pub(super) struct Findings {
     pub(super) invented: Vec<IpAddr>,
 }
 
-/// What is known about whether the servers work at all.
+/// The evidence on whether the servers work at all.
 #[derive(Debug, Default)]
 pub(super) struct Outage {
     /// A question has got no answer since the last check.

@@ -1,4 +1,4 @@
-//! What a postmaster does in the console at night, in a real browser.
+//! Tests the tasks of a postmaster in the console, with a real browser.
 
 use std::{
     cell::Cell,
