@@ -21,6 +21,7 @@ use serde_json::Value;
 use crate::backlog::{Backlog, wait_for_status};
 
 const OPERATIONS: &str = "guides/operations.md";
+const RECOVERY: &str = "guides/disaster-recovery.md";
 const SURVIVES: &str = "survives the loss of any one node";
 
 /// Exit code of a node that must not go on with its log.
@@ -64,7 +65,7 @@ fn roll_all_back(cluster: &mut Cluster) -> Backlog {
 fn salvage(cluster: &mut Cluster, lost: &[u64], into: u64) -> String {
     let disks: Vec<String> =
         lost.iter().map(|it| data(cluster, *it).display().to_string()).collect();
-    let all = Procedure::of(OPERATIONS, "Save mail from disks")
+    let all = Procedure::of(RECOVERY, "Save mail from disks")
         .with("DATA…", disks.join(" "))
         .with("HOST:2590", cluster.node(into).control)
         .with("/root/ppsw-admin", cluster.dir().join("admin").display());
@@ -99,7 +100,7 @@ fn partitions_of_two_lost_disks_are_rebuilt() {
     cluster.wait_ready(1);
     wait_for_status(&cluster, "node remove");
 
-    let said = Procedure::of(OPERATIONS, "Rebuild lost partitions").run(&mut cluster, 1);
+    let said = Procedure::of(RECOVERY, "Rebuild lost partitions").run(&mut cluster, 1);
     for partition in [3, 4] {
         assert!(said.contains(&format!("partition {partition} had lost its majority")), "{said}");
     }
@@ -162,7 +163,7 @@ fn newest_of_three_snapshots_continues_alone() {
         let said = last_words(&cluster, node);
         assert!(said.contains("old copy") && said.contains("ppswd recover"), "{said}");
     }
-    Procedure::of(OPERATIONS, "Continue with one node").with("NAME", name).run(&mut cluster, 3);
+    Procedure::of(RECOVERY, "Continue with one node").with("NAME", name).run(&mut cluster, 3);
     backlog.add(&cluster, &[3]);
     salvage(&mut cluster, &[1, 2], 3);
     assert_eq!(backlog.arrives(&cluster), 0);
@@ -253,7 +254,7 @@ fn only_node_delivers_what_it_can_still_read() {
     assert_eq!(cluster.wait_end(1), DAMAGED);
     let said = last_words(&cluster, 1);
     assert!(said.contains("ppswd salvage") && !said.contains("ppswd recover"), "{said}");
-    let list = Procedure::of(OPERATIONS, "Save mail from disks").only("--list");
+    let list = Procedure::of(RECOVERY, "Save mail from disks").only("--list");
     let said = list.with("DATA…", data(&cluster, 1).display()).run(&mut cluster, 1);
     assert!(said.contains("b@example.org"), "{said}");
 
@@ -280,7 +281,7 @@ fn lost_credentials_and_a_stolen_ca_are_replaced() {
     let mut cluster = Cluster::start_with(&["--nodes", "1"]);
     let admin = cluster.dir().join("admin");
     fs::remove_dir_all(&admin).unwrap();
-    let replace = Procedure::of(OPERATIONS, "Replace lost credentials");
+    let replace = Procedure::of(RECOVERY, "Replace lost credentials");
     replace.with("/root/anna", admin.display()).run(&mut cluster, 1);
 
     let steps = Procedure::of(OPERATIONS, "Replace the CA");

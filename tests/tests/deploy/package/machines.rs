@@ -283,7 +283,7 @@ fn boot_with_a_late_network(machines: &mut [Machine; 3], network: &Network) {
 
 fn upgrade(machines: &[Machine; 3], network: &Network) {
     let first = &machines[0];
-    let command = recipe("operations", "apt-get install").replace("NEW_amd64", "*");
+    let command = recipe("upgrades", "apt-get install").replace("NEW_amd64", "*");
     // The machines have no SSH, and the package has the version that is installed.
     let remote = command.split('"').nth(1).unwrap().replace("install", "install --reinstall");
     for machine in machines {
