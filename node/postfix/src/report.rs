@@ -107,7 +107,7 @@ impl Report {
 pub(crate) fn document(findings: &[Finding], needs: &[String]) -> String {
     let mut text = "# Import from Postfix\n\n\
         `ppswctl import postfix` wrote this directory. It translated every parameter and table line that is not listed here.\n\
-        The guide \"From Postfix\" (docs/guides/from-postfix.md) describes the differences that always remain, and the switch.\n"
+        The guide \"From Postfix\" (docs/guides/from-postfix.md) describes the switch, and links to the differences that always remain.\n"
         .to_owned();
     for (severity, title) in [(Severity::Attention, "Needs attention"), (Severity::Note, "Notes")] {
         let items = findings.iter().filter(|finding| finding.severity == severity);

@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn guide_lists_each_difference() {
-        let guide = include_str!("../../../../docs/guides/from-postfix.md");
+        let guide = include_str!("../../../../docs/reference/postfix.md");
         let list = guide.split_once("## Known differences").unwrap().1;
         for (name, review) in entries().filter(|(_, review)| review.class == Class::Different) {
             assert!(list.contains(&format!("\n| {} |", review.text)), "{name}: {review:?}");

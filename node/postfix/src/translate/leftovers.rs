@@ -15,7 +15,7 @@ use crate::{
     report::Origin,
 };
 
-const DIFFERENCES: &str = "\"Known differences\" in docs/guides/from-postfix.md";
+const DIFFERENCES: &str = "\"Known differences\" in docs/reference/postfix.md";
 
 /// Programs of Postfix that need no translation, or that are translated where they are used.
 const PROGRAMS: &str = "smtpd postscreen dnsblog tlsproxy pickup cleanup qmgr oqmgr tlsmgr trivial-rewrite bounce verify \

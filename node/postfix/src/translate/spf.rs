@@ -178,7 +178,7 @@ impl<'a> Site<'a> {
     pub(super) fn spf_rule(&mut self, service: &Service) -> String {
         let check = self.spf_check(service);
         let what = format!("the service {} is replaced by the built-in SPF check", service.name);
-        let advice = "See \"SPF\" under \"Known differences\" in docs/guides/from-postfix.md.";
+        let advice = "See \"SPF\" under \"Known differences\" in docs/reference/postfix.md.";
         self.report.note(&service.origin, &what, advice);
         let variable =
             format!("acl_m_{}", service.name.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
