@@ -1,5 +1,5 @@
 //! Measures failover with real processes.
-//! The results of `bench failover [KILLS]` are in docs/sizing.md.
+//! The results of `bench failover [KILLS]` are in docs/benchmarks.md.
 //!
 //! In each round, one node gets mail while the sink is suspended, so that some messages are being
 //! delivered and others wait. Then that node is killed with SIGKILL, the sink continues, and the

@@ -1,5 +1,5 @@
 //! Compares ppswitch with other mail servers in one run. After `cargo build --release`:
-//! `cargo run --release --features tools --bin bench -- [CASE...]`. Its results are in docs/sizing.md.
+//! `cargo run --release --features tools --bin bench -- [CASE...]`. Its results are in docs/benchmarks.md.
 //!
 //! Each case loads ppswitch and its peers in turn, for the given number of runs, after one run of
 //! each that does not count. Ratios compare runs that are close in time, because the speed of
@@ -60,7 +60,7 @@ signature.
 
 The cases `bad-day`, `backlog`, `junk` and `crowd` add trouble to that site. They take minutes, so
 they run only if they are named, and only once. Postfix is their only peer, and its settings are
-printed. See docs/sizing.md.";
+printed. See docs/benchmarks.md.";
 
 #[derive(Parser)]
 #[command(about = "Compares ppswitch with other mail servers in one run", after_help = DAY_HELP)]
