@@ -126,12 +126,16 @@ fn pages_render(root: &Root) {
     }
 }
 
-/// The manual has all its files and its index, and its links lead to files of the package.
+/// The manual has its files, its index and the book, and its links lead to files of the package.
 fn manual_is_complete(root: &Root) {
     for file in super::good("find", &["docs", "-type", "f", "-printf", "%P\n"]).lines() {
         assert!(root.path("usr/share/doc/ppswitch").join(file).exists(), "{file}");
     }
-    let index = fs::read_to_string(root.path("usr/share/doc/ppswitch/README.md")).unwrap();
+    for file in ["index.html", "guides/install.html", "examples/starter/policy.kdl.txt"] {
+        assert!(root.path("usr/share/doc/ppswitch/html").join(file).exists(), "{file}");
+    }
+    assert_ne!(root.run("find /usr/share/doc/ppswitch/html -name searchindex*.js"), "");
+    let index = fs::read_to_string(root.path("usr/share/doc/ppswitch/SUMMARY.md")).unwrap();
     assert!(index.contains("[Install a cluster](guides/install.md)"), "{index}");
     let link = Regex::new(r"\]\(([\w./-]+)[#)]").unwrap();
     for page in root.run("find /usr/share/doc/ppswitch -name *.md").lines() {
