@@ -36,7 +36,8 @@ fn mail_of_a_leaver_waits_until_they_are_restored() {
     });
     assert!(office.site.cluster.figure(1, "ppsw_owner_changed_deferrals_total", "") > Some(0.0));
     office.ctl(&["user", "restore", "kim"]);
-    office.ctl(&["queue", "retry", &waiting]);
+    // This fails if the message has already left.
+    office.site.cluster.ctl(&["queue", "retry", &waiting]);
     assert_eq!(arrived(&office.site.cluster, "For Kim").recipients, [KIM]);
     assert!(!office.visit("lee").get(PAGE).contains("Offer"));
     let desk = office.visit(CHIEF);
@@ -92,7 +93,8 @@ fn redirected_mail_is_found_but_not_called_delivered() {
     }
     office.ctl(&redirect);
     office.resume();
-    office.ctl(&["queue", "retry", &id]);
+    // This fails if the message has already left.
+    cluster.ctl(&["queue", "retry", &id]);
     assert_eq!(arrived(cluster, "By an operator").recipients, [LEE]);
     page_with(&office.visit("max"), MY_MAIL, "Sent to another address");
     page_with(&desk, "/manage/helpdesk?recipient=max@example.edu", "Sent to another address");
