@@ -6,6 +6,7 @@ use std::{error::Error, fmt::Write as _, path::Path};
 
 use protox::prost_reflect::DescriptorPool;
 
+#[allow(clippy::disallowed_methods, reason = "no simulation runs this tool")]
 fn main() -> Result<(), Box<dyn Error>> {
     let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let sources = proto.join("proto");
