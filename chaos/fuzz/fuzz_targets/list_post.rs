@@ -4,9 +4,13 @@
 use std::sync::{Arc, LazyLock};
 
 use ppsw_fuzz::{MESSAGE, generate, without_recursion};
-use ppsw_lists::{Author, List, Post, Received, Settings, compose, judge};
+use ppsw_lists::{Author, List, Received, Settings, compose, judge};
 use ppsw_mail::{
-    message::HeaderScan,
+    message::{
+        HeaderScan, MimeScan,
+        change::{Addition, BodyEditor, Purpose, Survey},
+        header_and_body,
+    },
     smtp::{ContentReader, LineEnds},
 };
 use ppsw_policy::Configuration;
@@ -38,19 +42,26 @@ libfuzzer_sys::fuzz_target!(init: { LazyLock::force(&CONFIGURATION); }, |data: &
         let cut = Received::read(&content[..end + 2 + (content.len() - end - 2) / 2]);
         assert!(cut.authors == received.authors, "the body changes the authors");
         let author = if data.len() % 2 == 0 { Author::Kept } else { Author::List };
-        let copy = Received::read(&for_members(&content, &received, &settings, author));
+        let copy = Received::read(&for_members(&content, &settings, author));
         assert!(copy.has_been_through(&LIST), "the copy could loop");
     });
 });
 
-fn for_members(
-    content: &[u8],
-    received: &Received,
-    settings: &Settings,
-    author: Author,
-) -> Vec<u8> {
-    let post =
-        Post { head: content, eight_bit: !content.is_ascii(), id: "1", sender: "a@x.example" };
-    let composed = compose(post, received, &LIST, settings, author);
-    [&composed.before, &content[composed.body_start..], &composed.after].concat()
+fn for_members(content: &[u8], settings: &Settings, author: Author) -> Vec<u8> {
+    let (header, body) = header_and_body(content);
+    let header = compose(header, "a@x.example", &LIST, settings, author);
+    // Transports add their texts in the same way as lists.
+    let purpose = [Purpose::Footer, Purpose::Banner, Purpose::Disclaimer][content.len() % 3];
+    let addition = Addition { purpose, plain: "Grüße", html: None };
+    with_addition(&header, body, addition).unwrap_or_else(|| [&header[..], b"\r\n", body].concat())
+}
+
+fn with_addition(header: &[u8], body: &[u8], addition: Addition<'_>) -> Option<Vec<u8>> {
+    let mut scan = MimeScan::new(header);
+    scan.add(body);
+    let mut survey = Survey::new(&scan.finish(), addition).ok()?;
+    survey.add(body);
+    let changed = survey.finish(header, "=_new").ok()?;
+    let mut editor = BodyEditor::new(Arc::new(changed.body));
+    Some([changed.header, b"\r\n".to_vec(), editor.add(body), editor.finish()].concat())
 }

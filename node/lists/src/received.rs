@@ -3,7 +3,8 @@
 use ppsw_mail::{
     AddrSpec,
     message::{
-        Authors, copied_field, field_texts, field_values, first_text, header_and_body, mailboxes,
+        Authors, change::ORIGINAL_FROM, copied_field, field_texts, field_values, first_text,
+        header_and_body, mailboxes,
     },
 };
 
@@ -11,9 +12,6 @@ use crate::{Automatic, List};
 
 /// Header for loop detection.
 pub(crate) const LOOP_FIELD: &str = "X-Loop";
-
-/// Header for the `From` that a list has replaced.
-pub(crate) const ORIGINAL_FROM: &str = "X-Original-From";
 
 /// A message that came to one of a list's addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

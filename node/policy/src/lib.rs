@@ -75,5 +75,6 @@ pub use language::{
     options::Options,
     organisation::Organisation,
     personality::{Personality, Qualify, Role},
+    texts::Texts,
 };
 pub use rewrite::{AddressPlace, Rewriting, RuleSet};

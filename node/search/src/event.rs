@@ -192,6 +192,7 @@ pub enum Kind {
     Failure,
     BounceDropped,
     OutcomeLost,
+    Change,
     Completion,
     Rejection,
     ProtocolError,

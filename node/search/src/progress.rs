@@ -272,7 +272,7 @@ impl Progress {
             }
             Kind::Arrival | Kind::BounceDropped | Kind::OutcomeLost | Kind::Abort | Kind::Other => {
             }
-            Kind::Rejection | Kind::ProtocolError | Kind::ConnectionRefused => {}
+            Kind::Change | Kind::Rejection | Kind::ProtocolError | Kind::ConnectionRefused => {}
         }
     }
 

@@ -56,6 +56,7 @@ fn describe(event: &Event, list_transport: &str) -> Option<String> {
             text
         }
         Kind::BounceDropped => "dropped, because this report cannot be delivered".to_owned(),
+        Kind::Change => event.text.to_string(),
         Kind::OutcomeLost => {
             format!("may be delivered twice, because the result was not recorded: {}", event.text)
         }

@@ -33,6 +33,11 @@ pub(crate) fn kind_of(envelope: &Envelope) -> SenderKind {
     }
 }
 
+/// Whether an untrusted client has sent a message, directly or through one of our lists.
+pub(crate) fn is_from_outside(provenance: &Provenance) -> bool {
+    provenance.kind == SenderKind::Stranger || provenance.is_outside_post
+}
+
 /// Whether a message must pass the content filter, if there is one. A list's post did so on its way
 /// to the list.
 pub(crate) fn awaits_filter(envelope: &Envelope) -> bool {

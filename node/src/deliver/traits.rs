@@ -94,6 +94,9 @@ pub trait Routing: Send + Sync + 'static {
     fn configuration(&self) -> Option<Arc<Configuration>> {
         None
     }
+    fn dns(&self) -> Option<&Arc<dyn Dns>> {
+        None
+    }
     /// Returns the retry rule for an address and a delivery error.
     fn retry(&self, address: &str, error: &DeliveryError) -> RetryRule;
     /// Returns the sender that the next hop gets, if it is another one. See
@@ -450,6 +453,9 @@ impl Routing for ConfiguredRouting {
     }
     fn configuration(&self) -> Option<Arc<Configuration>> {
         Some(Arc::clone(&self.configuration))
+    }
+    fn dns(&self) -> Option<&Arc<dyn Dns>> {
+        Some(&self.dns)
     }
     fn options(&self) -> &Options {
         self.configuration.options()

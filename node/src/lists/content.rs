@@ -1,19 +1,15 @@
-//! Reads and copies messages for the list program, without holding more than their beginning in memory.
+//! Reads messages for the list program, without holding more than their beginning in memory.
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
-use bytes::{Buf as _, Bytes};
-use ppsw_lists::{Composed, Received};
+use bytes::Bytes;
+use ppsw_lists::Received;
 use ppsw_spool::{
     log::LogError,
     queue::{BodyReader, QueuedMessage, Replica},
 };
 
-use crate::{
-    client::traits::BodySource,
-    sys::{blocking, limits::HEADER_BYTES_MAX},
-};
+use crate::sys::{blocking, limits::HEADER_BYTES_MAX};
 
 /// Bytes that are read of a message: the longest header, and as much again for the fields that were added to it and for
 /// the beginning of the text. The status part of a bounce comes early too.
@@ -58,43 +54,5 @@ impl Head {
     pub(super) async fn received(&self) -> Received {
         let size = usize::try_from(self.size).unwrap_or(usize::MAX);
         Received { size, ..self.parse(Received::read).await }
-    }
-}
-
-/// The content of a list copy: the body of the post, between what the list has written.
-pub(super) struct Copy {
-    before: Option<Bytes>,
-    post: BodyReader,
-    /// Bytes of the post's header that are still to be skipped.
-    skip: usize,
-    after: Option<Bytes>,
-}
-
-impl Copy {
-    pub(super) fn new(replica: &Arc<Replica>, post: &QueuedMessage, composed: &Composed) -> Self {
-        Self {
-            before: Some(Bytes::copy_from_slice(&composed.before)),
-            post: BodyReader::new(Arc::clone(replica), post),
-            skip: composed.body_start,
-            after: Some(Bytes::copy_from_slice(&composed.after)).filter(|after| !after.is_empty()),
-        }
-    }
-}
-
-#[async_trait]
-impl BodySource for Copy {
-    async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
-        if let Some(before) = self.before.take() {
-            return Ok(Some(before));
-        }
-        while let Some(mut chunk) = self.post.next().await? {
-            let skipped = self.skip.min(chunk.len());
-            chunk.advance(skipped);
-            self.skip -= skipped;
-            if !chunk.is_empty() {
-                return Ok(Some(chunk));
-            }
-        }
-        Ok(self.after.take())
     }
 }

@@ -4,7 +4,6 @@
 //! Only the beginning of a message is ever in memory (`content`).
 
 mod answer;
-mod author;
 mod bounces;
 mod content;
 pub(crate) mod expiry;
@@ -41,7 +40,7 @@ use tokio::sync::watch;
 
 use crate::{
     auth::{
-        provenance::{is_verified_post, kind_of},
+        provenance::{is_from_outside, is_verified_post, kind_of},
         sign,
     },
     client::{diagnostic::Diagnostic, envelope::RecipientResult, traits::InMemoryBody},
@@ -50,6 +49,7 @@ use crate::{
         reports::own_mail::OwnMail,
         traits::{ListProgram, ListResult},
     },
+    observe::maillog::MailLog,
 };
 use bounces::Bounces;
 use content::Head;
@@ -78,6 +78,7 @@ pub(crate) struct ListDeps {
     pub(crate) host_name: String,
     pub(crate) rates: Arc<Rates>,
     pub(crate) own_mail: OwnMail,
+    pub(crate) log: MailLog,
 }
 
 /// The list program. Until its node has started, messages wait. Clones share it.
@@ -344,6 +345,7 @@ impl Job<'_> {
             provenance: Some(Provenance {
                 kind: SenderKind::ListPost,
                 is_verified_post: is_verified_post(old),
+                is_outside_post: old.provenance.as_ref().is_some_and(is_from_outside),
                 ..Provenance::default()
             }),
             ..Envelope::default()

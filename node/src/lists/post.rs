@@ -1,24 +1,25 @@
 //! Posts: messages for the members of a list.
 
-use std::sync::Arc;
-
 use ppsw_base::{Envelope, MessageId, Provenance, Status, levels::HOLD_LEVEL};
-use ppsw_lists::{
-    Author, Composed, List, Notice, Post, Settings, Verdict, compose, judge, personal_fields,
-};
+use ppsw_lists::{Author, List, Notice, Settings, Verdict, compose, judge, personal_fields};
 use ppsw_mail::{
     canonical,
-    message::{Authors, header_and_body},
+    message::{
+        Authors,
+        change::{Addition, Purpose},
+        header_and_body,
+    },
 };
 
-use super::{Job, author, content::Copy, discarded, done, held::quarantine, moderators::Held};
+use super::{Job, discarded, done, held::quarantine, moderators::Held};
 use crate::{
     auth::{
+        alignment,
         provenance::{inferred, is_verified_post, signing_domain},
         sign::{Form, SharedHash, Signer, sign},
     },
     client::{diagnostic::Diagnostic, envelope::RecipientResult},
-    deliver::content::derived::derive,
+    deliver::content::{copy::MessageCopy, derived::derive},
 };
 
 /// Returns the answer for a post that reaches neither members nor moderators.
@@ -50,15 +51,11 @@ impl Job<'_> {
             return Err("held messages need a newer ppswd on every node".to_owned());
         }
         let provenance = self.provenance().await;
-        let mut composed = self.compose(settings.clone(), Author::Kept).await;
-        if composed.body_start == self.head.bytes.len() && !self.head.is_whole() {
+        if header_and_body(&self.head.bytes).1.is_empty() && !self.head.is_whole() {
             let text = "the header is too long, or no empty line separates it from the body";
             return Ok(RecipientResult::Failed(Diagnostic::local(Status::TOO_LARGE, text)));
         }
-        match Box::pin(self.author(&settings, &provenance, &composed)).await? {
-            Author::Kept => self.sign(&mut composed, &provenance).await?,
-            Author::List => composed = self.compose(settings, Author::List).await,
-        }
+        let copy = Box::pin(self.copy_for_members(&settings, &provenance)).await?;
         let id = self.parts().new_id()?;
         if let Some(why) = &why {
             self.ask_about(id, &verdict, why).await?;
@@ -70,9 +67,33 @@ impl Job<'_> {
         // A footer or description may add 8-bit characters.
         let quarantine = why.map(|why| quarantine(&self.list, &why));
         let envelope = Envelope { eight_bit: true, quarantine, ..self.envelope_to("outgoing") };
-        let mut copy = Copy::new(self.replica, self.message, &composed);
+        let mut copy = copy.reader(self.replica, self.message);
         self.made.push(derive(self.replica, id, envelope, &mut copy).await?);
         Ok(done(text))
+    }
+
+    async fn copy_for_members(
+        &self,
+        settings: &Settings,
+        provenance: &Provenance,
+    ) -> Result<MessageCopy, String> {
+        let mut copy = self.compose(settings.clone(), Author::Kept).await;
+        let author = self.author(settings, provenance, &copy).await?;
+        if author == Author::List {
+            copy = self.compose(settings.clone(), author).await;
+        }
+        if !settings.footer.is_empty() {
+            let footer = Addition { purpose: Purpose::Footer, plain: &settings.footer, html: None };
+            let added = copy.add_to_body(self.replica, self.message, footer).await;
+            if let Err(obstacle) = added.map_err(|error| error.to_string())? {
+                let text = format!("list {} adds no footer: {obstacle}", self.list.name);
+                self.parts().log.change(self.message.id, text);
+            }
+        }
+        match author {
+            Author::Kept => self.sign(copy, provenance).await,
+            Author::List => Ok(copy),
+        }
     }
 
     /// Asks the moderators or the author whether the held copy should go out.
@@ -109,10 +130,10 @@ impl Job<'_> {
         &self,
         settings: &Settings,
         provenance: &Provenance,
-        kept: &Composed,
+        kept: &MessageCopy,
     ) -> Result<Author, String> {
         let (dns, ring) = (&*self.parts().dns, self.parts().keys.current().await);
-        let is_proven = author::is_proven(provenance);
+        let is_proven = alignment::is_proven(provenance);
         // The list's DKIM signature must not vouch for an unauthenticated author in our domains.
         let signer = ring.of(self.list.domain).first().filter(|_| !is_proven);
         let authors = self.head.parse(|head| Authors::of(header_and_body(head).0)).await;
@@ -123,11 +144,11 @@ impl Job<'_> {
         for domain in authors.domains() {
             let domain = canonical(domain).into_owned();
             if let Some(key) = signer
-                && author::is_vouched_for(dns, &domain, &key.domain).await
+                && alignment::is_vouched_for(dns, &domain, &key.domain).await
             {
                 return Ok(Author::List);
             }
-            if author::forbids_changes(dns, &domain).await {
+            if alignment::forbids_changes(dns, &domain).await {
                 strict.push(domain);
             }
         }
@@ -139,16 +160,16 @@ impl Job<'_> {
         }
         // The author's SPF never covers a list, and a signature may cover fields that the list adds.
         let added = personal_fields(&self.list, Some("https://list.invalid/"));
-        let (mut copy, now) =
-            (Copy::new(self.replica, self.message, kept), self.parts().clock.now());
+        let mut copy = kept.reader(self.replica, self.message);
+        let now = self.parts().clock.now();
         let signers =
-            author::valid_signers(&self.parts().dns, &mut copy, &added, strict.clone(), now);
+            alignment::valid_signers(&self.parts().dns, &mut copy, &added, strict.clone(), now);
         let mut confirmed = signers.await.map_err(|error| error.to_string())?;
         let own = self.signing_domain(provenance).and_then(|domain| ring.of(domain).first());
         confirmed.extend(own.map(|key| key.domain.to_string()));
         confirmed.extend(is_proven.then(|| self.list.domain.to_owned()));
         for domain in &strict {
-            if !author::passes(dns, domain, &confirmed).await {
+            if !alignment::passes(dns, domain, &confirmed).await {
                 return Ok(Author::List);
             }
         }
@@ -159,32 +180,33 @@ impl Job<'_> {
         signing_domain(provenance).filter(|own| self.configuration.signs_for(own))
     }
 
-    async fn compose(&self, settings: Settings, author: Author) -> Composed {
-        let (name, domain) = (self.list.name.to_owned(), self.list.domain.to_owned());
-        let (id, eight_bit) = (self.message.id.to_string(), self.message.envelope.eight_bit);
-        let (received, sender) = (Arc::clone(&self.received), self.message.envelope.sender.clone());
+    /// Returns the post with the header for the members.
+    async fn compose(&self, settings: Settings, author: Author) -> MessageCopy {
+        let name = self.list.name.to_owned();
+        let domain = self.list.domain.to_owned();
+        let sender = self.message.envelope.sender.clone();
         let work = move |head: &[u8]| {
             let list = List { name: &name, domain: &domain };
-            compose(
-                Post { head, eight_bit, id: &id, sender: &sender },
-                &received,
-                &list,
-                &settings,
-                author,
-            )
+            let (old, body) = header_and_body(head);
+            let new = compose(old, &sender, &list, &settings, author);
+            MessageCopy::with_header(new, head.len() - body.len())
         };
         self.head.parse(work).await
     }
 
     /// Signs a copy for its author, if this cluster would do so without the list. Otherwise it could fail DMARC.
-    async fn sign(&self, composed: &mut Composed, provenance: &Provenance) -> Result<(), String> {
-        let Some(domain) = self.signing_domain(provenance) else { return Ok(()) };
-        let (ring, now) = (self.parts().keys.current().await, self.parts().clock.now());
-        let mut copy = Copy::new(self.replica, self.message, composed);
-        let (form, hash) = (Form::default(), SharedHash::default());
+    async fn sign(
+        &self,
+        copy: MessageCopy,
+        provenance: &Provenance,
+    ) -> Result<MessageCopy, String> {
+        let Some(domain) = self.signing_domain(provenance) else { return Ok(copy) };
+        let ring = self.parts().keys.current().await;
+        let now = self.parts().clock.now();
+        let mut reader = copy.reader(self.replica, self.message);
+        let hash = SharedHash::default();
         let signer = Signer::Dkim(domain, &self.configuration.options().dkim_sign_headers);
-        let signature = sign(&ring, signer, &mut copy, form, &hash, now).await;
-        composed.before.splice(..0, signature.map_err(|error| error.to_string())?);
-        Ok(())
+        let signature = sign(&ring, signer, &mut reader, Form::default(), &hash, now).await;
+        Ok(copy.with_fields_before(signature.map_err(|error| error.to_string())?))
     }
 }

@@ -7,10 +7,10 @@ use ppsw_manage::set_member;
 use ppsw_policy::tables::Tables;
 
 use super::{
-    Job, ListDeps, Lists, TOO_MANY_REPLIES, answer::AUTOMATIC, author::is_proven, discarded, done,
-    held::quarantine, moderators::Held,
+    Job, ListDeps, Lists, TOO_MANY_REPLIES, answer::AUTOMATIC, discarded, done, held::quarantine,
+    moderators::Held,
 };
-use crate::client::envelope::RecipientResult;
+use crate::{auth::alignment::is_proven, client::envelope::RecipientResult};
 
 const BANNED: &str = "its sender is banned from the list";
 const NO_AUTHOR: &str = "its From header has no address";

@@ -625,6 +625,7 @@ impl Node<'_> {
             host_name: self.name(),
             rates: Arc::clone(&front.eval_context.rates),
             own_mail: self.own_mail(),
+            log: self.log.clone(),
         });
         Ok(pages)
     }

@@ -68,6 +68,8 @@ pub struct Provenance {
     pub is_reinjected: bool,
     /// For a list's copy of a post: neither the author nor the return path of the post is forged.
     pub is_verified_post: bool,
+    /// For a list's copy of a post: an untrusted client has sent the post.
+    pub is_outside_post: bool,
 }
 
 impl SenderKind {

@@ -390,6 +390,9 @@ pub struct Provenance {
     /// For a list's copy of a post: neither the author nor the return path of the post is forged.
     #[prost(bool, tag = "7")]
     pub is_verified_post: bool,
+    /// For a list's copy of a post: an untrusted client has sent the post.
+    #[prost(bool, tag = "8")]
+    pub is_outside_post: bool,
 }
 /// The results of sender authentication that this cluster has computed.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

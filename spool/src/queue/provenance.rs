@@ -49,6 +49,7 @@ pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
         filters,
         is_reinjected,
         is_verified_post,
+        is_outside_post,
     } = provenance;
     let authentication = authentication.map(|found| pb::Authentication {
         spf: write_auth(found.spf),
@@ -66,6 +67,7 @@ pub(super) fn write_provenance(provenance: Provenance) -> pb::Provenance {
         filters,
         is_reinjected,
         is_verified_post,
+        is_outside_post,
     }
 }
 
@@ -79,8 +81,18 @@ pub(super) fn read_provenance(stored: pb::Provenance) -> Provenance {
         arc: read_auth(found.arc()),
         results: found.results,
     });
-    let pb::Provenance { author, signs, is_reinjected, is_verified_post, .. } = stored;
-    Provenance { kind, author, signs, authentication, filters, is_reinjected, is_verified_post }
+    let pb::Provenance { author, signs, is_reinjected, is_verified_post, is_outside_post, .. } =
+        stored;
+    Provenance {
+        kind,
+        author,
+        signs,
+        authentication,
+        filters,
+        is_reinjected,
+        is_verified_post,
+        is_outside_post,
+    }
 }
 
 #[cfg(test)]
@@ -103,6 +115,7 @@ mod tests {
             filters: FilterVerdict::Spam,
             is_reinjected: false,
             is_verified_post: false,
+            is_outside_post: false,
         };
         let bytes = b"\x08\x02\x12\x03a@b\x18\x01\x22\x0c\x08\x03\x10\x01\x18\x06\x20\x02\x2a\x02mx\x28\x02";
         assert_eq!(decode_provenance(bytes).unwrap(), provenance);

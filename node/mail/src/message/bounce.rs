@@ -92,6 +92,14 @@ pub struct Reported {
     pub output: String,
 }
 
+/// A site's own words for a kind of report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wording {
+    pub subject: Option<String>,
+    /// Replaces the explanation around the list of addresses.
+    pub text: String,
+}
+
 /// A report about one message.
 #[derive(Clone, Copy, Debug)]
 pub struct Report<'a> {
@@ -105,6 +113,7 @@ pub struct Report<'a> {
     /// Domain of the sender address, `Mailer-Daemon@…`.
     pub domain: &'a str,
     pub reply_to: Option<&'a str>,
+    pub wording: Option<&'a Wording>,
     /// Id of the original message.
     pub about: MessageId,
     pub envelope: &'a Envelope,
@@ -160,6 +169,7 @@ impl Report<'_> {
             Kind::Relayed => "Mail delivered to the next server",
             Kind::Delivered | Kind::Expanded => "Mail delivered",
         };
+        let subject = self.wording.and_then(|own| own.subject.as_deref()).unwrap_or(subject);
         let Self { id, now, reporter: host_name, to, reply_to, .. } = *self;
         let from = ("Mail Delivery System", &*format!("Mailer-Daemon@{}", self.domain));
         let message = OwnMessage { id, now, host_name, from, to, reply_to, subject };
@@ -240,6 +250,26 @@ impl Report<'_> {
 
     /// Writes the part for people.
     fn explain(&self, out: &mut String) {
+        let Some(wording) = self.wording else {
+            self.write_opening(out);
+            self.write_recipients(out);
+            return self.write_closing(out);
+        };
+        let text = match self.kind {
+            Kind::Delayed { until } => &wording.text.replace("{until}", &rfc5322_date(until)),
+            _ => &wording.text,
+        };
+        for line in text.lines() {
+            if line.len() > WORD_BYTES {
+                out.push_str(&wrap(line, "", ""));
+            } else {
+                out.extend([line, "\r\n"]);
+            }
+        }
+        self.write_recipients(out);
+    }
+
+    fn write_opening(&self, out: &mut String) {
         let machine = plain(self.reporter);
         let _ = write!(
             out,
@@ -268,6 +298,9 @@ impl Report<'_> {
                  mail to others:\r\n"
             }
         });
+    }
+
+    fn write_recipients(&self, out: &mut String) {
         for reported in self.recipients {
             let _ = write!(out, "\r\n  {}\r\n", plain(&reported.recipient));
             out.push_str(match reported.forwarding {
@@ -290,6 +323,9 @@ impl Report<'_> {
                 }
             }
         }
+    }
+
+    fn write_closing(&self, out: &mut String) {
         if let Kind::Delayed { until } = self.kind {
             let _ = write!(
                 out,

@@ -51,6 +51,8 @@ pub struct Part {
 pub(super) struct Body {
     /// Offset in the body of the message.
     pub(super) start: usize,
+    /// Offset of the header, for a part of a multipart.
+    pub(super) header_start: usize,
     /// Offset of the next boundary, if one has followed.
     pub(super) end: Option<usize>,
     pub(super) encoding: Encoding,
@@ -58,6 +60,10 @@ pub(super) struct Body {
     pub(super) is_attachment: bool,
     /// The part belongs to a message within this one.
     pub(super) is_enclosed: bool,
+    /// The index of its container.
+    pub(super) parent: Option<usize>,
+    /// Its type has the parameter `method`, which makes a calendar an invitation (RFC 6047).
+    pub(super) has_method: bool,
 }
 
 /// The parts of a message.
@@ -99,6 +105,8 @@ struct Level {
     is_digest: bool,
     /// The innermost is a message.
     is_message: bool,
+    /// The index of the innermost among the containers.
+    parent: Option<usize>,
 }
 
 /// Reads a message in pieces. Memory holds the header of one part.
@@ -117,6 +125,8 @@ pub struct MimeScan {
     line: Vec<u8>,
     /// Offset of the current line in the body.
     line_start: usize,
+    /// Offset of the line after the last boundary.
+    header_start: usize,
     /// Bytes of the body that were read.
     offset: usize,
     /// Number of headers that were read.
@@ -289,6 +299,7 @@ impl MimeScan {
         let still_open = at + usize::from(!boundaries.is_empty());
         self.boundaries.truncate(still_open);
         self.header = (!delimiter.closes).then(Vec::new);
+        self.header_start = self.offset;
         true
     }
 
@@ -310,11 +321,14 @@ impl MimeScan {
         let Fields { kind, first_kind, is_attachment, encoding, names } = self.read(header);
         let body = Body {
             start: body_start,
+            header_start: self.header_start,
             end: None,
             encoding,
             charset: kind.parameter("charset").map(str::to_owned),
             is_attachment,
             is_enclosed: self.level.is_enclosed,
+            parent: self.level.parent,
+            has_method: kind.parameter("method").is_some(),
         };
         let part = Part { content_type: format!("{}/{}", kind.main, kind.sub), names, body };
         let (kind, part) = match &first_kind {
@@ -345,6 +359,7 @@ impl MimeScan {
             return;
         }
         self.level.depth += 1;
+        self.level.parent = Some(self.parts.containers.len() - 1);
         self.level.is_digest = !is_message && kind.sub == "digest";
         self.level.is_message = is_message;
         self.level.is_enclosed |= is_message;

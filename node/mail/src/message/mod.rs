@@ -6,6 +6,7 @@ mod authors;
 pub mod bounce;
 mod boundaries;
 mod builder;
+pub mod change;
 mod clean;
 pub mod date;
 mod edit;

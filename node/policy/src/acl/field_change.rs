@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use ppsw_mail::message::{
-    Header, HeaderBuilder, RawField, field_texts, tagged_subject, verbatim_field,
+    Header, HeaderBuilder, RawField, change::tag_subject, field_texts, verbatim_field,
 };
 use regex::bytes::Regex;
 
@@ -54,15 +54,7 @@ impl FieldChange {
         match self {
             Self::Exact(new) => header.edit(|field| new.get(field.bytes).cloned()),
             Self::Matching(pattern) => header.edit(|field| pattern.changed_field(field)),
-            Self::PrefixSubject(tag) if field_texts(header.as_bytes(), "Subject").is_empty() => {
-                header.add(&tagged_subject(tag, b""));
-            }
-            // A forger may send several subjects, and mail programs show either.
-            Self::PrefixSubject(tag) => header.edit(|field| {
-                let value = field.value_of("Subject")?;
-                let text = field_texts(field.bytes, "Subject").concat();
-                if is_tagged(&text, tag) { None } else { Some(tagged_subject(tag, value)) }
-            }),
+            Self::PrefixSubject(tag) => tag_subject(header, tag, |subject| is_tagged(subject, tag)),
         }
     }
 }

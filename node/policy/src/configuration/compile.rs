@@ -18,6 +18,7 @@ use crate::{
         people_tables::RouterReferences,
         server::{self, Server},
         source::Setting,
+        texts,
     },
     retry::rules::{self, RetryRules},
     rewrite::{self, Rewrites},
@@ -142,6 +143,9 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
             "retry" => once(&mut retry, node, &mut compiler.errors),
             "destination" => destinations.push(node),
             name if server::STATEMENTS.contains(&name) => of_server.push(node),
+            name if texts::STATEMENTS.contains(&name) => {
+                options.texts.compile(node, &mut compiler.errors)
+            }
             name if options::NAMES.contains(&name) => {
                 options::compile(&Setting::node(node), &mut options, &mut option_lists, compiler);
             }
@@ -156,11 +160,12 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
                     "routers",
                     "transports",
                 ]);
-                let known = known.chain(server::STATEMENTS);
+                let known = known.chain(server::STATEMENTS).chain(texts::STATEMENTS);
                 compiler.errors.unknown(node.name().span(), "statement", name, known);
             }
         }
     }
+    compiler.text_names = options.texts.names();
     let server = Server::compile(&of_server, &lists, options.message_size_limit, compiler);
     compiler.filters = filter::compile(filters, compiler);
     let rewrites = for_routing(&mut options, &lists, compiler, |compiler| {

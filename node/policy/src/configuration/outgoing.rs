@@ -1,8 +1,12 @@
-//! Applies the `rewrite` and the `header-checks` of a transport to the copy that it sends.
+//! Applies the `rewrite` and the `header-checks` of a transport to the copy that it sends, and chooses
+//! its disclaimer.
 
 use std::collections::HashSet;
 
-use ppsw_mail::message::{field_values, fields, name_and_value};
+use ppsw_mail::message::{
+    change::{Addition, Purpose},
+    field_values, fields, name_and_value,
+};
 
 use super::Configuration;
 use crate::{
@@ -64,6 +68,12 @@ impl SignedNames {
 }
 
 impl Configuration {
+    /// Returns the disclaimer that a transport adds to the mail of an author.
+    pub fn disclaimer(&self, changes: &Changes, author: &str) -> Option<Addition<'_>> {
+        let hit = self.tables().search(changes.disclaimers.as_ref()?, author)?;
+        self.options().texts.addition(&hit.found.value, Purpose::Disclaimer)
+    }
+
     /// Returns an address of the envelope as a transport sends it. `None`: it does not change.
     pub fn outgoing_address(
         &self,

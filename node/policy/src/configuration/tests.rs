@@ -189,11 +189,14 @@ fn reference_has_every_word() {
     let routing = include_str!("../../../../docs/reference/routing.md");
     let filters = include_str!("../../../../docs/reference/filters.md");
     let access = include_str!("../../../../docs/reference/access.md");
+    let changes = include_str!("../../../../docs/reference/changes.md");
     let of_rules = rule::words().chain(rule::verbs()).chain(rule::CONTROLS);
     let entries = (of_rules.map(|word| (policy, word, "Stages")))
         .chain(options::NAMES.into_iter().chain(rewrite::WORDS).map(|w| (policy, w, "Applies to")))
         .chain(crate::language::server::STATEMENTS.map(|word| (policy, word, "Applies to")))
         .chain(crate::acl::access::source::WORDS.map(|word| (access, word, "Stages")))
+        .chain(crate::route::compile::changes::WORDS.map(|word| (changes, word, "Applies to")))
+        .chain(crate::language::texts::STATEMENTS.map(|word| (changes, word, "Applies to")))
         .chain(routing_words().map(|word| (routing, word, "Applies to")))
         .chain(crate::acl::filter::words().map(|word| (filters, word, "Applies to")));
     let faults: Vec<String> = entries

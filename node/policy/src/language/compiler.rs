@@ -30,6 +30,7 @@ pub(crate) struct Compiler<'t> {
     pub(crate) acl_names: HashMap<String, usize>,
     /// The names of the `rewrite` blocks that have one.
     pub(crate) rewrite_names: Vec<String>,
+    pub(crate) text_names: Vec<String>,
     pub(crate) filters: Vec<Arc<Filter>>,
     pub(crate) table_uses: Uses,
     /// Set while routers or rewriting rules are compiled.
@@ -56,6 +57,7 @@ impl<'t> Compiler<'t> {
             tables,
             acl_names: HashMap::new(),
             rewrite_names: Vec::new(),
+            text_names: Vec::new(),
             filters: Vec::new(),
             table_uses: Uses::default(),
             of_routers: None,

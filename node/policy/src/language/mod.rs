@@ -31,4 +31,5 @@ pub(crate) mod source;
 pub(crate) mod stage;
 pub(crate) mod template;
 pub(crate) mod text_syntax;
+pub(crate) mod texts;
 mod unreachable_keys;

@@ -15,6 +15,7 @@ use super::{
     personality::{Personality, Role},
     selector::words,
     source::{Setting, duration, flag, load, number, size, text},
+    texts::Texts,
 };
 use crate::{accounts::UserPage, destinations::DestinationLimits};
 
@@ -64,6 +65,7 @@ pub struct Options {
     pub message_size_limit: u64,
     pub bounce_return_size_limit: u64,
     pub errors_reply_to: Option<String>,
+    pub texts: Texts,
     pub delay_warning: Duration,
     pub ignore_bounce_errors_after: Duration,
     pub auto_thaw: Duration,
@@ -243,6 +245,7 @@ impl Default for Options {
             message_size_limit: 100 << 20,
             bounce_return_size_limit: 10 << 10,
             errors_reply_to: None,
+            texts: Texts::default(),
             delay_warning: Duration::from_secs(24 * 3_600),
             ignore_bounce_errors_after: Duration::from_secs(24 * 3_600),
             auto_thaw: Duration::from_secs(8 * 3_600),
@@ -582,7 +585,7 @@ fn expiry(entry: &KdlEntry, errors: &mut Errors) -> Option<Option<Duration>> {
 }
 
 /// Whether a text can stand in a header field and in the name of a file.
-fn is_address(text: &str) -> bool {
+pub(crate) fn is_address(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_+".contains(&byte);
     let parts = AddrSpec::new(text).parts();
     parts.is_some_and(|(local, domain)| {

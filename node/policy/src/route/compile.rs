@@ -1,6 +1,7 @@
 //! Compiles the blocks `routers` and `transports` of `policy.kdl` into [`Routing`].
 
 mod affixes;
+pub(crate) mod changes;
 mod client;
 mod command;
 mod lists;
@@ -137,6 +138,9 @@ pub(crate) fn compile(
                 let what = "routers with content-filter must come before all others";
                 compiler.errors.at(written.name().span(), what);
             }
+            if let Some(what) = changes::misplaced_mark(&router, &routing.transports) {
+                compiler.errors.warn(written.name().span(), what);
+            }
             routing.routers.push(router);
         }
     }
@@ -200,9 +204,15 @@ fn transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Transport> {
             "hosts" => {
                 made.hosts = setting.text("hosts", &mut compiler.errors).map(str::to_owned);
             }
+            "forward-from" if protocol != Protocol::Smtp => {
+                compiler.errors.at(setting.span, "forward-from is only for smtp transports");
+            }
+            name if changes::WORDS.contains(&name) => {
+                changes::set(said.changes(), &setting, compiler)?
+            }
             name if client::WORDS.contains(&name) => said.set(&setting, compiler)?,
             other => {
-                let known = TRANSPORT.into_iter().chain(client::WORDS);
+                let known = TRANSPORT.into_iter().chain(client::WORDS).chain(changes::WORDS);
                 compiler.errors.unknown(setting.span, "option", other, known);
             }
         }

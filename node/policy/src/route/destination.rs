@@ -185,6 +185,15 @@ pub struct ClientOptions {
 pub struct Changes {
     pub(crate) rewriting: Option<RuleSet>,
     pub(crate) header_checks: Option<Search>,
+    /// Finds the name of the disclaimer for an author.
+    pub(crate) disclaimers: Option<Search>,
+    pub external_tag: Option<String>,
+    /// The name of a text.
+    pub external_banner: Option<String>,
+    /// The address that replaces an author whose DMARC policy forbids forwarding.
+    pub forward_from: Option<String>,
+    /// The name of the field for the original recipient.
+    pub original_recipient: Option<String>,
 }
 
 /// The certificate that a transport presents.

@@ -32,7 +32,7 @@ pub(crate) struct ReportedName<'a> {
 
 /// Returns the recipient that has led to this one: an address that the sender has used, or the member
 /// of a list that has a return path of its own.
-pub(crate) fn reported_name(message: &QueuedMessage, mut number: u32) -> ReportedName<'_> {
+fn named_recipient(message: &QueuedMessage, mut number: u32) -> u32 {
     // An expansion always comes from an earlier recipient, so this ends.
     while let Some(from) = message.expansion_of(number).filter(|from| from.recipient < number) {
         if from.errors_to.is_some() {
@@ -40,6 +40,12 @@ pub(crate) fn reported_name(message: &QueuedMessage, mut number: u32) -> Reporte
         }
         number = from.recipient;
     }
+    number
+}
+
+/// Returns the name of the [`named_recipient`].
+pub(crate) fn reported_name(message: &QueuedMessage, number: u32) -> ReportedName<'_> {
+    let number = named_recipient(message, number);
     // The envelope still has the address after an operator has redirected it.
     let mut recipient = message.envelope.recipients.get(number as usize);
     if recipient.is_none() {
@@ -49,6 +55,18 @@ pub(crate) fn reported_name(message: &QueuedMessage, mut number: u32) -> Reporte
         address: recipient.map_or("", Recipient::as_given),
         orcpt: recipient.map_or("", |recipient| &recipient.original),
     }
+}
+
+/// Returns the address by which the sender has reached the mailbox `own`, to which these recipients
+/// lead. It is `own` itself where any other could disclose a second recipient.
+pub(crate) fn original_recipient<'a>(
+    message: &'a QueuedMessage,
+    recipients: &[u32],
+    own: &'a str,
+) -> &'a str {
+    let [number] = *recipients else { return own };
+    let number = named_recipient(message, number);
+    if shares_given_address(message, number) { own } else { reported_name(message, number).address }
 }
 
 /// Returns the sender for a recipient: `errors-to` of the nearest list that it comes from, or the

@@ -70,6 +70,12 @@ pub(crate) struct Delivery {
 }
 
 impl Delivery {
+    /// Whether a redirection has led to another mail server.
+    pub(crate) fn is_forwarded(&self, message: &QueuedMessage) -> bool {
+        self.destination.protocol == Protocol::Smtp
+            && self.addresses.iter().any(|address| address.is_redirected(message))
+    }
+
     /// Returns the return path without a VERP tag, which would make each copy of a newsletter look like unrelated mail.
     pub(crate) fn sender_without_verp(&self) -> Cow<'_, str> {
         let path = self.addresses.first().map_or("", |address| &address.return_path);
@@ -105,6 +111,11 @@ pub(crate) struct Address {
 }
 
 impl Address {
+    fn is_redirected(&self, message: &QueuedMessage) -> bool {
+        !self.parents.is_empty()
+            || self.recipients.iter().any(|number| message.expansion_of(*number).is_some())
+    }
+
     /// Returns the sender that the next hop gets.
     pub(crate) fn sender(&self) -> &str {
         self.tagged_sender.as_ref().unwrap_or(&self.return_path)

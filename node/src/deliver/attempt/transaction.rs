@@ -26,10 +26,7 @@ use crate::{
         xforward::Xforward,
     },
     deliver::{
-        content::{
-            rewriting::{Editor, OutgoingHeader},
-            signing::{Signatures, SignedMessage},
-        },
+        content::{additions::Outgoing, copy::MessageCopy, rewriting::Editor, signing::Signatures},
         context::DeliveryContext,
         scheduling::destinations::{Permit, PermitRequest, Position},
         traits::Routing,
@@ -79,21 +76,20 @@ pub(crate) async fn run(
     };
     let Some(permit) = entered else { return TransactionResult::Waiting };
     let _running = wait_budget.count_running();
-    let head = tokio::select! {
+    let outgoing = Outgoing { context, replica, message, routing, delivery };
+    let copy = tokio::select! {
         biased;
-        head = signatures.header_for(context, replica, message, routing, delivery) => head,
+        copy = signatures.copy_for(outgoing) => copy,
         () = fence.broken() => return fenced_result(delivery),
     };
     if !fence.holds() {
         return fenced_result(delivery);
     }
-    let mut head = match head {
-        Ok(OutgoingHeader { fields, replaced_bytes }) => OutgoingHeader {
-            fields: context.deps.loops.add_loop_marks(message, delivery, fields),
-            replaced_bytes,
-        },
+    let mut copy = match copy {
+        Ok(copy) => copy,
         Err(error) => return unsent_result(delivery, &RecipientResult::Unread(error.to_string())),
     };
+    copy.fields = context.deps.loops.add_loop_marks(message, delivery, copy.fields);
     // The filter can return the message as long as the ticket lives.
     let ticket;
     if destination.client.is_content_filter {
@@ -101,12 +97,12 @@ pub(crate) async fn run(
             delivery.addresses.iter().map(|it| recipient_after_filter(message, it)).collect();
         ticket =
             context.deps.reinjection_tickets.issue(Original::new(&message.envelope, recipients));
-        head.fields = ticket.field(&context.deps.own_hostname).into();
+        copy.fields = ticket.field(&context.deps.own_hostname).into();
     }
     // The transports are boxed, so that a transaction that has to wait does not pay for their size.
     let mut sent = match &destination.program {
         Some(program) => {
-            let body = SignedMessage::new(&head, replica, message);
+            let body = copy.reader(replica, message);
             Box::pin(deliver_to_program(context, body, message, delivery, program, &fence)).await
         }
         None if destination.protocol == Protocol::List => {
@@ -124,7 +120,7 @@ pub(crate) async fn run(
                 delivery,
                 recorded_addresses: recorded,
             };
-            Box::pin(send_to_hosts(context, &fence, (&permit, is_own), &head)).await
+            Box::pin(send_to_hosts(context, &fence, (&permit, is_own), &copy)).await
         }
     };
     permit.report_answers(&mut sent);
@@ -154,7 +150,7 @@ async fn send_to_hosts(
     context: &DeliveryContext,
     fence: &PartialOutcomes<'_>,
     (permit, is_own): (&Permit<'_>, bool),
-    head: &OutgoingHeader,
+    copy: &MessageCopy,
 ) -> Vec<DeliveryAnswer> {
     let PartialOutcomes { replica, message, routing, delivery, .. } = *fence;
     let envelope = &message.envelope;
@@ -170,7 +166,7 @@ async fn send_to_hosts(
         original_sender: None,
         xforward,
         sender: delivery.return_path.clone(),
-        size: (message.size + head.fields.len() as u64).saturating_sub(head.replaced_bytes as u64),
+        size: copy.size(message),
         eight_bit: envelope.eight_bit,
         smtputf8: envelope.smtputf8,
         require_tls: match (envelope.tls, delivery.destination.obeys_requiretls()) {
@@ -197,7 +193,7 @@ async fn send_to_hosts(
         retry_rule: &retry,
         mail: &mail,
         recipients: &recipients,
-        body: &|| Box::new(SignedMessage::new(head, replica, message)),
+        body: &|| Box::new(copy.reader(replica, message)),
         fence,
     };
     let mut transmit = pin!(context.transmitter.transmit(&transmission));

@@ -3,45 +3,39 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use ppsw_base::MessageId;
-use ppsw_mail::message::{Authors, HeaderScan};
+use ppsw_mail::message::{Authors, HeaderScan, header_and_body};
 use ppsw_policy::{AddressPlace, Configuration, route::Changes};
 use ppsw_spool::{
     log::LogError,
     queue::{BodyReader, QueuedMessage, Replica},
 };
 
-use super::short_domains::ShortDomains;
+use super::{copy::MessageCopy, short_domains::ShortDomains};
 use crate::{
     client::envelope::{Mail, Rcpt},
     deliver::{attempt::plan::Delivery, traits::Routing},
     sys::{blocking, limits::LONG_HEADER_BYTES},
 };
 
-/// The beginning of a message as it is sent.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct OutgoingHeader {
-    pub(crate) fields: Bytes,
-    /// The number of stored bytes that the fields replace.
-    pub(crate) replaced_bytes: usize,
-}
-
-impl OutgoingHeader {
-    /// Puts other fields before these.
-    pub(crate) fn with_fields_before(self, first: Bytes) -> Self {
-        let fields =
-            if self.fields.is_empty() { first } else { [first, self.fields].concat().into() };
-        Self { fields, replaced_bytes: self.replaced_bytes }
-    }
-}
-
-/// A header that a transport has changed.
-#[derive(Debug, Default)]
-pub(crate) struct NewHeader {
-    pub(crate) head: OutgoingHeader,
+/// A header after the rules of a transport.
+#[derive(Debug)]
+pub(crate) struct RewrittenHeader {
+    pub(crate) fields: Vec<u8>,
+    /// The offset of the body in the stored message.
+    pub(crate) body_start: usize,
+    is_changed: bool,
     /// Set if the authors are others than before.
     pub(crate) authors: Option<Authors>,
+}
+
+impl RewrittenHeader {
+    pub(crate) fn into_copy(self) -> MessageCopy {
+        if !self.is_changed {
+            return MessageCopy::default();
+        }
+        MessageCopy::with_header(self.fields, self.body_start)
+    }
 }
 
 /// Makes the changes of one transport.
@@ -96,42 +90,41 @@ impl Editor {
         self,
         replica: &Arc<Replica>,
         message: &QueuedMessage,
-    ) -> Result<NewHeader, LogError> {
-        let old = stored_header(BodyReader::new(Arc::clone(replica), message)).await?;
+    ) -> Result<RewrittenHeader, LogError> {
+        let (old, body_start) =
+            stored_header(BodyReader::new(Arc::clone(replica), message)).await?;
         let is_long = old.len() > LONG_HEADER_BYTES;
         let id = message.id;
-        Ok(blocking::run_if(is_long, move || self.edit_header(id, &old)).await)
+        Ok(blocking::run_if(is_long, move || self.edit_header(id, &old, body_start)).await)
     }
 
-    fn edit_header(&self, id: MessageId, old: &[u8]) -> NewHeader {
+    fn edit_header(&self, id: MessageId, old: &[u8], body_start: usize) -> RewrittenHeader {
         let widened = self.short_domains.apply(old);
         let new =
             self.configuration.outgoing_header(&self.changes, widened.as_deref().unwrap_or(old));
         for line in &new.log {
             tracing::info!(%id, "{line}");
         }
-        if new.fields == old {
-            return NewHeader::default();
+        let is_changed = new.fields != old;
+        let mut authors = None;
+        if is_changed {
+            authors = Some(Authors::of(&new.fields)).filter(|new| *new != Authors::of(old));
         }
-        let authors = Authors::of(&new.fields);
-        let authors = if authors == Authors::of(old) { None } else { Some(authors) };
-        NewHeader {
-            head: OutgoingHeader { fields: new.fields.into(), replaced_bytes: old.len() },
-            authors,
-        }
+        RewrittenHeader { fields: new.fields, body_start, is_changed, authors }
     }
 }
 
-/// Reads the fields exactly as they are stored. Their size was limited when the message arrived.
-async fn stored_header(mut content: BodyReader) -> Result<Vec<u8>, LogError> {
+/// Returns the fields exactly as they are stored, and the offset of the body. Their size was limited
+/// when the message arrived.
+async fn stored_header(mut content: BodyReader) -> Result<(Vec<u8>, usize), LogError> {
     let mut header = Vec::new();
     let mut scan = HeaderScan::default();
     while let Some(bytes) = content.next().await? {
         header.extend_from_slice(&bytes);
-        if let Some(end) = scan.end(&header) {
-            header.truncate(end.fields);
+        if scan.end(&header).is_some() {
             break;
         }
     }
-    Ok(header)
+    let (fields, body) = header_and_body(&header);
+    Ok((fields.to_vec(), header.len() - body.len()))
 }

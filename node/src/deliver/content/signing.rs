@@ -3,14 +3,12 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use async_trait::async_trait;
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use ppsw_base::{Provenance, SenderKind};
 use ppsw_mail::{
     AddrSpec, canonical,
     message::{Authors, FromForm},
 };
-use ppsw_policy::route::Protocol;
 use ppsw_spool::{
     log::LogError,
     queue::{BodyReader, QueuedMessage, Replica},
@@ -18,21 +16,14 @@ use ppsw_spool::{
 use tokio::sync::OnceCell;
 
 use super::{
-    journal,
-    rewriting::{Editor, NewHeader, OutgoingHeader},
-    short_domains::ShortDomains,
+    additions::Outgoing, copy::MessageCopy, journal, rewriting::Editor, short_domains::ShortDomains,
 };
 use crate::{
     auth::{
         provenance::{first_author, kind_of, signing_domain},
         sign::{Form, SharedHash, Signer, read_header, sign},
     },
-    client::traits::BodySource,
-    deliver::{
-        attempt::plan::{Address, Delivery},
-        context::DeliveryContext,
-        traits::Routing,
-    },
+    deliver::traits::Routing,
 };
 
 /// The signatures for each [`Form`] of a message. All deliveries of an attempt share them.
@@ -51,43 +42,39 @@ impl Signatures {
         Self { short_domains, ..Self::default() }
     }
 
-    /// Returns the signatures for a delivery, followed by the header if its transport changes that.
-    pub(crate) async fn header_for(
-        &self,
-        context: &DeliveryContext,
-        replica: &Arc<Replica>,
-        message: &QueuedMessage,
-        routing: &dyn Routing,
-        delivery: &Delivery,
-    ) -> Result<OutgoingHeader, LogError> {
+    /// Returns the copy for a delivery, with its changes and its signatures.
+    pub(crate) async fn copy_for(&self, outgoing: Outgoing<'_>) -> Result<MessageCopy, LogError> {
+        let Outgoing { message, routing, delivery, .. } = outgoing;
         // A filter may change the message, so it is signed when it has come back.
         if delivery.destination.client.is_content_filter {
-            return Ok(OutgoingHeader::default());
+            return Ok(MessageCopy::default());
         }
-        let header = match Editor::with_short_domains(routing, delivery, &self.short_domains) {
+        let mut copy = MessageCopy::default();
+        let mut provenance = None;
+        if let Some(editor) = Editor::with_short_domains(routing, delivery, &self.short_domains) {
             // Boxed, so that other mail does not pay for the size of this future.
-            Some(editor) => Box::pin(editor.rewrite_header(replica, message)).await?,
-            None => NewHeader::default(),
-        };
-        let fields =
-            self.signature_fields(context, replica, message, routing, delivery, &header).await?;
-        let head = header.head.with_fields_before(fields);
-        if delivery.destination.client.names_envelope {
-            return Ok(head.with_fields_before(journal::envelope_fields(&message.envelope)));
+            let (changed, known) = Box::pin(changed_copy(outgoing, editor)).await?;
+            copy = changed;
+            provenance = Some(known);
         }
-        Ok(head)
+        let fields = self.signature_fields(outgoing, &copy, provenance.as_ref()).await?;
+        let copy = copy.with_fields_before(fields);
+        if delivery.destination.client.names_envelope {
+            return Ok(copy.with_fields_before(journal::envelope_fields(&message.envelope)));
+        }
+        Ok(copy)
     }
 
-    /// Returns the signature fields for a delivery. Empty if the message is not signed.
+    /// Returns the signature fields for a copy. Empty if the message is not signed.
     async fn signature_fields(
         &self,
-        context: &DeliveryContext,
-        replica: &Arc<Replica>,
-        message: &QueuedMessage,
-        routing: &dyn Routing,
-        delivery: &Delivery,
-        header: &NewHeader,
+        outgoing: Outgoing<'_>,
+        copy: &MessageCopy,
+        provenance_of_copy: Option<&Provenance>,
     ) -> Result<Bytes, LogError> {
+        let Outgoing { context, replica, message, routing, delivery } = outgoing;
+        let own_hash = copy.changes_body().then(Box::<SharedHash>::default);
+        let hash = own_hash.as_deref().unwrap_or(&self.body_hash);
         let to = &delivery.destination;
         let form = Form {
             strip_nul: to.strip_nul && message.envelope.nul_count > 0,
@@ -95,30 +82,23 @@ impl Signatures {
         };
         let more = &routing.options().dkim_sign_headers;
         if kind_of(&message.envelope) == SenderKind::ListPost {
-            let copy = (&header.head, form, &self.body_hash);
-            return Box::pin(fields_for_list_member(
-                context, replica, message, delivery, more, copy,
-            ))
-            .await;
+            return Box::pin(fields_for_list_member(outgoing, copy, form, hash)).await;
         }
         let ring = context.deps.dkim_keys.current().await;
         if ring.is_empty() {
             return Ok(Bytes::new());
         }
-        let mut provenance = provenance(replica, message, routing).await?;
-        if let Some(authors) = &header.authors {
-            // The policy has chosen the new author, who is signed for if the old one would be.
-            let provenance = provenance.to_mut();
-            provenance.author = first_author(authors);
-            provenance.signs &= authors.form() == FromForm::Valid;
-        }
-        // A signature of a changed header is valid only for this delivery.
-        let is_changed = header.head.replaced_bytes > 0;
+        let provenance = match provenance_of_copy {
+            Some(known) => Cow::Borrowed(known),
+            None => provenance(replica, message, routing).await?,
+        };
+        // The signature of a changed copy is valid only for this delivery.
+        let is_changed = copy.replaces_header();
         let unshared = OnceCell::new();
         let make = async |signer: Signer<'_>| {
-            let mut body = SignedMessage::new(&header.head, replica, message);
+            let mut body = copy.reader(replica, message);
             let now = context.deps.clock.now();
-            Box::pin(sign(&ring, signer, &mut body, form, &self.body_hash, now)).await
+            Box::pin(sign(&ring, signer, &mut body, form, hash, now)).await
         };
         let slot = form.index();
         let author_domain = signing_domain(&provenance).map(canonical);
@@ -133,7 +113,7 @@ impl Signatures {
         let found = provenance.authentication.as_ref().filter(|found| !found.results.is_empty());
         match (found, &to.client.arc_seal, &routing.options().srs_domain) {
             (Some(found), Some(domain), _) => make(Signer::Arc(domain, found)).await,
-            (Some(found), None, Some(domain)) if is_forwarded(message, delivery) => {
+            (Some(found), None, Some(domain)) if delivery.is_forwarded(message) => {
                 let cell = if is_changed { &unshared } else { &self.by_forwarder[slot] };
                 let seal = cell.get_or_try_init(|| make(Signer::Arc(domain, found)));
                 seal.await.cloned()
@@ -141,6 +121,23 @@ impl Signatures {
             _ => Ok(Bytes::new()),
         }
     }
+}
+
+/// Makes the changes of a transport. Returns the copy, and the provenance by which it is signed.
+async fn changed_copy(
+    outgoing: Outgoing<'_>,
+    editor: Editor,
+) -> Result<(MessageCopy, Provenance), LogError> {
+    let Outgoing { replica, message, routing, .. } = outgoing;
+    let header = editor.rewrite_header(replica, message).await?;
+    let mut provenance = provenance(replica, message, routing).await?.into_owned();
+    if let Some(authors) = &header.authors {
+        // The policy has chosen the new author, who is signed for if the old one would be.
+        provenance.author = first_author(authors);
+        provenance.signs &= authors.form() == FromForm::Valid;
+    }
+    let copy = outgoing.with_additions(header, &mut provenance).await?;
+    Ok((copy, provenance))
 }
 
 /// Returns the provenance in the envelope, or infers it for a message of an older version.
@@ -156,26 +153,14 @@ async fn provenance<'a>(
     Ok(Cow::Owned(routing.infer_provenance(&message.envelope, Authors::of(&header)).await))
 }
 
-/// Whether a redirection has led to another mail server.
-fn is_forwarded(message: &QueuedMessage, delivery: &Delivery) -> bool {
-    delivery.destination.protocol == Protocol::Smtp
-        && delivery.addresses.iter().any(|address| is_redirected(message, address))
-}
-
-fn is_redirected(message: &QueuedMessage, address: &Address) -> bool {
-    !address.parents.is_empty()
-        || address.recipients.iter().any(|number| message.expansion_of(*number).is_some())
-}
-
 /// Returns the fields before a post: how this member leaves, and the signature of the list's domain.
 async fn fields_for_list_member(
-    context: &DeliveryContext,
-    replica: &Arc<Replica>,
-    message: &QueuedMessage,
-    delivery: &Delivery,
-    more: &[String],
-    (head, form, hash): (&OutgoingHeader, Form, &SharedHash),
+    outgoing: Outgoing<'_>,
+    copy: &MessageCopy,
+    form: Form,
+    hash: &SharedHash,
 ) -> Result<Bytes, LogError> {
+    let Outgoing { context, replica, message, routing, delivery } = outgoing;
     let Some(first) = delivery.addresses.first() else { return Ok(Bytes::new()) };
     let mut member = None;
     if first.tagged_sender.is_some()
@@ -190,43 +175,8 @@ async fn fields_for_list_member(
     let domain = AddrSpec::new(list).canonical_domain();
     let ring = context.deps.dkim_keys.current().await;
     let now = context.deps.clock.now();
-    let mut body =
-        SignedMessage::new(&head.clone().with_fields_before(fields.clone()), replica, message);
+    let mut body = copy.clone().with_fields_before(fields.clone()).reader(replica, message);
+    let more = &routing.options().dkim_sign_headers;
     let signature = sign(&ring, Signer::Dkim(&domain, more), &mut body, form, hash, now).await?;
     Ok(if signature.is_empty() { fields } else { [signature, fields].concat().into() })
-}
-
-/// A message as it is sent, beginning with its signature fields.
-pub(crate) struct SignedMessage {
-    /// The fields that are still to be returned, and the bytes that are still to be skipped.
-    head: OutgoingHeader,
-    body: BodyReader,
-}
-
-impl SignedMessage {
-    pub(crate) fn new(
-        head: &OutgoingHeader,
-        replica: &Arc<Replica>,
-        message: &QueuedMessage,
-    ) -> Self {
-        Self { head: head.clone(), body: BodyReader::new(Arc::clone(replica), message) }
-    }
-}
-
-#[async_trait]
-impl BodySource for SignedMessage {
-    async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
-        if !self.head.fields.is_empty() {
-            return Ok(Some(std::mem::take(&mut self.head.fields)));
-        }
-        while let Some(mut bytes) = self.body.next().await? {
-            let skipped = self.head.replaced_bytes.min(bytes.len());
-            self.head.replaced_bytes -= skipped;
-            bytes.advance(skipped);
-            if !bytes.is_empty() {
-                return Ok(Some(bytes));
-            }
-        }
-        Ok(None)
-    }
 }

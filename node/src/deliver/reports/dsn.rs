@@ -230,6 +230,7 @@ impl AttemptContext<'_> {
                     reporter: self.own_hostname,
                     domain: &options.qualify_domain,
                     reply_to: options.errors_reply_to.as_deref(),
+                    wording: options.texts.wording(kind),
                     about: self.message.id,
                     envelope,
                     recipients,

@@ -33,7 +33,7 @@ use crate::{
     },
     deliver::{
         attempt::{lease::Lease, plan::Delivery},
-        content::signing::SignedMessage,
+        content::copy::CopyReader,
         context::{DeliveryContext, Programs},
     },
     sys::files,
@@ -58,7 +58,7 @@ enum PipeError {
 /// Runs a program for the only address of a delivery.
 pub(crate) async fn deliver_to_program(
     context: &DeliveryContext,
-    body: SignedMessage,
+    body: CopyReader,
     message: &QueuedMessage,
     delivery: &Delivery,
     program: &Program,
@@ -82,7 +82,7 @@ pub(crate) async fn deliver_to_program(
 
 async fn run(
     context: &DeliveryContext,
-    mut body: SignedMessage,
+    mut body: CopyReader,
     message: &QueuedMessage,
     delivery: &Delivery,
     program: &Program,

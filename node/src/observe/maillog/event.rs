@@ -45,6 +45,8 @@ pub(super) enum Event {
     Operator(Operator),
     /// The outcome of an attempt could not be recorded, so duplicates are possible.
     OutcomeLost { id: String, text: String },
+    /// A copy has got another author, or lacks a change that was asked for.
+    Change { id: String, text: String },
     /// A command, message or connection was refused.
     Rejection(Rejection),
     /// A wrong password.

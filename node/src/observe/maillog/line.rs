@@ -43,6 +43,7 @@ pub(super) fn main_line(line: &mut String, event: &Event) {
             format!("{id} error message ignored after {age}: it could not be delivered")
         }
         Event::Operator(operator) => operator_line(operator),
+        Event::Change { id, text } => format!("{id} {}", clean(text)),
         Event::OutcomeLost { id, text } => {
             format!("{id} outcome not recorded, duplicates are possible: {}", clean(text))
         }

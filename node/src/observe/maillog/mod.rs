@@ -310,6 +310,11 @@ impl MailLog {
         }));
     }
 
+    /// Logs that a copy of a message has got another author, or why it lacks a change.
+    pub fn change(&self, id: MessageId, text: String) {
+        self.put(Event::Change { id: id.to_string(), text });
+    }
+
     /// Logs that the outcome of an attempt could not be recorded anywhere.
     pub fn outcome_lost(&self, id: MessageId, why: &str) {
         self.put(Event::OutcomeLost { id: id.to_string(), text: why.to_owned() });

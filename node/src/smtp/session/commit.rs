@@ -153,6 +153,7 @@ impl Session {
             filters,
             is_reinjected,
             is_verified_post: false,
+            is_outside_post: false,
         };
         (provenance, signing)
     }

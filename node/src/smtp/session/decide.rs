@@ -186,6 +186,7 @@ impl Session {
                 reporter: &front.host_name,
                 domain: &policy.options().qualify_domain,
                 reply_to: policy.options().errors_reply_to.as_deref(),
+                wording: policy.options().texts.wording(Kind::Failed),
                 about,
                 envelope: &original,
                 recipients: &recipients,

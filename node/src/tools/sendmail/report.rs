@@ -63,6 +63,7 @@ pub(super) fn bounce(
         reporter: domain,
         domain,
         reply_to: None,
+        wording: None,
         about: id,
         envelope: &envelope,
         recipients: &refused.iter().map(reported).collect::<Vec<_>>(),

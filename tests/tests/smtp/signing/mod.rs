@@ -1,5 +1,6 @@
 //! Mail that a cluster signs, as dkimpy and Debian's opendkim see it.
 
+mod additions;
 mod changed;
 
 use std::{

@@ -17,6 +17,7 @@ fn report<'a>(
         to: &envelope.sender,
         reporter: "ppsw-1.example",
         domain: "ppsw.example",
+        wording: None,
         reply_to: Some("postmaster@ppsw.example"),
         about: id(1),
         envelope,
@@ -91,6 +92,14 @@ fn warning_says_how_long_we_retry() {
     assert!(text.contains("Action: delayed\r\nStatus: 4.1.1"));
     assert!(text.contains("Will-Retry-Until: "));
     assert!(text.contains("Content-Type: text/rfc822-headers"));
+
+    let wording = Wording { subject: None, text: "Verspätet.\nBis {until}.".to_owned() };
+    let (envelope, content) = Report { wording: Some(&wording), ..report }.to_message();
+    let text = String::from_utf8(content.to_vec()).unwrap();
+    assert!(text.contains("\r\nVerspätet.\r\nBis Mon, 30 Nov 2026"), "{text}");
+    assert!(
+        envelope.eight_bit && text.contains("Action: delayed") && !text.contains("keep trying")
+    );
 }
 
 #[test]

@@ -198,7 +198,7 @@ impl TransportOptions {
         Some(())
     }
 
-    fn changes(&mut self) -> &mut Changes {
+    pub(super) fn changes(&mut self) -> &mut Changes {
         Arc::make_mut(self.options.changes.get_or_insert_default())
     }
 
@@ -243,6 +243,10 @@ impl TransportOptions {
         }
         if self.options.tls_match.is_some() && tls != Tls::Verify {
             return Err("tls-match is for tls=\"verify\"");
+        }
+        if self.options.changes.as_ref().is_some_and(|it| it.original_recipient.is_some()) {
+            // All recipients of a transaction would see the field.
+            self.options.max_recipients = 1;
         }
         Ok(ClientOptions { auth, certificate, ..self.options })
     }

@@ -1,4 +1,4 @@
-//! Decides whether a post can keep its author in `From` (DMARC).
+//! Decides whether a post or a forwarded message can keep its author in `From` (DMARC).
 
 use std::sync::Arc;
 
@@ -18,14 +18,14 @@ use crate::{
 };
 
 /// Checks if the sender is known to be entitled to the author's address.
-pub(super) fn is_proven(provenance: &Provenance) -> bool {
+pub(crate) fn is_proven(provenance: &Provenance) -> bool {
     provenance.signs
         || provenance.authentication.as_ref().is_some_and(|found| found.dmarc == AuthResult::Pass)
 }
 
 /// Returns the domains whose DKIM signatures are valid on a copy. Its first chunk contains its whole
 /// header. `added` are the fields that delivery puts before it.
-pub(super) async fn valid_signers(
+pub(crate) async fn valid_signers(
     dns: &Arc<dyn Dns>,
     copy: &mut dyn BodySource,
     added: &str,
@@ -52,7 +52,7 @@ pub(super) async fn valid_signers(
 }
 
 /// Checks if one of these confirmed domains makes DMARC pass for `domain`. Assumes not if that is unknown.
-pub(super) async fn passes(dns: &dyn Dns, domain: &str, confirmed: &[String]) -> bool {
+pub(crate) async fn passes(dns: &dyn Dns, domain: &str, confirmed: &[String]) -> bool {
     for other in confirmed {
         if other == domain
             || dmarc::are_aligned(&Records(dns), domain, other).await.unwrap_or(false)
@@ -64,13 +64,13 @@ pub(super) async fn passes(dns: &dyn Dns, domain: &str, confirmed: &[String]) ->
 }
 
 /// Checks if a modified message would be refused under DMARC. Assumes so if that is unknown.
-pub(super) async fn forbids_changes(dns: &dyn Dns, domain: &str) -> bool {
+pub(crate) async fn forbids_changes(dns: &dyn Dns, domain: &str) -> bool {
     let policy = dmarc::published_policy(&Records(dns), domain).await;
     !matches!(policy, Ok(None | Some(Policy::None)))
 }
 
 /// Checks if `signer` is in DMARC alignment with `domain`. Assumes so if that is unknown.
-pub(super) async fn is_vouched_for(dns: &dyn Dns, domain: &str, signer: &str) -> bool {
+pub(crate) async fn is_vouched_for(dns: &dyn Dns, domain: &str, signer: &str) -> bool {
     let is_below = |inner: &str, outer: &str| {
         inner.strip_suffix(outer).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
     };

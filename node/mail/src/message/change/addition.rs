@@ -1,0 +1,46 @@
+//! A text for the body of a message, and the reasons for leaving it out.
+
+/// A text that is added to the body.
+#[derive(Clone, Copy, Debug)]
+pub struct Addition<'a> {
+    pub purpose: Purpose,
+    pub plain: &'a str,
+    /// `None`: the HTML is made from the plain text.
+    pub html: Option<&'a str>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// A warning at the top, which the sender may want to suppress.
+    Banner,
+    /// A text at the end, unless the message quotes it already.
+    Disclaimer,
+    /// A text at the end of each post to a list.
+    Footer,
+}
+
+/// The reason why a message keeps its body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Obstacle {
+    #[error("the message is signed or encrypted")]
+    Protected,
+    #[error("the message is an invitation")]
+    Invitation,
+    #[error("the message is a report")]
+    Report,
+    #[error("the message is a fragment of a larger one")]
+    Fragment,
+    #[error("the message contains it already")]
+    Present,
+    #[error("the message has {0}")]
+    Structure(&'static str),
+    #[error("the text of the message has {0}")]
+    Text(&'static str),
+}
+
+impl Addition<'_> {
+    /// Returns the plain text with CRLF after each line.
+    pub(super) fn lines(&self) -> String {
+        self.plain.lines().flat_map(|line| [line, "\r\n"]).collect()
+    }
+}

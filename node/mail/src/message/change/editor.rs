@@ -1,0 +1,132 @@
+//! Writes the changed body while the original one is read.
+
+use std::{ops::Range, sync::Arc};
+
+use encoding_rs::Encoding as Charset;
+
+use super::recode::{Decoder, Encoder};
+use crate::message::transfer::Encoding;
+
+/// A message with an addition.
+#[derive(Debug)]
+pub struct Changed {
+    /// The new fields, without the empty line after them.
+    pub header: Vec<u8>,
+    pub body: BodyEdit,
+}
+
+/// The changes to one body. They are valid only for the body that was surveyed.
+#[derive(Debug, Default)]
+pub struct BodyEdit {
+    pub(super) before: Vec<u8>,
+    /// In the order of the body.
+    pub(super) texts: Vec<TextEdit>,
+    pub(super) after: Vec<u8>,
+}
+
+/// The change to one text part.
+#[derive(Debug)]
+pub(super) struct TextEdit {
+    /// The part's old header ends where its content begins. Both are offsets in the body.
+    pub(super) header_start: usize,
+    pub(super) content: Range<usize>,
+    pub(super) new_header: Vec<u8>,
+    pub(super) old_encoding: Encoding,
+    pub(super) new_encoding: Encoding,
+    /// Set if the text is converted to UTF-8.
+    pub(super) old_charset: Option<&'static Charset>,
+    /// The offset of the addition in the decoded text.
+    pub(super) insert_at: usize,
+    pub(super) inserted: Vec<u8>,
+}
+
+/// Applies a [`BodyEdit`] to a body that arrives in chunks.
+pub struct BodyEditor {
+    edit: Arc<BodyEdit>,
+    /// The output that has not been returned yet.
+    out: Vec<u8>,
+    offset: usize,
+    finished_texts: usize,
+    writer: Option<TextWriter>,
+}
+
+impl BodyEditor {
+    #[must_use]
+    pub fn new(edit: Arc<BodyEdit>) -> Self {
+        Self { out: edit.before.clone(), edit, offset: 0, finished_texts: 0, writer: None }
+    }
+
+    /// Takes the next bytes of the old body, and returns the next ones of the new body, if any.
+    pub fn add(&mut self, chunk: &[u8]) -> Vec<u8> {
+        self.write(chunk, false);
+        std::mem::take(&mut self.out)
+    }
+
+    /// Returns the rest of the new body.
+    #[must_use]
+    pub fn finish(mut self) -> Vec<u8> {
+        self.write(&[], true);
+        self.out.extend_from_slice(&self.edit.after);
+        self.out
+    }
+
+    fn write(&mut self, chunk: &[u8], is_last: bool) {
+        let start = self.offset;
+        self.offset += chunk.len();
+        let mut copied = start;
+        while let Some(text) = self.edit.texts.get(self.finished_texts) {
+            self.out.extend_from_slice(overlap(chunk, start, copied..text.header_start));
+            if self.offset < text.content.start {
+                return;
+            }
+            let writer = self.writer.get_or_insert_with(|| TextWriter::begin(text, &mut self.out));
+            let has_ended = is_last || self.offset >= text.content.end;
+            let content = overlap(chunk, start, text.content.clone());
+            writer.write(text, content, has_ended, &mut self.out);
+            if !has_ended {
+                return;
+            }
+            self.writer = None;
+            self.finished_texts += 1;
+            copied = text.content.end;
+        }
+        self.out.extend_from_slice(overlap(chunk, start, copied..usize::MAX));
+    }
+}
+
+/// Returns the bytes of a chunk that lie within a range of the body. The chunk begins at `offset`.
+pub(super) fn overlap(chunk: &[u8], offset: usize, range: Range<usize>) -> &[u8] {
+    let start = range.start.saturating_sub(offset);
+    let end = range.end.saturating_sub(offset).min(chunk.len());
+    chunk.get(start..end).unwrap_or_default()
+}
+
+struct TextWriter {
+    decoder: Decoder,
+    encoder: Encoder,
+    /// The decoded bytes that are still to come before the addition. `None`: it has been written.
+    bytes_before_addition: Option<usize>,
+}
+
+impl TextWriter {
+    fn begin(text: &TextEdit, out: &mut Vec<u8>) -> Self {
+        out.extend_from_slice(&text.new_header);
+        Self {
+            decoder: Decoder::new(text.old_encoding, text.old_charset),
+            encoder: Encoder::new(text.new_encoding),
+            bytes_before_addition: Some(text.insert_at),
+        }
+    }
+
+    fn write(&mut self, text: &TextEdit, chunk: &[u8], is_last: bool, out: &mut Vec<u8>) {
+        let mut decoded = self.decoder.decode(chunk, is_last);
+        match self.bytes_before_addition.take() {
+            Some(at) if at <= decoded.len() => {
+                decoded.splice(at..at, text.inserted.iter().copied());
+            }
+            Some(at) => self.bytes_before_addition = Some(at - decoded.len()),
+            None => {}
+        }
+        self.encoder.encode(&decoded, is_last, out);
+    }
+}

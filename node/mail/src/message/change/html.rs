@@ -1,0 +1,140 @@
+//! Writes an addition as HTML, and finds the top and the bottom of a document.
+
+use std::fmt::Write as _;
+
+use memchr::{memchr, memmem};
+
+use super::addition::{Addition, Purpose};
+
+/// The sender's style sheets cannot override an attribute's important declarations.
+const BANNER_STYLE: [&str; 10] = [
+    "all:initial",
+    "display:block",
+    "visibility:visible",
+    "opacity:1",
+    "font:14px sans-serif",
+    "color:#000",
+    "background:#fff3cd",
+    "border:1px solid #997404",
+    "padding:8px",
+    "margin:0 0 12px",
+];
+
+/// Returns the addition in ASCII, which fits into a document in any character set.
+pub(super) fn markup(addition: &Addition<'_>) -> String {
+    let style = match addition.purpose {
+        Purpose::Banner => {
+            // Outlook for Windows ignores the declarations that are marked as important.
+            let ordinary = BANNER_STYLE.join(";");
+            let important = BANNER_STYLE.join(" !important;");
+            format!("{ordinary};{important} !important")
+        }
+        Purpose::Disclaimer | Purpose::Footer => "margin-top:1em".to_owned(),
+    };
+    let source = addition.html.unwrap_or(addition.plain).trim();
+    let is_plain = addition.html.is_none();
+    let mut out = format!("<div style=\"{style}\">\r\n");
+    for character in source.chars() {
+        match character {
+            '\r' => {}
+            '\n' if is_plain => out.push_str("<br>\r\n"),
+            '\n' => out.push_str("\r\n"),
+            _ if !character.is_ascii() || is_plain && "<>&".contains(character) => {
+                let _ = write!(out, "&#{};", u32::from(character));
+            }
+            _ => out.push(character),
+        }
+    }
+    out + "\r\n</div>\r\n"
+}
+
+/// Returns the offset before the first thing that a document can show.
+///
+/// A search for `<body` would let a sender lure a banner into a comment or an attribute. This skips
+/// only what is certain to be invisible, and stopping too early does no harm.
+pub(super) fn top(beginning: &[u8]) -> usize {
+    // After an escape sequence of ISO 2022, the bytes no longer stand for ASCII.
+    let ascii_end = memchr(0x1b, beginning).unwrap_or(beginning.len());
+    let text = beginning[..ascii_end].to_ascii_lowercase();
+    let mut rest = text.trim_ascii_start();
+    while let Some(length) = invisible_length(rest) {
+        let is_body = rest.starts_with(b"<body");
+        rest = rest[length..].trim_ascii_start();
+        if is_body {
+            break;
+        }
+    }
+    text.len() - rest.len()
+}
+
+/// Returns the length of the comment, or of the element of a document's head, at the start of a text.
+fn invisible_length(text: &[u8]) -> Option<usize> {
+    if text.starts_with(b"<!--") {
+        return comment_length(text);
+    }
+    let inside = text.strip_prefix(b"<")?;
+    let name = inside.split(|byte| byte.is_ascii_whitespace() || *byte == b'>').next()?;
+    match name {
+        b"!doctype" | b"?xml" | b"html" | b"head" | b"/head" | b"meta" | b"link" | b"base"
+        | b"body" => tag_length(text),
+        b"title" | b"style" => {
+            let start = tag_length(text)?;
+            let closing = [b"</", name].concat();
+            let end = start + memmem::find(&text[start..], &closing)? + closing.len();
+            (text.get(end) == Some(&b'>')).then_some(end + 1)
+        }
+        _ => None,
+    }
+}
+
+fn comment_length(text: &[u8]) -> Option<usize> {
+    let length = memmem::find(text, b"-->")? + "-->".len();
+    // Programs disagree about whether this ends a comment.
+    memmem::find(&text[..length], b"--!>").is_none().then_some(length)
+}
+
+/// Returns the length up to the first `>`, unless that may be within the value of an attribute.
+fn tag_length(text: &[u8]) -> Option<usize> {
+    let tag = &text[..memchr(b'>', text)?];
+    for quote in [b'"', b'\''] {
+        if let Some(last) = memchr::memrchr(quote, tag)
+            && tag[..last].trim_ascii_end().ends_with(b"=")
+        {
+            return None;
+        }
+    }
+    Some(tag.len() + 1)
+}
+
+/// Finds the offset after the last thing that a document shows.
+#[derive(Default)]
+pub(super) struct Bottom {
+    /// The last bytes, in lower case.
+    recent: [u8; 6],
+    length: usize,
+    open_comment: Option<usize>,
+    body_end: Option<usize>,
+    document_end: Option<usize>,
+}
+
+impl Bottom {
+    pub(super) fn add(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            self.recent.copy_within(1.., 0);
+            self.recent[5] = byte.to_ascii_lowercase();
+            self.length += 1;
+            match &self.recent {
+                [.., b'-', b'-', b'>'] => self.open_comment = None,
+                _ if self.open_comment.is_some() => {}
+                [.., b'<', b'!', b'-', b'-'] => self.open_comment = Some(self.length - 4),
+                b"</body" => self.body_end = Some(self.length - 6),
+                b"</html" => self.document_end = Some(self.length - 6),
+                _ => {}
+            }
+        }
+    }
+
+    pub(super) fn offset(&self) -> usize {
+        self.body_end.or(self.document_end).or(self.open_comment).unwrap_or(self.length)
+    }
+}

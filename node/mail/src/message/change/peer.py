@@ -1,0 +1,121 @@
+"""Generates MIME messages, and reads their changed copies with Python's `email`.
+
+    peer.py generate SEED COUNT     prints the messages in Base64, one on a line
+    peer.py check TEXT              reads lines of a purpose, a message and its copy
+"""
+
+import base64
+import email
+import email.policy
+import html.parser
+import quopri
+import random
+import sys
+
+WORDS = {
+    "us-ascii": "plain", "utf-8": "Grüße😀", "iso-8859-1": "Grüße", "iso-8859-2": "Łódź", "iso-8859-15": "5€", "windows-1252": "“5€”",
+    "windows-1251": "Привет", "koi8-r": "Привет", "iso-2022-jp": "会議です", "shift_jis": "表示する", "euc-jp": "会議", "gb2312": "会议",
+    "big5": "會議", "euc-kr": "회의", "utf-16": "Grüße😀", "utf-16be": "Grüße",
+}
+DOCUMENTS = [
+    "<p>%s</p>",
+    "<html><body>%s</body></html>\r\n",
+    '<!DOCTYPE html>\r\n<HTML><HEAD><TITLE>t</TITLE><style>p { x: "<body>" }</style></HEAD><BODY class="a">%s</BODY></HTML>',
+    '<!-- <body> --><meta content="><body>"><body>%s</body><!-- </body> -->',
+]
+
+
+def leaf(fields, content, encodings):
+    encoding = random.choice(encodings)
+    if encoding == "base64":
+        content = base64.encodebytes(content).replace(b"\n", b"\r\n")
+    elif encoding == "quoted-printable":
+        content = quopri.encodestring(content.replace(b"\r\n", b"\n")).replace(b"\n", b"\r\n")
+    return f"{fields}\r\nContent-Transfer-Encoding: {encoding}\r\n\r\n".encode() + content
+
+
+def text(kind, more=""):
+    charset = random.choice(list(WORDS))
+    pieces = [WORDS[charset], "a=41", " ", "\t", "\r\n", "-- ", ".", "x" * 90]
+    content = "".join(random.choices(pieces, k=random.choice([0, 1, 20, 20, 600])))
+    if kind == "html":
+        content = random.choice(DOCUMENTS) % content
+    encodings = ["base64"] if "utf-16" in charset else ["base64", "quoted-printable", "8bit"]
+    return leaf(f'Content-Type: text/{kind}; charset="{charset}"{more}', content.encode(charset), encodings)
+
+
+def multipart(kind, *parts):
+    boundary = b"--b%d" % random.getrandbits(40)
+    body = b"".join(b"%s\r\n%s\r\n" % (boundary, part) for part in parts)
+    return b"Content-Type: multipart/%s; boundary=%s\r\n\r\npreamble\r\n%s%s--" % (kind.encode(), boundary[2:], body, boundary)
+
+
+def picture():
+    return leaf("Content-Type: image/png; name=a.png", random.randbytes(200), ["base64"])
+
+
+def attachment():
+    as_file = "\r\nContent-Disposition: attachment; filename=a"
+    enclosed = b"Content-Type: message/rfc822\r\n\r\nSubject: inner\r\n" + text("plain")
+    return random.choice([picture(), text("plain", as_file), text("html", as_file), enclosed])
+
+
+def message():
+    rich = random.choice([text("html"), multipart("related", text("html"), picture())])
+    body = random.choice([text("plain"), rich, multipart("alternative", text("plain"), rich)])
+    shapes = [body, body, multipart("mixed", body, attachment(), attachment()), multipart("mixed", attachment(), body), picture()]
+    return b"From: a@example.org\r\nMIME-Version: 1.0\r\n" + random.choice(shapes) + b"\r\n"
+
+
+class Visible(html.parser.HTMLParser):
+    shown = ""
+
+    def handle_data(self, data):
+        if self.lasttag not in ("style", "title"):
+            self.shown += data
+
+
+def visible(part):
+    if part.get_content_subtype() == "plain":
+        return part.get_content()
+    parser = Visible()
+    parser.feed(part.get_content())
+    return "".join(parser.shown.split())
+
+
+def others(message):
+    bodies = [id(message.get_body((kind,))) for kind in ("plain", "html")]
+    leaves = [part for part in message.walk() if not part.is_multipart() and id(part) not in bodies]
+    return [(part["Content-Type"], part.get_payload(decode=True)) for part in leaves]
+
+
+def check(added, purpose, old, new):
+    assert not any(part.defects for part in new.walk())
+    assert others(old) == others(new), "an attachment has changed"
+    if old.get_body(("plain", "html")) is None:
+        assert visible(new.get_body(("plain",))) == added + "\r\n"
+    for kind in "plain", "html":
+        if old.get_body((kind,)) is None:
+            continue
+        before = visible(old.get_body((kind,)))
+        if kind == "html":
+            top = bottom = "".join(added.split())
+        else:
+            top = added + "\r\n\r\n"
+            bottom = ("\r\n" if before[-1:] in "\n" else "\r\n\r\n") + added + "\r\n"
+        assert visible(new.get_body((kind,))) == (top + before if purpose == "Banner" else before + bottom), kind
+
+
+if sys.argv[1] == "generate":
+    random.seed(sys.argv[2])
+    for _ in range(int(sys.argv[3])):
+        print(base64.b64encode(message()).decode())
+else:
+    lines = sys.stdin.readlines()
+    for purpose, *both in map(str.split, lines):
+        both = [base64.b64decode(one) for one in both]
+        try:
+            check(sys.argv[2], purpose, *(email.message_from_bytes(one, policy=email.policy.default) for one in both))
+        except AssertionError as error:
+            sys.exit(f"{purpose}: {error}\n{both[0]}\n{both[1]}")
+    print(len(lines))

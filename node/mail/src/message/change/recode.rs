@@ -1,0 +1,194 @@
+//! Decodes and encodes a text that arrives in chunks. The result does not depend on their sizes.
+//!
+//! The decoders of `mail-parser` drop what they cannot read. That is fine for a filter, but not for a
+//! text that is sent on.
+
+use base64::{
+    Engine as _, alphabet,
+    engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
+};
+use encoding_rs::{Decoder as CharsetDecoder, Encoding as Charset};
+
+use crate::message::transfer::Encoding;
+
+const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &alphabet::STANDARD,
+    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
+);
+
+/// The longest encoded line (RFC 2045 §6.7, §6.8).
+const LINE_BYTES: usize = 76;
+
+/// Encoded bytes that are decoded at a time. Base64 needs a multiple of four.
+const BLOCK_BYTES: usize = 4_096;
+
+/// Removes a transfer encoding, and converts to UTF-8 if it is given a character set.
+pub(super) struct Decoder {
+    encoding: Encoding,
+    charset: Option<CharsetDecoder>,
+    pending: Vec<u8>,
+    /// Some input could not be decoded, so the output is not the whole text.
+    pub(super) has_failed: bool,
+}
+
+impl Decoder {
+    pub(super) fn new(encoding: Encoding, charset: Option<&'static Charset>) -> Self {
+        let charset = charset.map(Charset::new_decoder);
+        Self { encoding, charset, pending: Vec::new(), has_failed: false }
+    }
+
+    pub(super) fn decode(&mut self, chunk: &[u8], is_last: bool) -> Vec<u8> {
+        let bytes = match self.encoding {
+            Encoding::Base64 => self.base64(chunk, is_last),
+            Encoding::QuotedPrintable => self.quoted_printable(chunk, is_last),
+            Encoding::Identity | Encoding::Unknown => chunk.to_vec(),
+        };
+        let Some(charset) = &mut self.charset else { return bytes };
+        let (text, has_errors) = to_utf8(charset, &bytes, is_last);
+        self.has_failed |= has_errors;
+        text.into_bytes()
+    }
+
+    fn base64(&mut self, chunk: &[u8], is_last: bool) -> Vec<u8> {
+        self.pending.extend(chunk.iter().filter(|byte| !byte.is_ascii_whitespace()));
+        let kept = if is_last { 0 } else { self.pending.len() % BLOCK_BYTES };
+        let ready = self.pending.len() - kept;
+        let mut out = Vec::new();
+        for block in self.pending[..ready].chunks(BLOCK_BYTES) {
+            self.has_failed |= BASE64.decode_vec(block, &mut out).is_err();
+        }
+        self.pending.drain(..ready);
+        out
+    }
+
+    fn quoted_printable(&mut self, chunk: &[u8], is_last: bool) -> Vec<u8> {
+        let mut out = Vec::with_capacity(chunk.len());
+        for byte in chunk {
+            if *byte == b'\n' {
+                self.end_line(b"\r\n", &mut out);
+                continue;
+            }
+            self.pending.push(*byte);
+            if self.pending.len() == BLOCK_BYTES {
+                // The last bytes may begin an escape or a line break.
+                let used = unescape(&self.pending, BLOCK_BYTES - 2, &mut out);
+                self.pending.drain(..used);
+            }
+        }
+        if is_last {
+            self.end_line(b"", &mut out);
+        }
+        out
+    }
+
+    fn end_line(&mut self, line_break: &[u8], out: &mut Vec<u8>) {
+        // White space at the end is kept, because careless programs write flowed text that way.
+        let line = self.pending.strip_suffix(b"\r").unwrap_or(&self.pending);
+        if let Some(continued) = line.trim_ascii_end().strip_suffix(b"=") {
+            unescape(continued, continued.len(), out);
+        } else {
+            unescape(line, line.len(), out);
+            out.extend_from_slice(line_break);
+        }
+        self.pending.clear();
+    }
+}
+
+/// Converts a chunk. Also returns whether any bytes were not valid in the character set.
+pub(super) fn to_utf8(charset: &mut CharsetDecoder, bytes: &[u8], is_last: bool) -> (String, bool) {
+    let capacity = charset.max_utf8_buffer_length(bytes.len()).unwrap_or_default();
+    let mut text = String::with_capacity(capacity);
+    let (_, read, has_errors) = charset.decode_to_string(bytes, &mut text, is_last);
+    (text, has_errors || read < bytes.len())
+}
+
+/// Decodes the characters that begin before `end`, and returns their length. An equals sign that
+/// begins no escape stands for itself (RFC 2045 §6.7).
+fn unescape(line: &[u8], end: usize, out: &mut Vec<u8>) -> usize {
+    let mut at = 0;
+    while at < end {
+        let escaped = escaped_byte(&line[at..]);
+        out.push(escaped.unwrap_or(line[at]));
+        at += if escaped.is_some() { 3 } else { 1 };
+    }
+    at
+}
+
+fn escaped_byte(text: &[u8]) -> Option<u8> {
+    let [b'=', high, low, ..] = text else { return None };
+    let value = char::from(*high).to_digit(16)? * 16 + char::from(*low).to_digit(16)?;
+    u8::try_from(value).ok()
+}
+
+/// Applies a transfer encoding. The encoded text ends with a line break, and none of its lines can be
+/// taken for a MIME boundary.
+pub(super) struct Encoder {
+    encoding: Encoding,
+    pending: Vec<u8>,
+    column: usize,
+}
+
+impl Encoder {
+    pub(super) const fn new(encoding: Encoding) -> Self {
+        Self { encoding, pending: Vec::new(), column: 0 }
+    }
+
+    pub(super) fn encode(&mut self, chunk: &[u8], is_last: bool, out: &mut Vec<u8>) {
+        self.pending.extend_from_slice(chunk);
+        match self.encoding {
+            Encoding::Base64 => self.base64(is_last, out),
+            Encoding::QuotedPrintable => self.quoted_printable(is_last, out),
+            Encoding::Identity | Encoding::Unknown => out.append(&mut self.pending),
+        }
+    }
+
+    fn base64(&mut self, is_last: bool, out: &mut Vec<u8>) {
+        let per_line = LINE_BYTES / 4 * 3;
+        let kept = if is_last { 0 } else { self.pending.len() % per_line };
+        let ready = self.pending.len() - kept;
+        for line in self.pending[..ready].chunks(per_line) {
+            out.extend_from_slice(BASE64.encode(line).as_bytes());
+            out.extend_from_slice(b"\r\n");
+        }
+        self.pending.drain(..ready);
+    }
+
+    fn quoted_printable(&mut self, is_last: bool, out: &mut Vec<u8>) {
+        const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
+        // The form of a byte depends on the next one.
+        let ready = self.pending.len().saturating_sub(usize::from(!is_last));
+        let mut at = 0;
+        while at < ready {
+            let byte = self.pending[at];
+            let next = self.pending.get(at + 1);
+            if byte == b'\r' && next == Some(&b'\n') {
+                out.extend_from_slice(b"\r\n");
+                self.column = 0;
+                at += 2;
+                continue;
+            }
+            if self.column + "=00=".len() > LINE_BYTES {
+                out.extend_from_slice(b"=\r\n");
+                self.column = 0;
+            }
+            let is_literal = match byte {
+                b'=' => false,
+                b'-' => self.column > 0,
+                b' ' | b'\t' => next != Some(&b'\r'),
+                _ => byte.is_ascii_graphic(),
+            };
+            if is_literal {
+                out.push(byte);
+                self.column += 1;
+            } else {
+                out.extend([b'=', DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
+                self.column += 3;
+            }
+            at += 1;
+        }
+        self.pending.drain(..at);
+        if is_last && self.column > 0 {
+            out.extend_from_slice(b"=\r\n");
+        }
+    }
+}

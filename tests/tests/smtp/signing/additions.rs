@@ -1,0 +1,196 @@
+//! Each copy gets the additions of its own transport, and has a signature that dkimpy confirms.
+
+use std::{
+    fs,
+    net::{IpAddr, Ipv4Addr},
+};
+
+use ppsw_tests::{
+    client::{Client, send_message},
+    cluster::{Cluster, PATIENCE},
+    dkim,
+    sink::field,
+    wait_for,
+};
+use tempfile::TempDir;
+
+use super::{DOMAIN, publish, verified, wait_until_signing};
+
+const POLICY: &str = r#"
+    qualify_domain "bank.example"
+    lists_domain "lists.bank.example"
+    smtp_load_reserve 10000
+    queue_only_load 10000
+    deliver_queue_load_max 10000
+    text "legal" plain="Errors excepted."
+    text "outside" plain="From outside."
+    bounce_text "Leider unzustellbar:" subject="Unzustellbar"
+    acl "mx" {
+        rcpt { accept domains="bank.example lists.bank.example"; }
+        data { warn control="authentication-results"; accept; }
+    }
+    acl "submit" { rcpt { deny; }; }
+    acl "smart" { rcpt { accept hosts="127.0.0.0/8"; }; }
+    routers {
+        lists "lists" domains="lists.bank.example"
+        fail "gone" local-parts="gone" message="No such user"
+        redirect "sales" local-parts="sales" to="anna@bank.example, far@example.org"
+        manualroute "inside" domains="bank.example" route="SINK" transport="store"
+        manualroute "outside" route="SINK" transport="public"
+    }
+    transports {
+        smtp "store" external-tag="[EXT]" external-banner="outside" original-recipient="X-Original-To"
+        smtp "public" disclaimer="disclaimers" forward-from="forwarded@bank.example"
+    }
+"#;
+
+/// The only client that the SPF records of the authors allow.
+const GENUINE: Ipv4Addr = Ipv4Addr::new(127, 200, 1, 1);
+const FORGER: Ipv4Addr = Ipv4Addr::new(127, 200, 1, 2);
+const ANNA: &str = "anna@bank.example";
+const FAR: &str = "far@example.org";
+const SALES: &str = "sales@bank.example";
+const STRICT: &str = "a@reject.example";
+
+struct Site {
+    cluster: Cluster,
+    /// Has the key of the authors.
+    dir: TempDir,
+}
+
+impl Site {
+    fn start() -> Self {
+        let cluster = Cluster::start_with(&["--nodes", "1"]);
+        let dir = tempfile::tempdir().unwrap();
+        let key = dkim::new_key(dir.path());
+        for policy in ["reject", "none"] {
+            let zone = format!(
+                "$TTL 5\n@ SOA ns postmaster 1 60 60 60 5\n@ NS ns\n\
+                 @ TXT \"v=spf1 ip4:{GENUINE} -all\"\n_dmarc TXT \"v=DMARC1; p={policy}\"\n{key}"
+            );
+            fs::write(cluster.dir().join(format!("dns/{policy}.example.zone")), zone).unwrap();
+        }
+        cluster.ctl_json(&["dkim", "add", DOMAIN, "--selector", "one"]);
+        publish(&cluster);
+        let config = cluster.dir().join("config");
+        fs::create_dir_all(config.join("lists/staff")).unwrap();
+        for (path, text) in [
+            ("policy.kdl", &*POLICY.replace("SINK", &cluster.file.sink.smtp.to_string())),
+            (
+                "tables/disclaimers",
+                "bank.example: legal\nbot@bank.example: none\nnone.example: legal\n",
+            ),
+            ("lists/staff/members", "anna@bank.example\n"),
+            ("lists/staff/managers", "anna@bank.example\n"),
+        ] {
+            fs::write(config.join(path), text).unwrap();
+        }
+        cluster.apply_config();
+        wait_until_signing(&cluster, "one");
+        Self { cluster, dir }
+    }
+
+    fn receive(&self, client: Ipv4Addr, to: &[&str], message: &str) {
+        let mut client = Client::connect_from(IpAddr::V4(client), self.cluster.node(1).mx).unwrap();
+        client.ehlo().unwrap();
+        let sender = field(message.as_bytes(), "From").unwrap();
+        assert_eq!(client.send(&sender, to, message.as_bytes()).unwrap().code, 250);
+    }
+
+    fn submit(&self, to: &[&str], message: &str) {
+        send_message(self.cluster.node(1).smart, ANNA, to, message.as_bytes()).unwrap();
+    }
+
+    fn copy(&self, to: &str, subject: &str) -> String {
+        let mut maildir = self.cluster.maildir();
+        wait_for(&format!("{subject} for {to}"), PATIENCE, || {
+            let mut copies = maildir.messages().filter(|copy| copy.recipients == [to]);
+            let copy =
+                copies.find(|it| field(&it.content, "Subject").as_deref() == Some(subject))?;
+            Some(String::from_utf8(copy.content.clone()).unwrap())
+        })
+    }
+
+    /// Returns the selector of each copy whose newest signature is valid.
+    fn valid_selectors(&self, subject: &str) -> Vec<String> {
+        let results = verified(&self.cluster, self.dir.path(), subject).into_iter();
+        results.filter(|(.., valid)| *valid).map(|(_, selector, _)| selector).collect()
+    }
+
+    fn wait_for_log(&self, text: &str) {
+        let log = self.cluster.node_dir(1).join("log/mainlog");
+        wait_for(text, PATIENCE, || fs::read_to_string(&log).unwrap().contains(text).then_some(()));
+    }
+}
+
+fn letter(author: &str, subject: &str) -> String {
+    format!("From: {author}\r\nX-Original-To: forged\r\nSubject: {subject}\r\n\r\nHi\r\n")
+}
+
+#[test]
+#[ignore = "needs root and python3-dkim"]
+fn each_copy_gets_its_own_changes() {
+    let site = Site::start();
+    only_outgoing_copies_get_the_disclaimer(&site);
+    only_own_mailboxes_get_the_tag(&site);
+    author_is_replaced_only_for_dmarc(&site);
+
+    site.submit(&["gone@bank.example"], &letter(ANNA, "bounced"));
+    let bounce = site.copy(ANNA, "Unzustellbar");
+    assert!(bounce.contains("\r\nLeider unzustellbar:\r\n\r\n  gone@bank.example\r\n"), "{bounce}");
+}
+
+fn only_outgoing_copies_get_the_disclaimer(site: &Site) {
+    // The text spans several chunks of the spool.
+    let long = letter(ANNA, "outgoing") + &"A line of a long text.\r\n".repeat(60_000);
+    site.submit(&[ANNA, FAR], &long);
+    assert!(site.copy(FAR, "outgoing").ends_with("text.\r\n\r\nErrors excepted.\r\n"));
+    assert!(site.copy(ANNA, "outgoing").ends_with("text.\r\n"));
+    assert_eq!(site.valid_selectors("outgoing"), ["one", "one"]);
+
+    site.submit(&[FAR], &letter("bot@bank.example", "exempt"));
+    assert!(site.copy(FAR, "exempt").ends_with("\r\n\r\nHi\r\n"));
+
+    let signed = dkim::sign(site.dir.path(), "none.example", &letter("a@none.example", "no key"));
+    site.submit(&[FAR], &signed);
+    assert!(site.copy(FAR, "no key").ends_with("\r\n\r\nHi\r\n"));
+    site.wait_for_log("transport public adds no disclaimer: it would break a DKIM signature");
+}
+
+fn only_own_mailboxes_get_the_tag(site: &Site) {
+    let signed = dkim::sign(site.dir.path(), "reject.example", &letter(STRICT, "signed"));
+    site.receive(GENUINE, &[SALES, "blind@bank.example"], &signed);
+    let stored = site.copy(ANNA, "[EXT] signed");
+    assert!(stored.ends_with("\r\n\r\nFrom outside.\r\n\r\nHi\r\n"), "{stored}");
+    assert_eq!(field(stored.as_bytes(), "X-Original-To").unwrap(), SALES);
+    assert!(!stored.contains("blind@") && !stored.contains("forged"), "{stored}");
+    assert!(site.copy(FAR, "signed").ends_with(&signed));
+    assert_eq!(site.valid_selectors("signed"), ["s1"]);
+
+    site.receive(FORGER, &[SALES], &letter("boss@bank.example", "urgent"));
+    assert!(site.copy(ANNA, "[EXT] urgent").contains("From outside."));
+    assert!(site.copy(FAR, "urgent").ends_with("\r\n\r\nHi\r\n"));
+
+    site.receive(GENUINE, &["staff@lists.bank.example"], &letter("a@none.example", "post"));
+    assert!(site.copy(ANNA, "[EXT] post").contains("From outside."));
+    assert_eq!(site.valid_selectors("[EXT] post"), ["one"]);
+    site.submit(&["staff@lists.bank.example"], &letter(ANNA, "own post"));
+    assert!(!site.copy(ANNA, "own post").contains("From outside."));
+}
+
+fn author_is_replaced_only_for_dmarc(site: &Site) {
+    site.receive(GENUINE, &[SALES], &letter(STRICT, "unsigned"));
+    let copy = site.copy(FAR, "unsigned").into_bytes();
+    let expected = "\"a@reject.example via bank.example\" <forwarded@bank.example>";
+    assert_eq!(field(&copy, "From").unwrap(), expected);
+    assert_eq!(field(&copy, "Reply-To").unwrap(), STRICT);
+    assert_eq!(site.valid_selectors("unsigned"), ["one"]);
+
+    for (client, author, subject) in [(GENUINE, "a@none.example", "lax"), (FORGER, STRICT, "fake")]
+    {
+        site.receive(client, &[SALES], &letter(author, subject));
+        assert_eq!(field(site.copy(FAR, subject).as_bytes(), "From").unwrap(), author);
+        assert!(site.valid_selectors(subject).is_empty());
+    }
+    site.wait_for_log("does not rewrite From: the message is not known to have passed DMARC");
+}
