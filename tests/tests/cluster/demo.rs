@@ -19,7 +19,7 @@ use ppsw_tests::{
 
 const FROM_ANNA: &[u8] = b"From: anna@example.edu\r\n\r\nHello\r\n";
 
-fn root() -> PathBuf {
+pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
@@ -32,10 +32,11 @@ fn screen(cluster: &Cluster) -> String {
 }
 
 /// Runs commands as a reader of the guides would, and returns their output.
-fn shell(cluster: &Cluster, script: &str) -> String {
+pub(crate) fn shell(cluster: &Cluster, script: &str) -> String {
     let ppswctl = program("ppswctl");
+    let file = cluster.dir().join("cluster.json");
     let function =
-        format!("ppswctl() {{ '{}' --cluster cluster.json \"$@\"; }}", ppswctl.display());
+        format!("ppswctl() {{ '{}' --cluster '{}' \"$@\"; }}", ppswctl.display(), file.display());
     let script = format!("exec 2>&1\n{function}\n{}", script.replace("./policy", "./config"));
     let output = Command::new("sh").args(["-c", &script]).current_dir(cluster.dir()).output();
     String::from_utf8(output.unwrap().stdout).unwrap()

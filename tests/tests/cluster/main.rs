@@ -24,6 +24,7 @@ mod fencing;
 mod journal;
 mod membership;
 mod quorum;
+mod recipes;
 mod recovery;
 mod reload;
 mod rolling;
