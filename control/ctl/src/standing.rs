@@ -78,6 +78,9 @@ pub(crate) async fn stop_shedding(
 ) -> Result<(), Failure> {
     let request = CancelStandingRequest { personality, ..CancelStandingRequest::default() };
     let rules = admin.cancel_standing(request).await?.into_inner().rules;
+    if !as_json {
+        crate::print(&"These rules no longer apply:\n", false);
+    }
     print_rules(&rules, as_json);
     Ok(())
 }
