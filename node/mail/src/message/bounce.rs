@@ -169,7 +169,8 @@ impl Report<'_> {
             Kind::Relayed => "Mail delivered to the next server",
             Kind::Delivered | Kind::Expanded => "Mail delivered",
         };
-        let subject = self.wording.and_then(|own| own.subject.as_deref()).unwrap_or(subject);
+        let own_subject = self.wording.and_then(|own| own.subject.as_deref());
+        let subject = &self.with_deadline(own_subject.unwrap_or(subject));
         let Self { id, now, reporter: host_name, to, reply_to, .. } = *self;
         let from = ("Mail Delivery System", &*format!("Mailer-Daemon@{}", self.domain));
         let message = OwnMessage { id, now, host_name, from, to, reply_to, subject };
@@ -255,11 +256,7 @@ impl Report<'_> {
             self.write_recipients(out);
             return self.write_closing(out);
         };
-        let text = match self.kind {
-            Kind::Delayed { until } => &wording.text.replace("{until}", &rfc5322_date(until)),
-            _ => &wording.text,
-        };
-        for line in text.lines() {
+        for line in self.with_deadline(&wording.text).lines() {
             if line.len() > WORD_BYTES {
                 out.push_str(&wrap(line, "", ""));
             } else {
@@ -267,6 +264,13 @@ impl Report<'_> {
             }
         }
         self.write_recipients(out);
+    }
+
+    fn with_deadline(&self, text: &str) -> String {
+        match self.kind {
+            Kind::Delayed { until } => text.replace("{until}", &rfc5322_date(until)),
+            _ => text.to_owned(),
+        }
     }
 
     fn write_opening(&self, out: &mut String) {

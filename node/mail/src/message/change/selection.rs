@@ -38,7 +38,10 @@ fn protection_by(part: &Part) -> Option<Obstacle> {
     }
 }
 
-/// Returns the first text and its alternatives, in the order of the message.
+/// Returns a plain text, an HTML text, and their alternatives, in the order of the message.
+///
+/// Apple Mail splits a text around its attachments, and other programs show only the first piece. So
+/// that piece is chosen, except for a footer, which need not be seen.
 pub(super) fn shown_texts(parts: &Parts, purpose: Purpose) -> Result<Vec<&Part>, Obstacle> {
     if let Some(fault) = parts.fault {
         return Err(Obstacle::Structure(fault));
@@ -46,12 +49,20 @@ pub(super) fn shown_texts(parts: &Parts, purpose: Purpose) -> Result<Vec<&Part>,
     if parts.list.is_empty() {
         return Err(Obstacle::Structure("a multipart without parts"));
     }
+    let mut texts: Vec<&Part> = parts.list.iter().filter(|it| is_inline_text(parts, it)).collect();
+    if !texts.is_empty() && texts.iter().all(|text| is_file(text)) {
+        return Err(Obstacle::Text("a file name, or contains a uuencoded file"));
+    }
+    texts.retain(|text| !is_file(text));
+    if purpose == Purpose::Footer {
+        texts.reverse();
+    }
     let mut chosen: Vec<&Part> = Vec::new();
-    for part in parts.list.iter().filter(|part| is_inline_text(parts, part)) {
+    for part in texts {
         let may_be_shown_alone = chosen.iter().all(|earlier| {
             // Some programs show only the first HTML part, whatever comes before it.
             let is_other_type = earlier.content_type != part.content_type;
-            purpose == Purpose::Banner && is_other_type || are_alternatives(parts, earlier, part)
+            is_other_type || are_alternatives(parts, earlier, part)
         });
         if may_be_shown_alone {
             chosen.push(part);
@@ -60,6 +71,7 @@ pub(super) fn shown_texts(parts: &Parts, purpose: Purpose) -> Result<Vec<&Part>,
             return Err(Obstacle::Text("more than 8 alternatives"));
         }
     }
+    chosen.sort_by_key(|part| part.body.start);
     Ok(chosen)
 }
 
@@ -70,7 +82,7 @@ fn is_file(part: &Part) -> bool {
 fn is_inline_text(parts: &Parts, part: &Part) -> bool {
     matches!(&*part.content_type, "text/plain" | "text/html")
         && !part.body.is_enclosed
-        && !is_file(part)
+        && !part.body.is_attachment
         && !ancestors(parts, part).iter().any(|index| is_file(&parts.containers[*index]))
 }
 

@@ -116,6 +116,7 @@ fn unreadable_text_keeps_its_bytes() {
         &b"Content-Type: text/plain; charset=utf-7\r\n\r\n+AOQ-\r\n"[..],
         b"Content-Type: text/plain\r\nContent-Transfer-Encoding: 8bit\r\n\r\ngr\xfcn\r\n",
         b"Content-Type: text/plain\r\nContent-Transfer-Encoding: base64\r\n\r\naGk=\r\n-- \r\nx\r\n",
+        b"Content-Type: text/plain; name=a.csv\r\n\r\nx\r\n",
         b"Content-Type: text/plain\r\nContent-Transfer-Encoding: x-uuencode\r\n\r\nx\r\n",
     ] {
         assert!(matches!(changed(message, Purpose::Disclaimer, TEXT), Err(Obstacle::Text(_))));
@@ -123,6 +124,25 @@ fn unreadable_text_keeps_its_bytes() {
         assert!(shown(&copy).starts_with(TEXT));
         assert!(memchr::memmem::find(&copy, message).is_some());
     }
+}
+
+#[test]
+fn split_text_gets_the_addition_once_in_each_form() {
+    let html = "Content-Type: text/html\r\n\r\nthree";
+    let message = multipart("mixed", &["\r\none", "\r\ntwo", html]);
+    for (purpose, piece) in [(Purpose::Disclaimer, "one"), (Purpose::Footer, "two")] {
+        let copy = String::from_utf8(changed(&message, purpose, "bye").unwrap()).unwrap();
+        assert!(copy.contains(&format!("{piece}\r\n\r\nbye")), "{copy}");
+        assert_eq!(copy.matches("bye").count(), 2, "{copy}");
+    }
+}
+
+#[test]
+fn text_in_another_script_grows_by_little() {
+    let text = "Привет\r\n".repeat(1_000);
+    let message = format!("Content-Type: text/html; charset=utf-8\r\n\r\n{text}");
+    let copy = changed(message.as_bytes(), Purpose::Disclaimer, TEXT).unwrap();
+    assert!(copy.len() < message.len() * 3 / 2);
 }
 
 #[test]

@@ -42,7 +42,7 @@ pub(super) struct TextPart {
     /// This and the following fields describe the decoded text.
     beginning: Vec<u8>,
     length: usize,
-    is_ascii: bool,
+    non_ascii_bytes: usize,
     has_open_line: bool,
     bottom: Bottom,
     search: Option<Search>,
@@ -84,7 +84,7 @@ impl TextPart {
             decoder: Decoder::new(body.encoding, old_charset),
             beginning: Vec::new(),
             length: 0,
-            is_ascii: true,
+            non_ascii_bytes: 0,
             has_open_line: false,
             bottom: Bottom::default(),
             search,
@@ -103,7 +103,7 @@ impl TextPart {
         let Some(last) = text.last() else { return };
         self.beginning.extend_from_slice(overlap(&text, self.length, 0..BEGINNING_BYTES_MAX));
         self.length += text.len();
-        self.is_ascii &= text.is_ascii();
+        self.non_ascii_bytes += text.iter().filter(|byte| !byte.is_ascii()).count();
         self.has_open_line = *last != b'\n';
         if self.is_html {
             self.bottom.add(&text);
@@ -180,11 +180,14 @@ impl TextPart {
         let needs_none = self.is_whole_message
             && !self.is_html
             && self.old_charset.is_none()
-            && (inserted.is_ascii() || !self.is_ascii)
+            && (inserted.is_ascii() || self.non_ascii_bytes > 0)
             && inserted.lines().all(|line| line.len() <= LINE_BYTES_MAX);
         match self.encoding {
-            Encoding::Identity if !needs_none => Encoding::QuotedPrintable,
-            same => same,
+            Encoding::Identity if needs_none => Encoding::Identity,
+            Encoding::Base64 => Encoding::Base64,
+            // Quoted-printable would be longer, because it needs three bytes for each of these.
+            _ if self.non_ascii_bytes > self.length / 6 => Encoding::Base64,
+            _ => Encoding::QuotedPrintable,
         }
     }
 
@@ -205,7 +208,8 @@ impl TextPart {
         }
         if new_encoding != self.encoding {
             header.remove("Content-Transfer-Encoding", |_| true);
-            new.field("Content-Transfer-Encoding", "quoted-printable");
+            let name = if new_encoding == Encoding::Base64 { "base64" } else { "quoted-printable" };
+            new.field("Content-Transfer-Encoding", name);
         }
         [header.as_bytes(), new.finish().as_bytes()].concat()
     }
