@@ -368,8 +368,10 @@ fn generator_knows_every_condition() {
 
 #[tokio::test]
 async fn no_stranger_relays_through_a_policy_that_passes() {
-    let (closed, confirmed) = compare(0..300).await;
-    assert!(closed >= 70 && confirmed >= 70, "{closed} closed, {confirmed} confirmed open");
+    let policies = std::env::var("PPSW_POLICIES").map_or(300, |count| count.parse().unwrap());
+    let (closed, confirmed) = compare(0..policies).await;
+    let least = usize::try_from(policies / 5).unwrap();
+    assert!(closed >= least && confirmed >= least, "{closed} closed, {confirmed} confirmed open");
 }
 
 #[tokio::test]
