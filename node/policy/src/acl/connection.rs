@@ -87,6 +87,8 @@ pub struct Connection {
     pub is_relay_host: bool,
     /// Set by a rule, for the current message.
     pub dkim_signing: Option<DkimSwitch>,
+    /// Set by `control="external"`, for the current message.
+    pub is_external: bool,
     /// Set if the last verification of an address has failed temporarily.
     pub unverified: Option<Unverified>,
     /// The actions that `check` rules have left for later stages.
@@ -141,6 +143,7 @@ impl Connection {
             queue_length: None,
             is_relay_host: false,
             dkim_signing: None,
+            is_external: false,
             unverified: None,
             pending_actions: Pending::default(),
             strictness: Strictness::default(),
@@ -162,6 +165,7 @@ impl Connection {
     /// Removes the variables and controls of the current message.
     pub fn forget_message(&mut self) {
         self.dkim_signing = None;
+        self.is_external = false;
         self.pending_actions.forget_message();
         self.variables.retain(|name, _| !name.starts_with(MESSAGE_VARIABLE));
     }

@@ -395,6 +395,7 @@ impl Evaluation<'_> {
             Step::Control(Control::AuthenticationResults) => {
                 self.add_edit(Edit::AuthenticationResults);
             }
+            Step::Control(Control::External) => self.connection.is_external = true,
             Step::Control(Control::Dkim(on)) => self.switch_dkim(rule, step, *on),
             Step::Control(Control::Rewrite(set)) => self.decision.rewriting = set.clone(),
             Step::Control(Control::Strict(withdrawn)) => {

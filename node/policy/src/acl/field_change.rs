@@ -167,7 +167,9 @@ fn is_tagged(subject: &str, tag: &str) -> bool {
     let subject = subject.to_lowercase();
     let tag = tag.trim().to_lowercase();
     let Some((before, _)) = subject.split_once(&tag) else { return false };
-    before.chars().count() <= TAG_OFFSET_MAX && before.split_whitespace().all(is_reply_mark_or_tag)
+    // French has a space before the colon, and Chinese has a colon of its own.
+    let marks = before.replace(" :", ":").replace("\u{a0}:", ":").replace('：', ": ");
+    before.chars().count() <= TAG_OFFSET_MAX && marks.split_whitespace().all(is_reply_mark_or_tag)
 }
 
 fn is_reply_mark_or_tag(word: &str) -> bool {
@@ -199,7 +201,12 @@ mod tests {
             assert_eq!(changed(&prefix, header), expected);
             assert_eq!(changed(&prefix, expected), expected);
         }
-        for tagged in ["Re: AW: [list] [ext] a", "=?utf-8?q?Re=3A_=5BEXT=5D_B=C3=A4r?="] {
+        for tagged in [
+            "Re: AW: [list] [ext] a",
+            "Re : [EXT] a",
+            "回复：[EXT] a",
+            "=?utf-8?q?Re=3A_=5BEXT=5D_B=C3=A4r?=",
+        ] {
             let header = format!("Subject: {tagged}\r\n");
             assert_eq!(changed(&prefix, &header), header);
         }

@@ -133,6 +133,8 @@ pub(crate) enum Control {
     AuthenticationResults,
     /// Switches signing on or off.
     Dkim(bool),
+    /// Declares that a trusted client only passes on the message of a stranger.
+    External,
     /// Chooses the rules for the sender and the header.
     Rewrite(RuleSet),
 }
@@ -227,7 +229,7 @@ const MODIFIERS: [&str; 15] = [
 ];
 
 /// Values of the modifier `control`.
-pub(crate) const CONTROLS: [&str; 8] = [
+pub(crate) const CONTROLS: [&str; 9] = [
     "strict",
     "submission",
     "enforce-sync off",
@@ -235,6 +237,7 @@ pub(crate) const CONTROLS: [&str; 8] = [
     "authentication-results",
     "dkim on",
     "dkim off",
+    "external",
     "client-rewriting",
 ];
 
@@ -565,12 +568,16 @@ fn compile_control(
             }
             Some(Control::AuthenticationResults)
         }
-        "dkim on" | "dkim off" => {
+        "dkim on" | "dkim off" | "external" => {
             if stage.is_some_and(|stage| !(Stage::Mail..=Stage::Data).contains(&stage)) {
                 let what = format!("{word:?} is valid only in the stages from mail to data");
                 compiler.errors.at(setting.span, what);
             }
-            Some(Control::Dkim(word == "dkim on"))
+            Some(if word == "external" {
+                Control::External
+            } else {
+                Control::Dkim(word == "dkim on")
+            })
         }
         other => {
             compiler.errors.unknown(setting.span, "control", other, CONTROLS);

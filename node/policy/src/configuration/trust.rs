@@ -34,6 +34,9 @@ impl Configuration {
         recipient: &str,
         eval_context: &EvaluationContext,
     ) -> SenderKind {
+        if connection.is_external {
+            return SenderKind::Stranger;
+        }
         if connection.authenticated.is_some() {
             return SenderKind::User;
         }

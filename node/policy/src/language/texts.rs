@@ -112,6 +112,15 @@ fn wording(setting: &Setting<'_>, errors: &mut Errors) -> Option<Wording> {
         errors.at(setting.span, "expected a subject of 1 to 500 bytes");
     }
     let text = checked_text(setting, WORDING_BYTES_MAX, errors)?;
+    let mut literal = [subject.unwrap_or_default(), &text].concat();
+    if setting.name == "delay_warning_text" {
+        literal = literal.replace("{until}", "");
+    }
+    if literal.contains('{') {
+        let what =
+            "braces are sent as they are; the only placeholder is {until} in a delay warning";
+        errors.warn(setting.span, what.to_owned());
+    }
     Some(Wording { subject: subject.map(str::to_owned), text })
 }
 

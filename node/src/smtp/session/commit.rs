@@ -123,6 +123,7 @@ impl Session {
         }
         let kind = match (receiving.mail.kind, self.dialogue.connection.dkim_signing) {
             _ if self.dialogue.personality.is_reinjection => SenderKind::Stranger,
+            _ if self.dialogue.connection.is_external => SenderKind::Stranger,
             (SenderKind::Stranger, Some(DkimSwitch::OnForNamedClient)) => SenderKind::RelayHost,
             (kind, _) => kind,
         };

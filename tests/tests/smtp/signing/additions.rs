@@ -30,7 +30,10 @@ const POLICY: &str = r#"
         data { warn control="authentication-results"; accept; }
     }
     acl "submit" { rcpt { deny; }; }
-    acl "smart" { rcpt { accept hosts="127.0.0.0/8"; }; }
+    acl "smart" {
+        rcpt { accept hosts="127.0.0.0/8"; }
+        data { warn authors="passed@*" control="external"; accept; }
+    }
     routers {
         lists "lists" domains="lists.bank.example"
         fail "gone" local-parts="gone" message="No such user"
@@ -170,6 +173,9 @@ fn only_own_mailboxes_get_the_tag(site: &Site) {
     site.receive(FORGER, &[SALES], &letter("boss@bank.example", "urgent"));
     assert!(site.copy(ANNA, "[EXT] urgent").contains("From outside."));
     assert!(site.copy(FAR, "urgent").ends_with("\r\n\r\nHi\r\n"));
+
+    site.submit(&[ANNA], &letter("passed@bank.example", "by a gateway"));
+    assert!(!site.copy(ANNA, "[EXT] by a gateway").contains("DKIM-Signature"));
 
     site.receive(GENUINE, &["staff@lists.bank.example"], &letter("a@none.example", "post"));
     assert!(site.copy(ANNA, "[EXT] post").contains("From outside."));

@@ -71,6 +71,7 @@ impl Evaluation<'_> {
             Step::Control(Control::AuthenticationResults) => {
                 "control authentication-results".to_owned()
             }
+            Step::Control(Control::External) => "control external".to_owned(),
             Step::Control(Control::Dkim(true)) => "control dkim on".to_owned(),
             Step::Control(Control::Dkim(false)) => "control dkim off".to_owned(),
             Step::Control(Control::Rewrite(set)) => {

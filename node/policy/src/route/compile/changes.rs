@@ -24,8 +24,8 @@ pub(super) fn set(
     compiler: &mut Compiler<'_>,
 ) -> Option<()> {
     match setting.name {
-        "disclaimer" => changes.disclaimers = Some(disclaimers(setting, compiler)?),
-        "external-banner" => changes.external_banner = Some(text_name(setting, compiler)?),
+        "disclaimer" => changes.disclaimers = disclaimers(setting, compiler),
+        "external-banner" => changes.external_banner = text_name(setting, compiler),
         "external-tag" => {
             let tag = checked(setting, "a short tag like \"[EXTERNAL]\"", is_tag, compiler)?;
             changes.external_tag = Some(tag.to_owned());
