@@ -20,8 +20,9 @@ const BANNER_STYLE: [&str; 10] = [
     "margin:0 0 12px",
 ];
 
-/// Returns the addition in ASCII, which fits into a document in any character set.
-pub(super) fn markup(addition: &Addition<'_>) -> String {
+/// Returns the addition in UTF-8, where a search of the mailbox finds its words, or else in ASCII,
+/// which fits into a document in any character set.
+pub(super) fn markup(addition: &Addition<'_>, is_utf8: bool) -> String {
     let style = match addition.purpose {
         Purpose::Banner => {
             // Outlook for Windows ignores the declarations that are marked as important.
@@ -39,7 +40,7 @@ pub(super) fn markup(addition: &Addition<'_>) -> String {
             '\r' => {}
             '\n' if is_plain => out.push_str("<br>\r\n"),
             '\n' => out.push_str("\r\n"),
-            _ if !character.is_ascii() || is_plain && "<>&".contains(character) => {
+            _ if !is_utf8 && !character.is_ascii() || is_plain && "<>&".contains(character) => {
                 let _ = write!(out, "&#{};", u32::from(character));
             }
             _ => out.push(character),

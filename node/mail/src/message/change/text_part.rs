@@ -38,6 +38,8 @@ pub(super) struct TextPart {
     encoding: Encoding,
     /// Set if the text has to be converted to UTF-8.
     old_charset: Option<&'static Charset>,
+    /// The changed text is declared to be UTF-8.
+    is_utf8: bool,
     decoder: Decoder,
     /// This and the following fields describe the decoded text.
     beginning: Vec<u8>,
@@ -81,6 +83,7 @@ impl TextPart {
             content: body.start..end,
             encoding: body.encoding,
             old_charset,
+            is_utf8: declared == Some(UTF_8) || !fits,
             decoder: Decoder::new(body.encoding, old_charset),
             beginning: Vec::new(),
             length: 0,
@@ -157,7 +160,7 @@ impl TextPart {
 
     fn inserted(&self, addition: &Addition<'_>) -> String {
         match addition.purpose {
-            _ if self.is_html => html::markup(addition),
+            _ if self.is_html => html::markup(addition, self.is_utf8),
             Purpose::Banner => format!("{}\r\n", addition.lines()),
             _ if self.has_open_line => format!("\r\n\r\n{}", addition.lines()),
             _ => format!("\r\n{}", addition.lines()),
