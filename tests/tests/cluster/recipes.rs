@@ -25,12 +25,12 @@ const BEN: &str = "ben@example.edu";
 const DORA: &str = "dora@example.net";
 const PAUSED: &str = "ben+paused@example.edu";
 
-/// What the reader types when `openssl` asks.
+/// The password that the reader types when `openssl` asks.
 const PASSWORD: &str = "correct-horse";
 
 type Effect = fn(&Cluster);
 
-/// What real mail must show after each `console` block, in the order of the page.
+/// The checks with real mail that follow each `console` block, in the order of the page.
 const EFFECTS: &[(&str, Effect)] = &[
     ("Block a sender", |demo| {
         assert_refused(incoming(demo, "friend@spam.example", ANNA), "554 5.7.1");
