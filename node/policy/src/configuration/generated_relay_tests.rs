@@ -370,7 +370,7 @@ fn generator_knows_every_condition() {
 async fn no_stranger_relays_through_a_policy_that_passes() {
     let policies = std::env::var("PPSW_POLICIES").map_or(300, |count| count.parse().unwrap());
     let (closed, confirmed) = compare(0..policies).await;
-    let least = usize::try_from(policies / 5).unwrap();
+    let least = usize::try_from(policies * 70 / 300).unwrap();
     assert!(closed >= least && confirmed >= least, "{closed} closed, {confirmed} confirmed open");
 }
 
