@@ -225,7 +225,7 @@ fn entries_of_versions() -> [(u32, Vec<Bytes>); 5] {
         .map(|(version, entries)| (version, entries.into_iter().map(without_reasons).collect()))
 }
 
-/// Returns an entry as the released versions see it, which skip the field `reason`.
+/// Returns an entry as versions before 0.5.0 see it, which skip the field `reason`.
 fn without_reasons(payload: Bytes) -> Bytes {
     use pb::spool_entry::Kind;
     let mut entry = pb::SpoolEntry::decode(payload).unwrap();

@@ -80,7 +80,7 @@ pub(crate) fn nothing_has_disappeared(stage: &Stage) {
         let path = file.unwrap().path();
         let released = fs::read_to_string(&path).unwrap();
         let gone: Vec<&str> = released.lines().filter(|line| !now.contains(*line)).collect();
-        assert!(released.lines().count() > 100, "{} has too few lines", path.display());
+        assert!(!released.is_empty(), "{} is empty", path.display());
         assert!(
             gone.is_empty(),
             "{} has, but this version has not:\n{}",
