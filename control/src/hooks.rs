@@ -461,6 +461,10 @@ pub trait Compiled: Any + Send + Sync {
     ) -> Result<Arc<dyn Compiled>, CompileError>;
     /// Returns the memory that the tables need.
     fn bytes(&self) -> u64;
+    /// Returns the feature level that all members need in order to run it. Blocks.
+    fn feature_level(&self) -> u32 {
+        0
+    }
     /// Returns the ways in which the policy is an open relay.
     async fn objections(&self) -> Vec<String>;
     /// Looks up a key in all the ways that the policy could, or in the order that `search` names.

@@ -227,6 +227,7 @@ fn write_envelope(envelope: &Envelope) -> pb::Envelope {
         // An attempt creates reports and copies for lists, which have no login and no rules.
         user_owner: _,
         replaced: _,
+        label: _,
     } = envelope.clone();
     let recipients = recipients
         .into_iter()
@@ -291,6 +292,7 @@ fn read_envelope(envelope: pb::Envelope) -> Result<Envelope, String> {
         sender_owner: Owner::read(envelope.sender_owner.as_deref()),
         user_owner: Owner::Unrecorded,
         replaced: Vec::new(),
+        label: String::new(),
     })
 }
 

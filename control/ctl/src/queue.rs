@@ -258,6 +258,9 @@ impl fmt::Display for Message<'_> {
                 format!("{} {}", address(&origin.client), origin.client_name).trim()
             )?;
         }
+        if !item.label.is_empty() {
+            writeln!(f, "  label      {}", item.label)?;
+        }
         writeln!(f, "  size       {} bytes", item.size)?;
         writeln!(
             f,

@@ -32,6 +32,7 @@ pub(crate) async fn route(
             personality: personality.to_owned(),
             message: query.id.clone(),
             tls: query.tls,
+            label: query.label.clone().unwrap_or_default(),
             directory: Vec::new(),
         };
         let reply = match explainer {
@@ -62,9 +63,9 @@ async fn offline(simulator: &Simulator, request: &RouteRequest) -> Result<RouteR
             "--tls needs the DNS: leave it out, or use a cluster".to_owned(),
         ));
     }
-    let RouteRequest { address, sender, personality, message, verify, .. } = request;
+    let RouteRequest { address, sender, personality, message, verify, label, .. } = request;
     let context =
-        MessageContext { id: message.parse().ok(), sender, personality, ..<_>::default() };
+        MessageContext { id: message.parse().ok(), sender, personality, label, ..<_>::default() };
     let routes = simulator.configuration().routes();
     let (targets, stops) =
         route::explain(routes, simulator.dns(), &context, address, *verify).await;

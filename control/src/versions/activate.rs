@@ -3,12 +3,12 @@
 
 use std::{sync::Arc, time::Instant};
 
-use ppsw_base::Review;
+use ppsw_base::{Review, levels::FEATURE_LEVEL};
 use ppsw_proto::control::{self as pb, command::Change};
 use prost::Message;
 use tokio::time::{sleep, timeout};
 
-use super::{Outcome, VersionError, checks, members, prepare};
+use super::{Outcome, VersionError, checks, files, members, prepare};
 use crate::{
     context::{CommandError, Context},
     hooks::Compiled,
@@ -123,7 +123,26 @@ pub(super) async fn prepare_here(
     let prepared = prepare::prepare(context, file_set, None, review).await?;
     let took = context.clock.instant().saturating_duration_since(begun);
     metrics::histogram!("ppsw_tables_prepare_seconds").record(took.as_secs_f64());
+    check_level(context, &prepared.compiled).await?;
     Ok(prepared.compiled)
+}
+
+/// Refuses a configuration that some member cannot run. An older node would refuse it too, but only if it is up.
+async fn check_level(context: &Context, compiled: &Arc<dyn Compiled>) -> Result<(), VersionError> {
+    if context.state().require_level(FEATURE_LEVEL).is_ok() {
+        return Ok(());
+    }
+    let compiled = Arc::clone(compiled);
+    let level = files::blocking(move || compiled.feature_level()).await?;
+    // A new cluster needs a moment to learn what its members support.
+    let mut view = context.state.subscribe();
+    let raised = view.wait_for(|state| state.require_level(level).is_ok());
+    if timeout(limits::STATE_TIMEOUT, raised).await.is_ok_and(|state| state.is_ok()) {
+        return Ok(());
+    }
+    context.state().require_level(level).map_err(|why| {
+        VersionError::refused(format!("the policy or its tables use a new feature: {why}"))
+    })
 }
 
 /// Lists those of the `replaced` tables that would shrink too much, compared with the running configuration.

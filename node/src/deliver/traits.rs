@@ -506,6 +506,7 @@ pub(crate) fn context_of(message: &QueuedMessage) -> MessageContext<'_> {
         personality: &envelope.origin.personality,
         kind: Some(provenance::kind_of(envelope)),
         is_spam: envelope.provenance.as_ref().is_some_and(|it| it.filters >= FilterVerdict::Spam),
+        label: &envelope.label,
         awaits_filter: false,
     }
 }

@@ -20,6 +20,7 @@ pub(crate) struct Original {
     pub(crate) tls: TlsDemand,
     pub(crate) user_owner: Owner,
     pub(crate) sender_owner: Owner,
+    pub(crate) label: String,
     sender: String,
     /// Each with the address that the sender has used for it.
     recipients: Vec<Recipient>,
@@ -34,6 +35,7 @@ impl Original {
             tls: envelope.tls,
             user_owner: envelope.user_owner.clone(),
             sender_owner: envelope.sender_owner.clone(),
+            label: envelope.label.clone(),
             sender: envelope.sender.clone(),
             recipients,
         }

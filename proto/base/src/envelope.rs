@@ -64,6 +64,8 @@ pub struct Envelope {
     /// The recipients that were accepted, but which a rule or a filter has then discarded, removed
     /// or replaced. They are kept only for the log.
     pub replaced: Vec<Recipient>,
+    /// The label that rules have put on the message for the routers; empty if none.
+    pub label: String,
 }
 
 impl Envelope {

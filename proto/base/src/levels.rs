@@ -2,7 +2,7 @@
 //! these are used only once every member of the cluster supports it.
 
 /// The highest level that this program supports.
-pub const FEATURE_LEVEL: u32 = 8;
+pub const FEATURE_LEVEL: u32 = 9;
 
 /// Imports of messages into partitions.
 pub const IMPORT_LEVEL: u32 = 1;
@@ -80,3 +80,6 @@ pub const SHORT_RSA_LEVEL: u32 = 7;
 pub const CONSOLE_LEVEL: u32 = 8;
 /// Join tokens with the address of a node.
 pub const TOKEN_ADDRESS_LEVEL: u32 = 8;
+
+/// The labels of messages, and the policies and tables that name one.
+pub const LABEL_LEVEL: u32 = 9;

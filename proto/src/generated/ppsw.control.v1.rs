@@ -3657,6 +3657,9 @@ pub struct QueueItem {
     /// In a `BrowseReply`: the matching recipients that are not listed.
     #[prost(uint64, tag = "77")]
     pub omitted_recipients: u64,
+    /// The label that rules have put on it, or empty.
+    #[prost(string, tag = "78")]
+    pub label: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueRecipient {
@@ -4411,6 +4414,9 @@ pub struct RouteRequest {
     /// Tell which TLS the hosts must offer. Older nodes ignore this.
     #[prost(bool, tag = "6")]
     pub tls: bool,
+    /// The label of the message. Older nodes ignore this, and have no router that tests it.
+    #[prost(string, tag = "7")]
+    pub label: ::prost::alloc::string::String,
     /// The files of a directory that was uploaded, but not pushed. They replace the active version. Feature level 6.
     #[prost(message, repeated, tag = "50")]
     pub directory: ::prost::alloc::vec::Vec<FileRef>,

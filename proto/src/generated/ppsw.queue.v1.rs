@@ -368,6 +368,9 @@ pub struct Envelope {
     /// Accepted recipients that a rule or a filter has taken away. Releases before 0.5.0 ignore these three fields.
     #[prost(message, repeated, tag = "19")]
     pub replaced: ::prost::alloc::vec::Vec<Recipient>,
+    /// The label that rules have put on the message, or empty. Routers can test it from feature level 9 on.
+    #[prost(string, tag = "20")]
+    pub label: ::prost::alloc::string::String,
 }
 /// The facts about who sent a message.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -17,6 +17,7 @@ mod dsn;
 mod from_exim;
 mod from_postfix;
 mod https_domains;
+mod labels;
 mod next_hops;
 mod pacing;
 mod relay;

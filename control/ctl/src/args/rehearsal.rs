@@ -60,6 +60,9 @@ pub(crate) struct Route {
     /// Message id, for routers that handle only a percentage of messages.
     #[arg(long, value_name = "ID", default_value = "")]
     pub(crate) id: String,
+    /// Label that rules have put on the message.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) label: Option<String>,
     /// Show only the routers that decide.
     #[arg(long)]
     pub(crate) short: bool,

@@ -142,6 +142,8 @@ pub enum Edit {
     RemoveRecipient(String),
     /// Sends the message to this address instead of its recipients.
     Redirect(String),
+    /// Puts this label on the message, in the place of any earlier one.
+    Label(String),
     /// Holds the message in the queue.
     Hold {
         reason: String,

@@ -378,6 +378,7 @@ impl Evaluation<'_> {
             Step::PrefixSubject(tag) => {
                 self.add_edit(Edit::ChangeFields(FieldChange::PrefixSubject(tag.fill_reply(self))));
             }
+            Step::Label(label) => self.schedule_edit(&Edit::Label(label.to_string())),
             Step::Hold(reason) => {
                 let reason = reason.fill_reply(self);
                 let score = self.score;

@@ -21,6 +21,7 @@ use crate::{
     language::{
         compiler::{Compiler, NameSpan, negation},
         diagnostic::Place,
+        label,
         source::{Setting, flag, place, text},
         template::{Scope, Template, is_name},
         text_syntax,
@@ -95,6 +96,7 @@ pub(crate) enum Step {
     /// Removes or changes the fields whose content matches.
     ChangeHeader(FieldPattern),
     PrefixSubject(Template),
+    Label(Box<str>),
     Hold(Template),
     Redirect(Template),
     /// Sets the personal settings of the recipient.
@@ -210,7 +212,7 @@ const VERBS: [(&str, Verb); 8] = [
     ("check", Verb::Check),
 ];
 
-const MODIFIERS: [&str; 15] = [
+const MODIFIERS: [&str; 16] = [
     "message",
     "code",
     "delay",
@@ -221,6 +223,7 @@ const MODIFIERS: [&str; 15] = [
     "remove-header",
     "replace-header",
     "prefix-subject",
+    "label",
     "hold",
     "redirect",
     "settings",
@@ -495,6 +498,7 @@ fn compile_modifier(
             let reason = setting.text("the reason", &mut compiler.errors)?;
             compiler.template(setting.span, reason, Scope::Rule).map(Step::LockUser)
         }
+        "label" => compile_label(setting, stage, compiler),
         "hold" => {
             let reason = setting.text("the reason", &mut compiler.errors)?;
             compiler.template(setting.span, reason, Scope::Rule).map(Step::Hold)
@@ -509,6 +513,24 @@ fn compile_modifier(
             Some(Step::Redirect(template))
         }
         _ => compile_control(setting, stage, compiler).map(Step::Control),
+    }
+}
+
+fn compile_label(
+    setting: &Setting<'_>,
+    stage: Option<Stage>,
+    compiler: &mut Compiler<'_>,
+) -> Option<Step> {
+    if stage.is_some_and(|stage| stage > Stage::Data) {
+        let what = "\"label\" is valid only in the stages from connect to data";
+        compiler.errors.at(setting.span, what);
+    }
+    match label::name(setting.text("the name of a label", &mut compiler.errors)?) {
+        Ok(name) => Some(Step::Label(name.into())),
+        Err(bad) => {
+            compiler.errors.at(setting.span, bad.to_string());
+            None
+        }
     }
 }
 

@@ -22,7 +22,7 @@ use crate::{
 
 /// First words by which a table of actions is recognized. `OK` is also the usual value in plain
 /// lists.
-const TELLING_WORDS: [&str; 9] = [
+const TELLING_WORDS: [&str; 10] = [
     "DUNNO",
     "REJECT",
     "DEFER",
@@ -32,18 +32,19 @@ const TELLING_WORDS: [&str; 9] = [
     "REDIRECT",
     "PREPEND",
     "BCC",
+    "LABEL",
 ];
 
 /// The purpose of a table, which determines its valid actions.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Purpose {
+pub(super) enum Purpose {
     Access { may_permit: bool },
     Header,
     Body,
 }
 
 impl Configuration {
-    fn action_tables(&self) -> Vec<(Purpose, &Search)> {
+    pub(super) fn action_tables_of_rules(&self) -> Vec<(Purpose, &Search)> {
         let mut found = Vec::new();
         for check in self.acls.iter().flat_map(Acl::rules).filter_map(|rule| rule.check.as_deref())
         {
@@ -60,6 +61,11 @@ impl Configuration {
                 Source::SenderLogins(..) | Source::Service(_) | Source::Action(_) => {}
             }
         }
+        found
+    }
+
+    fn action_tables(&self) -> Vec<(Purpose, &Search)> {
+        let mut found = self.action_tables_of_rules();
         let changes = self.routing.transports.iter().filter_map(|one| one.client.changes.as_ref());
         let searches = changes.filter_map(|changes| changes.header_checks.as_ref());
         found.extend(searches.map(|search| (Purpose::Header, search)));

@@ -13,6 +13,9 @@ mod edited;
 mod examples;
 mod grants;
 mod identity;
+#[cfg(test)]
+mod label_tests;
+mod labels;
 pub(crate) mod open_relay;
 pub(crate) mod outgoing;
 mod ownership;
@@ -261,6 +264,7 @@ impl Configuration {
     pub fn warnings(&self) -> Vec<TableError> {
         let mut warnings = self.warnings.to_vec();
         warnings.extend(stage_check::warnings(self.acls()));
+        warnings.extend(self.unassigned_labels());
         warnings.sort_by_key(|warning| warning.line);
         warnings.dedup();
         warnings.extend(self.table_uses.wide_wildcards(self.tables()));

@@ -14,6 +14,7 @@ pub(crate) mod extensions;
 pub(crate) mod fact;
 pub(crate) mod filter;
 pub(crate) mod item_syntax;
+pub(crate) mod label;
 pub(crate) mod list;
 pub(crate) mod listing;
 pub(crate) mod lookup;

@@ -112,6 +112,7 @@ pub struct Outcome {
     pub inspects_content: bool,
     acl: String,
     kind: Option<SenderKind>,
+    label: String,
 }
 
 /// The result for a recipient.
@@ -348,6 +349,7 @@ impl Simulator {
         }
         outcome.sender.clone_from(&mail.facts.sender);
         outcome.kind = Some(mail.kind);
+        outcome.label = disposition.label;
         if accepted.discard || disposition.discard || mail.is_discarded() {
             members.iter_mut().for_each(|to| to.rule.clone_from(&session.discarding_rule));
             return;
@@ -385,6 +387,7 @@ impl Outcome {
             sender: &self.sender,
             personality: &self.acl,
             kind: self.kind,
+            label: &self.label,
             ..<_>::default()
         }
     }

@@ -110,6 +110,9 @@ impl AddressResolver<'_> {
             Precondition::Personality { negated, names } => {
                 names.iter().any(|name| name == view.context.personality) != *negated
             }
+            Precondition::Label { negated, names } => {
+                names.iter().any(|name| name == view.context.label) != *negated
+            }
             Precondition::ListApproved(wanted) => {
                 let is_approved = match view.context.kind {
                     // Approval is for one list. The managers of another can make any address a

@@ -24,6 +24,7 @@ use super::{
 };
 use crate::language::{
     compiler::{Compiler, negation},
+    label,
     list::{Kind as ListKind, List},
     source::{Setting, flag, number, place, text},
     template::{Scope, Template},
@@ -38,11 +39,12 @@ const KINDS: [&str; 6] = ["redirect", "manualroute", "dnslookup", "accept", "fai
 /// Stands for several routers, see [`lists`].
 const LISTS: &str = "lists";
 
-const COMMON: [&str; 27] = [
+const COMMON: [&str; 28] = [
     "domains",
     "local-parts",
     "senders",
     "personality",
+    "label",
     "list-approved",
     "spam",
     "content-filter",
@@ -493,6 +495,11 @@ fn precondition(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Pr
     if setting.name == "personality" {
         let names = source.split_whitespace().map(str::to_owned).collect();
         return Some(Precondition::Personality { negated, names });
+    }
+    if setting.name == "label" {
+        let names = label::names(source);
+        let names = names.map_err(|bad| compiler.errors.at(setting.span, bad.to_string())).ok()?;
+        return Some(Precondition::Label { negated, names });
     }
     let text = compiler.template(setting.span, source, Scope::Router)?;
     if setting.name == "lookup" {

@@ -141,6 +141,11 @@ pub(crate) enum Precondition {
         negated: bool,
         names: Vec<String>,
     },
+    /// Whether the message has one of these labels.
+    Label {
+        negated: bool,
+        names: Vec<String>,
+    },
     /// Whether the message may go to the members of a list (true) or may not (false).
     ListApproved(bool),
     /// Whether the message is spam (true) or not (false).

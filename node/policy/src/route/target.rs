@@ -94,6 +94,8 @@ pub struct MessageContext<'a> {
     pub kind: Option<SenderKind>,
     /// A content filter or a rule found spam or malware when the message arrived.
     pub is_spam: bool,
+    /// The label that rules have put on the message. Empty if it has none, and in a verification.
+    pub label: &'a str,
     /// Routers with `content-filter` apply. Without this, routing finds the final destination.
     pub awaits_filter: bool,
 }

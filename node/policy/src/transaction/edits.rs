@@ -16,13 +16,15 @@ use crate::{AddressPlace, Edit, EnvelopeAddress};
 /// Longest reason of a held message. It may come from a filter, and every list repeats it.
 const REASON_CHARS_MAX: usize = 500;
 
-/// Says whether an accepted message is held or discarded.
+/// Says whether an accepted message is held or discarded, and which label it has.
 #[derive(Debug, Default)]
 pub struct Disposition {
     pub quarantine: Option<Quarantine>,
     /// Somebody has to decide about the message.
     for_people: bool,
     pub discard: bool,
+    /// Empty if the message has none.
+    pub label: String,
 }
 
 impl MailTransaction {
@@ -39,6 +41,7 @@ impl MailTransaction {
                 disposition.hold(reason, score, recheck).is_spam = is_spam;
             }
             Edit::Discard => disposition.discard = true,
+            Edit::Label(label) => disposition.label = label,
             Edit::Sender(EnvelopeAddress { address, parameters }) => {
                 let address = qualified(address);
                 if address.is_empty() || disposition.is_usable(&address) {

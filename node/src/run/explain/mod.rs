@@ -77,6 +77,7 @@ impl Explainer {
             id: request.message.parse().ok(),
             sender: &request.sender,
             personality: &request.personality,
+            label: &request.label,
             ..MessageContext::default()
         };
         let (targets, stops) =

@@ -14,6 +14,7 @@ use std::{
 use async_trait::async_trait;
 use ppsw_base::{
     MutexExt as _, Review,
+    levels::LABEL_LEVEL,
     people::{Entry, Moment},
 };
 use ppsw_control::{
@@ -262,6 +263,10 @@ impl Compiled for Prepared {
 
     fn bytes(&self) -> u64 {
         self.configuration.tables().bytes()
+    }
+
+    fn feature_level(&self) -> u32 {
+        if self.configuration.uses_labels() { LABEL_LEVEL } else { 0 }
     }
 
     async fn objections(&self) -> Vec<String> {

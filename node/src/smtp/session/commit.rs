@@ -206,6 +206,7 @@ impl Session {
             sender_owner: policy.owner(&mail.facts.sender),
             user_owner: user.map_or(Owner::Unrecorded, |user| policy.owner_of_login(user)),
             replaced: Vec::new(),
+            label: changes.disposition.label,
             origin,
             provenance,
         }

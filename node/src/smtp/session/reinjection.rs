@@ -102,6 +102,9 @@ pub(super) fn restore(envelope: &mut Envelope, original: &Original, authors: &Au
         envelope.sender_owner = original.sender_owner.clone();
     }
     envelope.tls = original.tls;
+    if envelope.label.is_empty() {
+        envelope.label.clone_from(&original.label);
+    }
     for recipient in &mut envelope.recipients {
         let sent = original.recipient(&recipient.address).map_or("", Recipient::as_given);
         if !sent.is_empty() && !AddrSpec::new(sent).is_same(&recipient.address) {
@@ -135,6 +138,17 @@ mod tests {
         let mut returned = Envelope { recipients: vec![member], ..Envelope::default() };
         restore(&mut returned, &original, &Authors::of(b""));
         assert_eq!(returned.recipients, [sent]);
+    }
+
+    #[test]
+    fn label_returns_unless_a_later_one_replaces_it() {
+        let sent = Envelope { label: "large".to_owned(), ..Envelope::default() };
+        let original = Original::new(&sent, Vec::new());
+        for (later, expected) in [("", "large"), ("spam", "spam")] {
+            let mut returned = Envelope { label: later.to_owned(), ..Envelope::default() };
+            restore(&mut returned, &original, &Authors::of(b""));
+            assert_eq!(returned.label, expected);
+        }
     }
 
     #[test]

@@ -84,6 +84,7 @@ pub(in crate::queue) fn write_envelope(envelope: Envelope) -> pb::Envelope {
         sender_owner: envelope.sender_owner.stored(),
         user_owner: envelope.user_owner.stored(),
         replaced: envelope.replaced.into_iter().map(write_recipient).collect(),
+        label: envelope.label,
     }
 }
 
@@ -125,6 +126,7 @@ pub(in crate::queue) fn read_envelope(envelope: Option<pb::Envelope>) -> Result<
         sender_owner: Owner::read(envelope.sender_owner.as_deref()),
         user_owner: Owner::read(envelope.user_owner.as_deref()),
         replaced: envelope.replaced.into_iter().map(read_recipient).collect(),
+        label: envelope.label,
     })
 }
 

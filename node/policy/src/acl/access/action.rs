@@ -1,11 +1,17 @@
 //! The actions in access tables and in the answers of policy services (Postfix's access(5)).
 
+use std::borrow::Cow;
+
 use ppsw_mail::{
     AddrSpec,
     smtp::codes::{Class, Codes, Enhanced},
 };
 
 use super::restriction::{Restriction, dns_list};
+use crate::{
+    language::label::{self, BadLabel},
+    tables::Found,
+};
 
 /// An action, which borrows from its text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +38,7 @@ pub(crate) enum Effect<'a> {
     Hold(&'a str),
     Redirect(&'a str),
     Bcc(&'a str),
+    Label(&'a str),
     Log(&'a str),
 }
 
@@ -59,7 +66,12 @@ pub(crate) enum BadAction {
     Address(String),
     #[error("expected a header field like \"X-Name: value\", but found {0:?}")]
     Field(String),
-    #[error("FILTER is not supported; call a filter with `passes`, or choose a host with a router")]
+    #[error(transparent)]
+    Label(#[from] BadLabel),
+    #[error(
+        "FILTER is not supported; write LABEL NAME, and choose the host with a router that has \
+         label=\"NAME\""
+    )]
     Filter,
     #[error("HANGUP is not supported; write \"421 text\" or \"521 text\" to close the connection")]
     Hangup,
@@ -69,8 +81,8 @@ pub(crate) enum BadAction {
     )]
     Unknown(String),
     #[error(
-        "expected REJECT, DISCARD, HOLD, IGNORE, STRIP, REPLACE, PREPEND, REDIRECT, BCC, WARN, \
-         INFO, PASS or DUNNO, but found {0:?}"
+        "expected REJECT, DISCARD, HOLD, IGNORE, STRIP, REPLACE, PREPEND, REDIRECT, BCC, LABEL, \
+         WARN, INFO, PASS or DUNNO, but found {0:?}"
     )]
     NotForHeaders(String),
     #[error("the body cannot be changed, so expected no IGNORE, STRIP, REPLACE or PREPEND")]
@@ -160,6 +172,8 @@ impl<'a> Effect<'a> {
             "HOLD" => Self::Hold(rest),
             "REDIRECT" => Self::Redirect(qualified_address(rest)?),
             "BCC" => Self::Bcc(qualified_address(rest)?),
+            // Without an argument, the word is the name of an ACL, as it was before labels existed.
+            "LABEL" if !rest.is_empty() => Self::Label(label::name(rest)?),
             "WARN" | "INFO" => Self::Log(rest),
             _ => return Ok(None),
         }))
@@ -188,6 +202,22 @@ impl<'a> Field<'a> {
             }
         }
         Err(BadAction::Field(text.to_owned()))
+    }
+}
+
+/// Returns the label that an action sets.
+pub(crate) fn label_of(action: &str) -> Option<&str> {
+    let (word, rest) = first_word(action.trim());
+    if word.eq_ignore_ascii_case("LABEL") { label::name(rest).ok() } else { None }
+}
+
+/// Refuses an entry that sets a label only after its captures were filled in, because the client
+/// has chosen those.
+pub(crate) fn refuse_captured_label(found: &Found<'_>) -> Result<(), BadAction> {
+    let has_captures = matches!(found.value, Cow::Owned(_));
+    match label_of(&found.value) {
+        Some(label) if has_captures => Err(BadLabel(label.to_owned()).into()),
+        _ => Ok(()),
     }
 }
 

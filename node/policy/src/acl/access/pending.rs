@@ -27,7 +27,7 @@ pub(crate) struct Actions {
 }
 
 impl Pending {
-    /// Whether the current message will be changed, held or redirected.
+    /// Whether the current message will be changed, held, labelled or redirected.
     #[must_use]
     pub fn has_edits(&self) -> bool {
         self.current().is_some_and(|actions| !actions.edits.is_empty())
@@ -59,6 +59,7 @@ impl Pending {
 pub(crate) fn add_edit(edits: &mut Vec<Edit>, edit: &Edit) {
     match edit {
         Edit::Redirect(_) => edits.retain(|known| !is_redirect(known)),
+        Edit::Label(_) => edits.retain(|known| !matches!(known, Edit::Label(_))),
         // A redirection also replaces the recipients of copies.
         Edit::AddRecipient(_) if edits.iter().any(is_redirect) => return,
         _ if edits.contains(edit) => return,

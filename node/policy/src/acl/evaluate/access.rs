@@ -8,7 +8,7 @@ use super::Evaluation;
 use crate::{
     acl::{
         access::{
-            action::{Action, Refusal, item_names},
+            action::{Action, Refusal, item_names, refuse_captured_label},
             restriction::EnvelopeRole,
             source::{Key, SenderLoginCheck, Source},
         },
@@ -105,6 +105,9 @@ impl Evaluation<'_> {
         self.explain_effect(|| {
             format!("{table}, line {}: {} {}", found.line, found.key, found.value)
         });
+        if let Err(bad) = refuse_captured_label(found) {
+            return Some(self.defer_as_misconfigured(&bad.to_string()));
+        }
         match self.apply_action(rule, &found.value, key).await {
             Some(Verdict::Accept) if !key.may_permit() => {
                 let why = format!("{table}, line {} must not accept", found.line);

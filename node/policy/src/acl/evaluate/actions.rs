@@ -108,6 +108,7 @@ impl Evaluation<'_> {
         }
         match effect {
             Effect::Log(text) => self.log(&cause_with_text(cause, text)),
+            Effect::Label(label) => self.schedule_edit(&Edit::Label(label.to_owned())),
             Effect::Hold(text) => {
                 let reason = bounded(if text.is_empty() { cause } else { text });
                 self.schedule_edit(&Edit::Hold {
@@ -142,7 +143,7 @@ impl Evaluation<'_> {
     }
 
     /// Orders a change of the message, which may not have arrived yet.
-    fn schedule_edit(&mut self, edit: &Edit) {
+    pub(super) fn schedule_edit(&mut self, edit: &Edit) {
         if self.stage == Stage::Data {
             add_edit(&mut self.decision.edits, edit);
         } else {

@@ -12,7 +12,7 @@ use super::Evaluation;
 use crate::{
     acl::{
         access::{
-            action::{Effect, Refusal},
+            action::{Effect, Refusal, refuse_captured_label},
             content_tables::ContentTables,
             header_action::{HeaderAction, as_key, key_for_log},
         },
@@ -147,6 +147,10 @@ impl Evaluation<'_> {
         self.explain_effect(|| {
             format!("{}, line {}: {} {}", hit.table, found.line, found.key, found.value)
         });
+        if let Err(bad) = refuse_captured_label(found) {
+            self.log(&format!("invalid action for {}: {bad}", key_for_log(&key)));
+            return FieldOutcome::Keep;
+        }
         self.act_on_item(rule, &found.value, item, &key)
     }
 

@@ -169,6 +169,7 @@ pub(crate) fn inspects_content(acls: Acls<'_>, acl: &str) -> Option<ContentNeeds
             | Step::RemoveHeader(_)
             | Step::ChangeHeader(_)
             | Step::PrefixSubject(_)
+            | Step::Label(_)
             | Step::Hold(_)
             | Step::Redirect(_) => wanted.content = true,
             Step::Control(Control::AuthenticationResults) => {

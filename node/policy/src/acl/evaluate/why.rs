@@ -65,6 +65,7 @@ impl Evaluation<'_> {
             Step::RemoveHeader(name) => format!("remove {name}"),
             Step::ChangeHeader(pattern) => pattern.describe(),
             Step::PrefixSubject(tag) => format!("prefix the subject with {}", tag.fill_reply(self)),
+            Step::Label(label) => format!("label {label:?}"),
             Step::Hold(reason) => format!("hold {:?}", reason.fill_reply(self)),
             Step::Settings(text) => format!("settings {:?}", text.fill_reply(self)),
             Step::Redirect(address) => format!("redirect to {}", address.fill_reply(self)),
