@@ -141,6 +141,32 @@ fn cluster_that_has_shrunk_gets_its_third_voter_back() {
     wait_for_empty_queue(&cluster);
 }
 
+/// An old node that is down cannot refuse a push, and could not run the policy when it returns.
+#[test]
+#[ignore = "needs the programs of a released version: tests/run upgrade"]
+fn labels_wait_for_the_last_node() {
+    let mut cluster = Cluster::start_released(&released());
+    for id in [1, 2] {
+        cluster.kill(id);
+        cluster.restart(id);
+        cluster.wait_ready(id);
+    }
+    cluster.kill(3);
+    let dir = cluster.dir().join("config");
+    let policy = std::fs::read_to_string(dir.join("policy.kdl")).unwrap();
+    let labelled = policy + "\nacl \"labelled\" { accept label=\"large\" }\n";
+    std::fs::write(dir.join("policy.kdl"), labelled).unwrap();
+    let push = ["tables", "push", dir.to_str().unwrap(), "--reason", "test", "--force"];
+    wait_for("the refusal of the push", PATIENCE, || {
+        let (code, text) = cluster.ctl(&push);
+        assert_ne!(code, 0, "{text}");
+        text.contains("expected a newer ppswd on every node").then_some(())
+    });
+    cluster.restart(3);
+    cluster.wait_ready(3);
+    cluster.apply_config();
+}
+
 fn wait_until_away(cluster: &Cluster, node: u64) {
     wait_for("a node that is away", PATIENCE, || {
         let status = cluster.ctl_json(&["status"]);
