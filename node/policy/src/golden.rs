@@ -338,7 +338,7 @@ async fn busy_node_defers_the_whole_session() {
     let (text, _) =
         reply(&configuration, &mut connection, sender, recipient, &eval_context(301)).await;
     assert_eq!(text, "451 Sorry, too busy. Try again later.");
-    assert_eq!(connection.variables["busy"], "yes");
+    assert_eq!(connection.variables.get("busy"), Some("yes"));
     let (text, _) =
         reply(&configuration, &mut connection, sender, recipient, &eval_context(0)).await;
     assert_eq!(text, "451 Sorry, too busy. Try again later.");

@@ -54,6 +54,7 @@ pub use acl::{
     field_change::{FieldChange, FieldPattern},
     settings::Settings,
     tolerance::{Strictness, Tolerance},
+    variables::Variables,
 };
 pub use configuration::{
     Configuration, EvaluationContext,

@@ -1,9 +1,7 @@
 //! The facts about a client and its message that rules can use.
 
 use std::{
-    collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
-    ops::Range,
     sync::Arc,
 };
 
@@ -12,7 +10,7 @@ use ppsw_mail::message::Authors;
 
 use super::{
     access::pending::Pending, check::Checks, guess::Guesses, settings::Settings,
-    tolerance::Strictness,
+    tolerance::Strictness, variables::Variables,
 };
 pub use crate::language::endpoints::Service;
 use crate::{accounts::ApplicationPassword, language::endpoints::Endpoints, rewrite::Rewriting};
@@ -80,7 +78,7 @@ pub struct Connection {
     /// The variables that `warn` rules might have set otherwise if the name were known.
     pub variables_without_name: Vec<Box<str>>,
     /// Variables that rules have set.
-    pub variables: BTreeMap<String, String>,
+    pub variables: Variables,
     /// Length of the queue when a rule first asked for it. It is read once for each connection.
     pub queue_length: Option<u64>,
     /// The client has turned out to be a relay host, so the rules need not be asked again.
@@ -107,17 +105,6 @@ pub enum Unverified {
 }
 
 impl Connection {
-    /// Puts the usual login into the key of a rate, so that all names of a user share one count.
-    pub(crate) fn rate_key(&self, mut key: String) -> String {
-        let (Some(usual), Some(user)) = (&self.primary_login, &self.authenticated) else {
-            return key;
-        };
-        if let Some(word) = find_login(&key, user) {
-            key.replace_range(word, usual);
-        }
-        key
-    }
-
     /// Creates a connection of which only the addresses are known.
     pub fn new(client: SocketAddr, server: SocketAddr, service: Service) -> Self {
         Self {
@@ -139,7 +126,7 @@ impl Connection {
             certificate: None,
             guesses: None,
             variables_without_name: Vec::new(),
-            variables: BTreeMap::new(),
+            variables: Variables::default(),
             queue_length: None,
             is_relay_host: false,
             dkim_signing: None,
@@ -167,28 +154,13 @@ impl Connection {
         self.dkim_signing = None;
         self.is_external = false;
         self.pending_actions.forget_message();
-        self.variables.retain(|name, _| !name.starts_with(MESSAGE_VARIABLE));
+        self.variables.remove_with_prefix(MESSAGE_VARIABLE);
     }
 
     /// Returns the client's certificate if it was verified.
     pub fn verified_certificate(&self) -> Option<&ClientCertificate> {
         self.certificate.as_ref().filter(|certificate| certificate.verification_error.is_none())
     }
-}
-
-/// Finds the first occurrence of a login that is not part of a longer name.
-fn find_login(key: &str, login: &str) -> Option<Range<usize>> {
-    for (start, _) in key.match_indices(login) {
-        let end = start + login.len();
-        if !key[..start].ends_with(is_name_char) && !key[end..].starts_with(is_name_char) {
-            return Some(start..end);
-        }
-    }
-    None
-}
-
-fn is_name_char(c: char) -> bool {
-    c.is_alphanumeric() || "@.".contains(c)
 }
 
 /// The certificate of a client.

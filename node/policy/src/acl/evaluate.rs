@@ -44,6 +44,7 @@ use super::{
     decision::{Decision, Edit, Stage, Submission, Verdict},
     explanation::{Explanation, Notes},
     field_change::FieldChange,
+    rate_key::RateKey,
     rule::{Acl, Body, Control, Rule, Step, Test, Verb},
     settings::Settings,
 };
@@ -345,8 +346,9 @@ impl Evaluation<'_> {
         match step {
             Step::Test(_) | Step::Endpass => {}
             Step::Set(name, value) => {
+                let key = RateKey::of_value(value, self);
                 let value = value.fill_reply(self);
-                self.connection.variables.insert(name.to_string(), value);
+                self.connection.variables.set(name.to_string(), value, key);
                 self.note_stored();
             }
             Step::Log(text) => {
@@ -501,7 +503,7 @@ impl Facts for Evaluation<'_> {
     }
 
     fn variable(&self, name: &str) -> Option<&str> {
-        self.connection.variables.get(name).map(String::as_str)
+        self.connection.variables.get(name)
     }
 
     fn parameter(&self, name: &str) -> Option<&str> {

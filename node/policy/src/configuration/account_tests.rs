@@ -321,15 +321,6 @@ async fn application_password_ends_with_its_user() {
 }
 
 #[test]
-fn names_of_a_user_share_a_rate() {
-    let mut client = connection(Service::Submission);
-    client.authenticated = Some("an".to_owned());
-    client.primary_login = Some("an@a.example".into());
-    assert_eq!(client.rate_key("plan an".to_owned()), "plan an@a.example");
-    assert_eq!(client.rate_key("an.example".to_owned()), "an.example");
-}
-
-#[test]
 fn choice_about_bounces_replaces_that_of_the_administrator() {
     let settings = ("users/settings", "anna tag-sender=yes\ncarl tag-sender=yes\n");
     let site = site(&[("anna", "tag-sender=no"), ("ben", "tag-sender=yes")], &[settings]);

@@ -659,6 +659,8 @@ mod access_tests;
 #[cfg(test)]
 mod lookup_tests;
 #[cfg(test)]
+mod rate_tests;
+#[cfg(test)]
 mod recipient_tests;
 #[cfg(test)]
 mod tests;

@@ -50,6 +50,10 @@ macro_rules! placeholders {
         const PLACEHOLDERS: &[(&str, Placeholder, Place)] = &[$(($name, Placeholder::$variant, Place::$place)),*];
 
         impl Placeholder {
+            pub(crate) const fn name(self) -> &'static str {
+                match self { $(Self::$variant => $name),* }
+            }
+
             /// The fact of a session that this stands for. The policy itself provides the others.
             pub(crate) fn facts(self) -> FactSet {
                 match self { $(Self::$variant => FactSet::of(&[$(Fact::$fact)?])),* }

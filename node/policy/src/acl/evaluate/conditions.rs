@@ -147,7 +147,7 @@ impl Evaluation<'_> {
                 self.acls.definitions.tables.lines(&name).is_some_and(|lines| !lines.is_empty())
             }
             Condition::Variable { name, value, .. } => {
-                let known = connection.variables.get(&**name).map_or("", String::as_str);
+                let known = connection.variables.get(name).unwrap_or_default();
                 match value {
                     Some(value) => value.fill_reply(self) == known,
                     None => !known.is_empty(),
@@ -261,7 +261,7 @@ impl Evaluation<'_> {
                 let lines = self.acls.definitions.tables.lines(&name).map_or(0, <[String]>::len);
                 format!("{name} has {lines} lines")
             }
-            Condition::Variable { name, .. } => match connection.variables.get(&**name) {
+            Condition::Variable { name, .. } => match connection.variables.get(name) {
                 Some(value) => format!("{name} is {value:?}"),
                 None => format!("{name} is not set"),
             },

@@ -8,6 +8,7 @@ use crate::{
         connection::{Connection, Transaction},
         context::Context,
         decision::Stage,
+        rate_key::counter_name,
         rule::{Body, Rule, Step, Test},
     },
     language::template::Template,
@@ -35,8 +36,10 @@ pub(crate) fn prefetch_rates(
     let evaluation =
         Evaluation::new(acls, personality, Stage::Rcpt, &mut connection, transaction, context);
     for (rate, key) in found {
-        if let Some(key) = key.fill_known(&evaluation) {
-            context.rates.expect(*rate, &evaluation.connection.rate_key(key));
+        if key.fill_known(&evaluation).is_some()
+            && let Some(counter) = counter_name(key, &evaluation)
+        {
+            context.rates.expect(*rate, &counter);
         }
     }
 }

@@ -4,7 +4,10 @@ use ppsw_mail::smtp::codes::Codes;
 
 use super::{Evaluation, Truth, refusal::SYSTEM};
 use crate::{
-    acl::decision::Stage,
+    acl::{
+        decision::Stage,
+        rate_key::{KeyFacts, RateKey, counter_name},
+    },
     language::template::Template,
     rate::{Charge, Outcome, Rate},
 };
@@ -15,8 +18,7 @@ impl Evaluation<'_> {
     /// Evaluates the condition `rate-over`.
     pub(super) async fn rate_over(&mut self, rate: Rate, key: &Template) -> Truth {
         // If a part of the key is unknown, nothing is counted.
-        let Some(key) = key.fill(self) else { return Truth::No };
-        let key = self.connection.rate_key(key);
+        let Some(key) = counter_name(key, self) else { return Truth::No };
         match self.charge_once(rate, key).await {
             Outcome::Within => Truth::No,
             Outcome::Over => {
@@ -62,5 +64,17 @@ impl Evaluation<'_> {
             earlier.note_rate(rate, key, outcome);
         }
         outcome
+    }
+}
+
+impl KeyFacts for Evaluation<'_> {
+    fn usual_login(&self) -> &str {
+        let connection = &*self.connection;
+        let usual = connection.primary_login.as_deref();
+        usual.or(connection.authenticated.as_deref()).unwrap_or_default()
+    }
+
+    fn key_of_variable(&self, name: &str) -> Option<&RateKey> {
+        self.connection.variables.key(name)
     }
 }
