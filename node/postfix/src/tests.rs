@@ -2,15 +2,20 @@
 
 mod content;
 mod effects;
+mod guards;
 mod local;
 mod maintenance;
 mod servers;
 
 mod promises;
 
-use std::io;
+use std::{io, sync::Arc};
 
 use futures::executor::block_on;
+use ppsw_policy::{
+    Configuration,
+    offline::{Simulator, cases::Cases},
+};
 
 use super::*;
 
@@ -68,6 +73,29 @@ fn complete(lines: &str, files: &[(&str, &str)]) -> Imported {
     let result = imported_with(lines, files, true);
     assert!(result.is_complete(), "{lines}: {:#?}", result.findings);
     result
+}
+
+/// Asserts that an imported policy has no warnings, and passes test cases in the form of `tests.kdl`.
+#[track_caller]
+fn passes(imported: &Imported, cases: &str) {
+    let mut files = imported.files.clone();
+    files.remove(REPORT);
+    let policy = text(imported, "policy.kdl");
+    let configuration = Configuration::from_files(&files).unwrap();
+    let warnings = configuration.warnings();
+    assert!(warnings.is_empty(), "{warnings:?}\n{policy}");
+    let Cases { zone, cases } = Cases::parse("tests.kdl", cases).unwrap();
+    let simulator = Simulator::new(configuration, Arc::new(zone));
+    for case in cases {
+        let failures = block_on(case.failures(&simulator));
+        assert!(failures.is_empty(), "{}: {failures:?}\n{policy}", case.name);
+    }
+}
+
+/// Whether a finding at this place contains a text.
+fn mentions(imported: &Imported, place: &str, expected: &str) -> bool {
+    let mut findings = imported.findings.iter();
+    findings.any(|finding| finding.origin.to_string() == place && finding.what.contains(expected))
 }
 
 /// Returns the places that need attention.

@@ -6,6 +6,7 @@ use ipnet::IpNet;
 
 use super::{
     cidr,
+    groups::has_references,
     source::{self, File, Tree, Unreadable},
     text::{Line, assignment, first_word, logical_lines, unbraced, words},
 };
@@ -243,13 +244,23 @@ impl Reader<'_> {
                 depth += 1;
                 self.push(Key::If(pattern.to_owned()), "", line.number);
             } else if let Some((pattern, value)) = pattern(&line.text) {
-                self.push(Key::Pattern(pattern.to_owned()), value, line.number);
+                self.rule(line, pattern, value);
             } else {
                 self.malformed(line, "/pattern/ and a value");
             }
         }
         for _ in 0..depth {
             self.push(Key::EndIf, "", 0);
+        }
+    }
+
+    fn rule(&mut self, line: &Line, pattern: &str, value: &str) {
+        match has_references(pattern, value) {
+            Ok(_) => self.push(Key::Pattern(pattern.to_owned()), value, line.number),
+            Err(error) => {
+                self.unreachable(line, &format!("Postfix skips this rule, because {error}"));
+                self.push(Key::Comment, &format!("# {}", line.text), line.number);
+            }
         }
     }
 

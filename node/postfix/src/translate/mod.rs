@@ -8,6 +8,7 @@ mod content_filter;
 mod directories;
 mod dns_lists;
 mod effects;
+mod guards;
 mod layout;
 mod leftovers;
 mod lists;

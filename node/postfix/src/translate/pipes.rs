@@ -29,6 +29,12 @@ fn is_exact(attributes: &[String], command: &[String]) -> bool {
     attributes.iter().all(is_plain) && !command.iter().any(has_macro)
 }
 
+/// Whether an argument begins with the recipient where the program still expects options.
+fn may_take_recipient_for_option(command: &[String]) -> bool {
+    let mut options = command.iter().take_while(|word| *word != "--");
+    options.any(|word| word == "${recipient}" || word == "$recipient")
+}
+
 impl Site<'_> {
     pub(super) fn pipe(&mut self, service: &Service, hop: &str) -> Target {
         let arguments = &service.arguments;
@@ -71,6 +77,15 @@ impl Site<'_> {
                 service.name
             );
             let advice = "Check that the program does without them. {local_part} includes the extension, and the null sender is empty.";
+            self.report.attention(&service.origin, &what, advice);
+        }
+        if self.allows_hyphens() && may_take_recipient_for_option(arguments) {
+            let what = format!(
+                "despite allow_min_user, the transport {} fails a recipient that begins with a hyphen",
+                service.name
+            );
+            let advice =
+                "If the program understands `--`, put that before the recipient, and import again.";
             self.report.attention(&service.origin, &what, advice);
         }
         self.main.text(&format!("{}_destination_recipient_limit", service.name));

@@ -215,7 +215,8 @@ impl Site<'_> {
                     " dotted=#true"
                 };
             let code = context.code("access_map_reject_code");
-            let table = self.access_table(argument, Role::Access, name, origin);
+            let role = if context.step < Step::Mail { Role::EarlyAccess } else { Role::Access };
+            let table = self.access_table(argument, role, name, origin);
             return Some(vec![table.map_or_else(
                 |rule| rule,
                 |table| format!("check{}{dotted}{code}", property(keyword, &table)),

@@ -45,6 +45,7 @@ impl Site<'_> {
                 &format!("aliases \"{VIRTUAL_ALIASES}\"{options} verify-targets=#false"),
             );
         }
+        self.hyphen_router();
         let moved = self.tables_of(main, "relocated_maps", Role::Plain);
         if !moved.is_empty() {
             self.router(
@@ -199,7 +200,8 @@ impl Site<'_> {
         let mut comment = cite(main, class.parameter);
         if matches!(class.name, "default" | "relay") {
             let relayhost = main.text("relayhost");
-            let by_sender = self.tables_of(main, "sender_dependent_relayhost_maps", Role::Plain);
+            let by_sender =
+                self.tables_of(main, "sender_dependent_relayhost_maps", Role::RelayHosts);
             if hop.is_empty() {
                 options += &(property("relayhost", &relayhost)
                     + &property("sender-relayhosts", &by_sender));

@@ -297,6 +297,7 @@ impl<'a> Site<'a> {
             || parameters.yes("smtpd_enforce_tls");
         self.review_versions(parameters, "smtpd", is_mandatory);
         self.session_rules(parameters, &mut stages);
+        self.hyphen_rules(&mut stages);
         let call = |acl: String| format!("require acl=\"{acl}\"");
         // Only the verb `check` can ask for a later deferral.
         let mut may_defer = false;

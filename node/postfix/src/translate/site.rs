@@ -45,16 +45,23 @@ pub(super) enum Role {
     VirtualAliases,
     LocalAliases,
     Access,
+    /// An access table that is searched before `MAIL`.
+    EarlyAccess,
     /// The access list of a postscreen that does not enforce its refusals.
     Unenforced,
     HeaderChecks,
     Transports,
+    RelayHosts,
     TlsPolicy,
 }
 
 impl Role {
     pub(super) const fn has_only_keys(self) -> bool {
         matches!(self, Self::Members | Self::Hosts)
+    }
+
+    pub(super) const fn is_access(self) -> bool {
+        matches!(self, Self::Access | Self::EarlyAccess)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{
     directories,
+    guards::is_skipped,
     output::{TableLines, table_name, table_path},
     site::{Role, Site},
 };
@@ -126,13 +127,17 @@ impl Site<'_> {
         others: &[(String, Role)],
     ) -> Option<String> {
         for (path, other) in others {
+            let mut entries = table.entries.iter();
+            if entries.any(|entry| is_skipped(entry, role) != is_skipped(entry, *other)) {
+                continue;
+            }
             let reads_keys_alike = !has_ambiguous_keys(table)
-                || [role, *other].iter().all(|role| !matches!(role, Role::Access | Role::Hosts));
+                || [role, *other].iter().all(|role| !role.is_access() && *role != Role::Hosts);
             if reads_keys_alike && (role.has_only_keys() || self.unwritten.contains_key(path)) {
                 return Some(path.clone());
             }
             // The values of an access table may name the table itself, which must exist by then.
-            if !role.has_only_keys() && !matches!(role, Role::Access | Role::Unenforced) {
+            if !role.has_only_keys() && !role.is_access() && role != Role::Unenforced {
                 let lines = self.lines(path, table, role);
                 if self.out.tables.get(path).and_then(|old| old.get(1..)) == Some(&lines) {
                     return Some(path.clone());
@@ -185,6 +190,10 @@ impl Site<'_> {
             Key::Pattern(key) | Key::Text(key) => key.clone(),
         };
         let original = text(format!("# {key} {}", entry.value));
+        if is_skipped(entry, role) {
+            self.report_skipped(entry);
+            return vec![original];
+        }
         let key = match (&entry.key, self.key(&key, entry, role)) {
             (Key::Text(_), None) => return vec![original],
             (Key::Text(_), Some(key)) => key,
@@ -254,7 +263,7 @@ impl Site<'_> {
             return None;
         }
         let feature = match role {
-            Role::Access => "smtpd_access_maps",
+            Role::Access | Role::EarlyAccess => "smtpd_access_maps",
             Role::Members => "relay_domains",
             _ => "",
         };
@@ -267,7 +276,7 @@ impl Site<'_> {
             self.report.note(&entry.origin, &what, advice);
             return None;
         }
-        if let Some(net) = abbreviated.filter(|_| role == Role::Access) {
+        if let Some(net) = abbreviated.filter(|_| role.is_access()) {
             return Some(cidr::shown(net));
         }
         // The colon of any other key would end it.

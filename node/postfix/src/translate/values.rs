@@ -46,9 +46,10 @@ impl Site<'_> {
         let is_map = !matches!(entry.key, Key::Pattern(_));
         let value = match role {
             Role::Members | Role::Hosts => "OK".to_owned(),
-            Role::Plain => entry.value.clone(),
+            Role::Plain | Role::RelayHosts => entry.value.clone(),
             Role::VirtualAliases | Role::LocalAliases => self.aliases(entry, role),
             Role::Access => self.action(entry),
+            Role::EarlyAccess => self.early_action(entry),
             Role::Unenforced if entry.value.eq_ignore_ascii_case("reject") => "DUNNO".to_owned(),
             Role::Unenforced => self.action(entry),
             Role::HeaderChecks => entry.value.clone(),
@@ -62,12 +63,14 @@ impl Site<'_> {
     /// Returns the value that keeps mail from getting past an entry that is not understood.
     pub(super) fn substitute(&mut self, role: Role) -> Option<String> {
         match role {
-            Role::Access | Role::Unenforced => Some(format!("451 {UNFINISHED}")),
+            Role::Access | Role::EarlyAccess | Role::Unenforced => {
+                Some(format!("451 {UNFINISHED}"))
+            }
             Role::HeaderChecks => Some("HOLD The action of this check was not imported".to_owned()),
             Role::VirtualAliases | Role::LocalAliases => Some(self.reserved(WAITING)),
             Role::Transports => Some(format!("retry:{UNFINISHED}")),
             Role::TlsPolicy => Some(format!("verify match={NO_NAME}")),
-            Role::Members | Role::Hosts | Role::Plain => None,
+            Role::Members | Role::Hosts | Role::Plain | Role::RelayHosts => None,
         }
     }
 
@@ -77,7 +80,7 @@ impl Site<'_> {
     }
 
     /// Translates a value of an access table. A list of restrictions becomes an ACL.
-    fn action(&mut self, entry: &Entry) -> String {
+    pub(super) fn action(&mut self, entry: &Entry) -> String {
         let word = first_word(&entry.value).0.to_ascii_lowercase();
         let is_number = !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_digit());
         if matches!(word.as_str(), "" | "permit") {

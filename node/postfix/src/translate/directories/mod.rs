@@ -38,6 +38,8 @@ impl Site<'_> {
                 | Role::VirtualAliases
                 | Role::LocalAliases
                 | Role::Access
+                | Role::EarlyAccess
+                | Role::RelayHosts
                 | Role::Transports
         );
         if !is_list && !keeps_values || !path.starts_with(['/', '.']) {

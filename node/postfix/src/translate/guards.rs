@@ -1,0 +1,78 @@
+//! Copies the guards with which Postfix limits what an address or a table entry can do.
+
+use super::{
+    output::{commented, property, refusal},
+    session::Stages,
+    site::{Role, Site, cite},
+};
+use crate::read::{
+    groups::has_references,
+    table::{Entry, Key},
+    text::first_word,
+};
+
+const HYPHENS: &str = "allow_min_user";
+
+/// The actions of access tables that concern a message.
+const MESSAGE_ACTIONS: [&str; 6] = ["filter", "hold", "discard", "redirect", "bcc", "prepend"];
+
+/// Whether a part of the value of an entry comes from the key that is looked up.
+pub(super) fn copies_from_key(entry: &Entry) -> bool {
+    matches!(&entry.key, Key::Pattern(pattern) if has_references(pattern, &entry.value) == Ok(true))
+}
+
+/// Whether Postfix skips an entry, so that the writer of an address cannot choose where mail goes.
+pub(super) fn is_skipped(entry: &Entry, role: Role) -> bool {
+    matches!(role, Role::Transports | Role::RelayHosts | Role::LocalAliases)
+        && copies_from_key(entry)
+}
+
+impl Site<'_> {
+    pub(super) fn report_skipped(&self, entry: &Entry) {
+        let what = "Postfix skips this rule, because it allows no $1 in tables of transports, relay hosts and local aliases";
+        let advice = "The line is now a comment, so the later rules decide, as in Postfix.";
+        self.report.note(&entry.origin, what, advice);
+    }
+
+    /// Translates a value of an access table that Postfix searches before a message begins.
+    pub(super) fn early_action(&mut self, entry: &Entry) -> String {
+        let word = first_word(&entry.value).0;
+        if !MESSAGE_ACTIONS.iter().any(|action| word.eq_ignore_ascii_case(action)) {
+            return self.action(entry);
+        }
+        let what = format!(
+            "Postfix skips {word} in client and HELO restrictions, because smtpd_delay_reject is off"
+        );
+        self.report.note(&entry.origin, &what, "The action is now DUNNO.");
+        "DUNNO".to_owned()
+    }
+
+    /// Whether an address may begin with a hyphen, which a program could take for an option.
+    pub(super) fn allows_hyphens(&self) -> bool {
+        self.main.yes(HYPHENS)
+    }
+
+    /// Adds the rules that refuse such senders and recipients, even from trusted clients.
+    pub(super) fn hyphen_rules(&self, stages: &mut Stages) {
+        if self.allows_hyphens() {
+            return;
+        }
+        // In rules, `-*` would miss a local part that needs its quotes.
+        for (stage, status, condition, text) in [
+            ("mail", "1.7", property("senders", "^\"?-"), "Bad sender address syntax"),
+            ("rcpt", "1.3", property("local-parts", "^-"), "Bad recipient address syntax"),
+        ] {
+            let rule = refusal(501, status, &condition, text);
+            stages.add(stage, commented(&cite(self.main, HYPHENS), &rule));
+        }
+    }
+
+    /// Adds the router that fails such an address if an alias or rewriting has made it.
+    pub(super) fn hyphen_router(&mut self) {
+        if !self.allows_hyphens() {
+            let router =
+                r#"fail "leading_hyphen" local-parts="-*" message="5.1.3 Bad address syntax""#;
+            self.router(HYPHENS, router);
+        }
+    }
+}
