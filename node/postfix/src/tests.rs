@@ -5,6 +5,7 @@ mod effects;
 mod guards;
 mod local;
 mod maintenance;
+mod old_names;
 mod servers;
 
 mod promises;

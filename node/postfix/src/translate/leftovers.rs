@@ -18,7 +18,7 @@ use crate::{
 const DIFFERENCES: &str = "\"Known differences\" in docs/reference/postfix.md";
 
 /// Programs of Postfix that need no translation, or that are translated where they are used.
-const PROGRAMS: &str = "smtpd postscreen dnsblog tlsproxy pickup cleanup qmgr oqmgr tlsmgr trivial-rewrite bounce verify \
+const PROGRAMS: &str = "smtpd postscreen dnsblog tlsproxy pickup cleanup qmgr nqmgr oqmgr tlsmgr trivial-rewrite bounce verify \
     flush proxymap smtp lmtp showq error discard local virtual anvil scache postlogd pipe spawn";
 
 /// Whether two values differ at most in their separators, their case or their unit of time.

@@ -201,6 +201,13 @@ impl Site<'_> {
                 format!("check{} mismatch=\"{mismatch}\"", property("sender-logins", &tables));
             return Some(applies.then_some(rule).into_iter().collect());
         }
+        if name == "reject_maps_rbl" {
+            let mut rules = Vec::new();
+            for list in parameters.words("maps_rbl_domains") {
+                rules.extend(self.lookup("reject_rbl_client", &list, context)?);
+            }
+            return Some(rules);
+        }
         if argument.is_empty() {
             return None;
         }
@@ -256,6 +263,8 @@ impl Site<'_> {
     /// Translates a restriction that tests the session or the envelope. `None`: it is another one.
     fn test(&mut self, name: &str, argument: &str, context: Context<'_>) -> Option<Vec<String>> {
         let Context { parameters, origin, .. } = context;
+        let name =
+            if name == "reject_unknown_address" { "reject_unknown_sender_domain" } else { name };
         if let Some((_, code, step)) = BUILT_IN.iter().find(|known| known.0 == name) {
             if !context.knows(*step) {
                 return Some(self.too_early(name, context));
@@ -273,7 +282,9 @@ impl Site<'_> {
             return Some(vec![format!("check{condition} action=\"{name}\"{}", context.code(code))]);
         }
         let is_about = |word: &str| name.ends_with(word) && !name.starts_with("permit_mx");
-        if (is_about("_destination") || is_about("_recipient") || is_about("_recipient_maps"))
+        if ["_destination", "_recipient", "_recipient_maps", "_relay_domains"]
+            .into_iter()
+            .any(is_about)
             && !context.knows(Step::Rcpt)
             || is_about("_sender") && !context.knows(Step::Mail)
         {
@@ -307,6 +318,7 @@ impl Site<'_> {
                 return Some(self.relay_control(parameters.number("relay_domains_reject_code")));
             }
             "defer_unauth_destination" => return Some(self.relay_control(454)),
+            "check_relay_domains" => return Some(self.old_relay_control(context)),
             "reject_unlisted_recipient" | "check_recipient_maps" => self.listed_recipient(),
             "reject_unlisted_sender" => self.listed_sender(parameters),
             "reject_unverified_recipient" | "reject_unverified_sender" => {
@@ -495,6 +507,20 @@ impl Site<'_> {
             rule(&format!(" domains=\"!{domains}\"")),
             rule(&property("local-parts", &ROUTED.join(" "))),
         ]
+    }
+
+    /// Returns the rules for `check_relay_domains`, which always decides.
+    fn old_relay_control(&self, context: Context<'_>) -> Vec<String> {
+        if self.classes.relay.is_some() {
+            let what =
+                "check_relay_domains no longer lets clients relay whose names are in relay_domains";
+            let advice = "Add their addresses to mynetworks, write reject_unauth_destination instead, and import again.";
+            self.report.attention(context.origin, what, advice);
+        }
+        let mut rules = Vec::from_iter(self.own_destination().map(|own| format!("accept{own}")));
+        let code = context.parameters.number("relay_domains_reject_code");
+        rules.push(refusal(code, "7.1", "", "Relay access denied"));
+        rules
     }
 
     /// Returns the rule that refuses unknown recipients.

@@ -37,6 +37,10 @@ impl Site<'_> {
             self.option("mydestination", &format!("local_domains {}", quoted(&local)));
         }
         self.copies();
+        if !main.is_set("virtual_alias_maps") {
+            // The default of that parameter is its old name.
+            main.text("virtual_maps");
+        }
         let aliases = self.tables_of(main, "virtual_alias_maps", Role::VirtualAliases);
         if !aliases.is_empty() {
             let options = property("tables", &aliases) + self.keep_suffix("virtual");

@@ -91,7 +91,8 @@ impl Site<'_> {
                 continue;
             }
             let exceptions = "smtpd_client_event_limit_exceptions";
-            let exempt = if parameters.is_set(exceptions) {
+            let old_name = "smtpd_client_connection_limit_exceptions";
+            let exempt = if parameters.is_set(exceptions) || parameters.is_set(old_name) {
                 self.hosts(parameters, exceptions)
             } else {
                 self.mynetworks(parameters)
