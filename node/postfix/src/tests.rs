@@ -76,13 +76,17 @@ fn complete(lines: &str, files: &[(&str, &str)]) -> Imported {
     result
 }
 
+fn configuration(imported: &Imported) -> Arc<Configuration> {
+    let mut files = imported.files.clone();
+    files.remove(REPORT);
+    Configuration::from_files(&files).unwrap()
+}
+
 /// Asserts that an imported policy has no warnings, and passes test cases in the form of `tests.kdl`.
 #[track_caller]
 fn passes(imported: &Imported, cases: &str) {
-    let mut files = imported.files.clone();
-    files.remove(REPORT);
     let policy = text(imported, "policy.kdl");
-    let configuration = Configuration::from_files(&files).unwrap();
+    let configuration = configuration(imported);
     let warnings = configuration.warnings();
     assert!(warnings.is_empty(), "{warnings:?}\n{policy}");
     let Cases { zone, cases } = Cases::parse("tests.kdl", cases).unwrap();
@@ -120,10 +124,24 @@ fn settings_without_influence_on_mail_need_no_attention() {
 fn unknown_settings_are_reported_with_their_lines() {
     let master_cf = "smtp inet n - y - - smtpd\n  -o smtpd_command_filter=x\nsmtp unix - - y - - smtp\nrelay unix - - y - - smtp\n";
     let result = imported(
-        "relayhots = x\nbody_checks = regexp:/b\nsoft_bounce = yes",
+        "relayhots = x\nbody_checks = regexp:/b\ndefer_transports = smtp",
         &[("master.cf", master_cf)],
     );
     assert_eq!(open(&result), ["main.cf:5", "main.cf:6", "main.cf:7", "master.cf:2"]);
+}
+
+#[test]
+fn soft_bounce_becomes_an_option() {
+    for (value, expected) in [("yes", true), ("no", false)] {
+        let result = complete(&format!("soft_bounce = {value}"), &[]);
+        assert_eq!(configuration(&result).options().soft_bounce, expected);
+    }
+}
+
+#[test]
+fn soft_bounce_of_one_service_needs_attention() {
+    let master_cf = "smtp inet n - y - - smtpd -o soft_bounce=yes\nsmtp unix - - y - - smtp\nrelay unix - - y - - smtp\n";
+    assert_eq!(open(&imported("", &[("master.cf", master_cf)])), ["master.cf:1"]);
 }
 
 #[test]

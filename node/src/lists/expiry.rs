@@ -50,7 +50,9 @@ impl Expiry {
             if waited < period {
                 continue;
             }
-            if self.plane.active_rules().soft_bounce_until(self.clock.now()).is_some() {
+            if configuration.options().soft_bounce
+                || self.plane.active_rules().soft_bounce_until(self.clock.now()).is_some()
+            {
                 continue;
             }
             for partition in self.plane.spool().partitions() {

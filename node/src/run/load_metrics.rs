@@ -4,8 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::Plane;
-use ppsw_policy::LoadMetrics;
+use ppsw_policy::{Configuration, LoadMetrics};
 use ppsw_spool::queue::Spool;
+use tokio::sync::watch;
 
 use crate::sys::load::Load;
 
@@ -13,6 +14,7 @@ pub(super) struct NodeLoad {
     pub(super) spool: Spool,
     pub(super) plane: Plane,
     pub(super) load: Arc<Load>,
+    pub(super) configuration: watch::Receiver<Arc<Configuration>>,
 }
 
 impl LoadMetrics for NodeLoad {
@@ -39,6 +41,7 @@ impl LoadMetrics for NodeLoad {
     }
 
     fn soft_bounces(&self) -> bool {
-        self.plane.active_rules().soft_bounce_until(SystemClock.now()).is_some()
+        let is_in_policy = self.configuration.borrow().options().soft_bounce;
+        is_in_policy || self.plane.active_rules().soft_bounce_until(SystemClock.now()).is_some()
     }
 }

@@ -333,7 +333,12 @@ impl Node<'_> {
             }),
             eval_context: EvaluationContext {
                 dns: self.dns.clone(),
-                facts: Arc::new(NodeLoad { spool: plane.spool(), plane: plane.clone(), load }),
+                facts: Arc::new(NodeLoad {
+                    spool: plane.spool(),
+                    plane: plane.clone(),
+                    load,
+                    configuration: self.configuration.clone(),
+                }),
                 callouts: outgoing.callouts.clone(),
                 rates: Arc::default(),
                 clients: Clients::default(),

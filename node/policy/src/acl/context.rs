@@ -51,7 +51,7 @@ pub trait LoadMetrics: Send + Sync + 'static {
         let _ = personality;
         0
     }
-    /// Whether `ppswctl soft-bounce` makes all refusals temporary.
+    /// Whether soft bounce makes all refusals temporary.
     fn soft_bounces(&self) -> bool {
         false
     }

@@ -93,6 +93,8 @@ pub struct Options {
     pub lists_domain: Option<String>,
     /// Whether mail for `user@[192.0.2.1]` is sent to that address.
     pub allow_domain_literals: bool,
+    /// Whether soft bounce is on for as long as this policy is in force.
+    pub soft_bounce: bool,
     /// The web pages that are offered to every user.
     pub user_pages: Vec<UserPage>,
     /// Whether users get a daily digest of their quarantine unless they turn it off.
@@ -138,7 +140,7 @@ pub(crate) struct OptionLists {
 }
 
 /// The names of all options.
-pub(crate) const NAMES: [&str; 60] = [
+pub(crate) const NAMES: [&str; 61] = [
     "qualify_domain",
     "arc_trusted_sealers",
     "dkim_domains",
@@ -199,6 +201,7 @@ pub(crate) const NAMES: [&str; 60] = [
     "check_spool_inodes",
     "hosts_treat_as_local",
     "allow_domain_literals",
+    "soft_bounce",
 ];
 
 /// Maximum number of patterns in `remote_sort_domains`. Each is compared with each destination of a
@@ -261,6 +264,7 @@ impl Default for Options {
             dmarc_report_sender: None,
             report_recipients: ["postmaster", "dmarc*", "tls*"].map(str::to_owned).into(),
             allow_domain_literals: false,
+            soft_bounce: false,
             user_pages: Vec::new(),
             quarantine_digest: false,
             people_tables: PeopleTables::default(),
@@ -467,6 +471,7 @@ pub(crate) fn compile(
         "api_token_expiry" => set(&mut options.api_token_expiry, expiry(entry, errors)),
         "hold_expiry" => set(&mut options.hold_expiry, expiry(entry, errors)),
         "allow_domain_literals" => options.allow_domain_literals = flag(entry, errors),
+        "soft_bounce" => options.soft_bounce = flag(entry, errors),
         "organisation" => options.organisation.read_name(entry, errors),
         "time_zone" => options.organisation.read_zone(entry, errors),
         "errors_reply_to" => {

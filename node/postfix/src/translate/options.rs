@@ -59,6 +59,7 @@ impl Site<'_> {
         let literals = "Postfix delivers to addresses such as user@[192.0.2.1].";
         self.out.options.push(commented(literals, "allow_domain_literals #true"));
         self.lifetimes();
+        self.soft_bounce();
         for class in ["bounce", "2bounce", "delay"] {
             if main.has_word("notify_classes", class) {
                 let what =
@@ -67,6 +68,16 @@ impl Site<'_> {
                     "Use `ppswctl log` or an alert instead. Remove the class, and import again.";
                 self.report.attention(&main.origin("notify_classes"), &what, advice);
             }
+        }
+    }
+
+    fn soft_bounce(&mut self) {
+        let name = "soft_bounce";
+        if self.main.yes(name) {
+            self.option(name, "soft_bounce #true");
+            let what = "with soft_bounce, no mail is refused for good, bounces or expires";
+            let advice = "Remove the option from the policy when your tests are over.";
+            self.report.note(&self.main.origin(name), what, advice);
         }
     }
 

@@ -155,6 +155,10 @@ impl AttemptContext<'_> {
         if self.knows_age { self.age() } else { Duration::ZERO }
     }
 
+    fn soft_bounces(&self) -> bool {
+        self.routing.options().soft_bounce || self.soft_bounce_until().is_some()
+    }
+
     fn soft_bounce_until(&self) -> Option<UnixMs> {
         (self.active_rules)().soft_bounce_until(self.now)
     }
@@ -254,7 +258,7 @@ impl AttemptContext<'_> {
                 let status = status.or(remote_status).unwrap_or_else(|| default_status(cause));
                 match self.retry_wait(address, &error) {
                     Some(wait) => (self.retry_after(wait), text, status),
-                    None if self.soft_bounce_until().is_some() => {
+                    None if self.soft_bounces() => {
                         (self.retry_after(SOFTENED_RETRY), text, status.in_class(4))
                     }
                     None => {
@@ -272,7 +276,7 @@ impl AttemptContext<'_> {
         if judged.verdict != Verdict::Failed {
             return Some(judged);
         }
-        if self.soft_bounce_until().is_some() {
+        if self.soft_bounces() {
             let wait = self.retry_wait(address, &error).unwrap_or_default();
             return Some(self.defer_instead_of_failing(judged, wait.max(SOFTENED_RETRY)));
         }
@@ -383,8 +387,12 @@ impl AttemptContext<'_> {
     }
 
     /// Returns when the message will be given up. `None` for a bounce whose last error has no
-    /// status code: permanent and temporary errors end it at different times.
+    /// status code: permanent and temporary errors end it at different times. Also `None` while the
+    /// policy has `soft_bounce`.
     pub(crate) fn expiry(&self) -> Option<UnixMs> {
+        if self.routing.options().soft_bounce {
+            return None;
+        }
         let mut longest: Option<Duration> = None;
         for attempt in &self.message.recipients {
             if !attempt.is_open() {

@@ -186,6 +186,21 @@ async fn standing_rules_hold_redirect_bounce_and_drop() {
 }
 
 #[tokio::test]
+async fn soft_bounce_in_the_policy_needs_no_standing_rule() {
+    let rcpt = vec![("a@y", "550 5.1.1 no such user")];
+    let server = Server::start(Script { rcpt, ..Script::default() }).await;
+    let there = destination(&[&server], Protocol::Smtp);
+    let mut table = Table::default();
+    table.routes.insert("a@y".to_owned(), vec![deliver_to("a@y", &there)]);
+    table.options.soft_bounce = true;
+    let setting = Setting::new(table);
+    let id = setting.put(1, "s@x", &["a@y"]);
+    setting.until("tried", || setting.outcomes_of(id) == 1).await;
+    let waiting = setting.queue.get(id).unwrap();
+    assert_eq!(waiting.recipients[0].state, RecipientState::Deferred);
+}
+
+#[tokio::test]
 async fn soft_bounce_keeps_mail_from_bouncing_and_expiring() {
     for refusal in ["550 5.1.1 no such user", "450 4.2.0 later"] {
         let server =
