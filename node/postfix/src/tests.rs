@@ -7,6 +7,7 @@ mod local;
 mod maintenance;
 mod old_names;
 mod servers;
+mod spamassassin;
 
 mod promises;
 

@@ -7,5 +7,6 @@ pub(crate) mod list;
 pub(crate) mod master;
 pub(crate) mod parameters;
 pub(crate) mod source;
+pub(crate) mod spamc;
 pub(crate) mod table;
 pub(crate) mod text;

@@ -123,7 +123,7 @@ impl<'a> Site<'a> {
     }
 
     /// Returns the lines of translated tables in lower case, without the comments.
-    fn lowered_rules(&self, tables: &str) -> Vec<String> {
+    pub(super) fn lowered_rules(&self, tables: &str) -> Vec<String> {
         let lines = tables.split(' ').filter_map(|table| self.out.tables.get(table)).flatten();
         lines.map(|(line, _)| line.to_lowercase()).filter(|line| !line.starts_with('#')).collect()
     }

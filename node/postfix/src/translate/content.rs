@@ -9,7 +9,6 @@ use super::{
 };
 use crate::{
     read::{
-        master::Service,
         parameters::{Parameters, seconds},
         text::{assignment, unbraced, words},
     },
@@ -17,7 +16,7 @@ use crate::{
 };
 
 /// The longest time that a filter may take to answer, in seconds.
-const FILTER_TIMEOUT_MAX: u64 = 120;
+pub(super) const FILTER_TIMEOUT_MAX: u64 = 120;
 
 impl<'a> Site<'a> {
     /// Returns the rules of a service for the stage `data`.
@@ -37,6 +36,7 @@ impl<'a> Site<'a> {
             ));
             rules.extend(of_milters);
         }
+        rules.extend(self.spamd_rules(parameters));
         rules.extend(self.review_filter(parameters));
         self.service_answers();
         rules
@@ -45,9 +45,7 @@ impl<'a> Site<'a> {
     /// Lets `non_smtpd_milters` see the mail of programs on the nodes.
     pub(super) fn local_milters(&mut self) {
         let name = "non_smtpd_milters";
-        let all: &'a [Service] = self.services;
-        let pickup = all.iter().find(|service| service.program == "pickup");
-        let pickup = pickup.map_or(self.main, |service| self.main.with(&service.overrides));
+        let pickup = self.pickup();
         let milters = self.milters(self.cleanup_of(pickup), name);
         if milters.is_empty() || pickup.has_word("receive_override_options", "no_milters") {
             return;

@@ -23,23 +23,28 @@ struct Reinjection<'a> {
     is_on_loopback: bool,
 }
 
-/// Returns the parameter that names the filter of a service, and its `transport:nexthop`.
-fn filter_of(parameters: Parameters<'_>) -> Option<(&'static str, String)> {
-    let after_queue = parameters.text("content_filter");
-    let proxy = parameters.text(PROXY_FILTER);
-    if proxy.is_empty() {
-        (!after_queue.is_empty()).then_some(("content_filter", after_queue))
-    } else {
-        Some((PROXY_FILTER, format!("smtp:{proxy}")))
-    }
+pub(super) fn skips_aliases(parameters: Parameters<'_>) -> bool {
+    parameters.has_word(OVERRIDES, "no_address_mappings")
 }
 
 impl<'a> Site<'a> {
+    /// Returns the parameter that names the filter of a service, and its `transport:nexthop`.
+    /// SpamAssassin does not count, because rules call it.
+    fn filter_of(&self, parameters: Parameters<'_>) -> Option<(&'static str, String)> {
+        let after_queue = parameters.text("content_filter");
+        let proxy = parameters.text(PROXY_FILTER);
+        if !proxy.is_empty() {
+            return Some((PROXY_FILTER, format!("smtp:{proxy}")));
+        }
+        let is_routed = !after_queue.is_empty() && self.spamc_of(parameters).is_none();
+        is_routed.then_some(("content_filter", after_queue))
+    }
+
     /// Returns the services that look as if they were meant for a filter, the likeliest first.
     fn reinjections(&self) -> Vec<Reinjection<'a>> {
         let all: &'a [Service] = self.services;
         let servers = all.iter().filter(|service| service.program == "smtpd");
-        if servers.clone().all(|it| filter_of(self.main.with(&it.overrides)).is_none()) {
+        if servers.clone().all(|it| self.filter_of(self.main.with(&it.overrides)).is_none()) {
             return Vec::new();
         }
         let describe = |service: &'a Service| {
@@ -58,7 +63,7 @@ impl<'a> Site<'a> {
     }
 
     fn reinjection(&self) -> Option<Reinjection<'a>> {
-        self.reinjections().into_iter().find(|it| filter_of(it.parameters).is_none())
+        self.reinjections().into_iter().find(|it| self.filter_of(it.parameters).is_none())
     }
 
     /// Returns the additional settings of the personality for a port.
@@ -94,15 +99,15 @@ impl<'a> Site<'a> {
     /// Reports on the filter of a service, before any ACL is written. Returns a comment for its ACL:
     /// routers choose the filter by the ACL, so services with different ones must not share that.
     pub(super) fn review_filter(&mut self, parameters: Parameters<'a>) -> Option<String> {
-        let filter = filter_of(parameters);
+        let filter = self.filter_of(parameters);
         let back = self.reinjection();
-        let skips_aliases = |it: Parameters<'_>| it.has_word(OVERRIDES, "no_address_mappings");
         let origin = parameters.origin(OVERRIDES);
         let is_mapped_in_other_pass = back.is_some_and(|back| match filter {
             Some(_) => !skips_aliases(back.parameters),
             None => back.parameters.origin(OVERRIDES) == origin,
         });
-        if skips_aliases(parameters) && !is_mapped_in_other_pass {
+        let is_resubmitted = self.spamc_of(parameters).is_some() && !skips_aliases(self.pickup());
+        if skips_aliases(parameters) && !is_mapped_in_other_pass && !is_resubmitted {
             self.report_skipped_aliases(parameters);
         }
         let (name, value) = filter?;
@@ -140,7 +145,7 @@ impl<'a> Site<'a> {
 
     /// Defines the transport to the filter of a service, and returns the options of its router.
     fn filter_route(&mut self, parameters: Parameters<'_>) -> Option<String> {
-        let (name, value) = filter_of(parameters)?;
+        let (name, value) = self.filter_of(parameters)?;
         let (agent, written_hop) = value.split_once(':')?;
         let agent = self.agent(agent).filter(|it| matches!(&*it.program, "smtp" | "lmtp"))?;
         self.main.with(&agent.overrides).text(&format!("{}_send_xforward_command", agent.program));
@@ -167,7 +172,8 @@ impl<'a> Site<'a> {
 
     /// Sends the mail of an ACL through the filter of its service.
     pub(super) fn filter_router(&mut self, parameters: Parameters<'_>, acl: &str) {
-        let Some(((name, _), route)) = filter_of(parameters).zip(self.filter_route(parameters))
+        let Some(((name, _), route)) =
+            self.filter_of(parameters).zip(self.filter_route(parameters))
         else {
             return;
         };
@@ -181,13 +187,15 @@ impl<'a> Site<'a> {
 
     /// Filters the mail of programs on the node, which Postfix gets from its service `pickup`.
     pub(super) fn filter_local_mail(&mut self) {
-        let all: &'a [Service] = self.services;
-        let pickup = all.iter().find(|service| service.program == "pickup");
-        let parameters = pickup.map_or(self.main, |service| self.main.with(&service.overrides));
-        if !parameters.text("content_filter").is_empty() {
+        let parameters = self.pickup();
+        if self.spamc_of(parameters).is_some() {
+            let what = "content_filter also applies to the mail that SpamAssassin returns, which is a loop in Postfix";
+            let advice = "The mail of programs on the nodes is not checked.";
+            self.report.note(&parameters.origin("content_filter"), what, advice);
+        } else if !parameters.text("content_filter").is_empty() {
             self.review_filter(parameters);
             self.filter_router(parameters, "local");
-        } else if pickup.is_some() && parameters.has_word(OVERRIDES, "no_address_mappings") {
+        } else if self.runs("pickup") && skips_aliases(parameters) {
             self.report_skipped_aliases(parameters);
         }
     }

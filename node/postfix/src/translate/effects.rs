@@ -109,7 +109,7 @@ impl Site<'_> {
         })
     }
 
-    fn runs(&self, program: &str) -> bool {
+    pub(super) fn runs(&self, program: &str) -> bool {
         self.services.iter().any(|service| service.program == program)
     }
 

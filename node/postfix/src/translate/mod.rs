@@ -25,6 +25,7 @@ mod routers;
 mod services;
 mod session;
 mod site;
+mod spamassassin;
 mod spf;
 mod srs;
 mod tables;

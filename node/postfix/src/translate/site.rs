@@ -165,6 +165,13 @@ impl<'a> Site<'a> {
         servers.map(|service| self.main.with(&service.overrides)).collect()
     }
 
+    /// Returns the parameters of the service that takes the mail of local programs.
+    pub(super) fn pickup(&self) -> Parameters<'a> {
+        let all: &'a [Service] = self.services;
+        let pickup = all.iter().find(|service| service.program == "pickup");
+        pickup.map_or(self.main, |service| self.main.with(&service.overrides))
+    }
+
     /// Whether any local alias has an owner, who gets its bounces.
     pub(super) fn has_alias_owners(&self) -> bool {
         let mut keys = self.alias_keys.iter();

@@ -1,0 +1,123 @@
+//! Translates a `content_filter` that pipes mail through `spamc` into a call of spamd.
+
+use super::{
+    content::FILTER_TIMEOUT_MAX,
+    output::{Kind, commented, duration, property},
+    site::{Role, Site, cite},
+};
+use crate::{
+    read::{master::Service, parameters::Parameters, spamc::Spamc},
+    report::Origin,
+};
+
+const SPAMD_PORT: u16 = 783;
+
+/// SpamAssassin flags mail from 5 points on by default, and spamd reports tenths of a point.
+const FLAG_RULE: &str = r#"warn score-over=4.99 add-header="X-Spam-Flag: YES""#;
+
+/// The fields by which mailboxes sort spam. SpamAssassin keeps a sender from forging them.
+const FORGERY_RULE: &str = r#"warn { remove-header "X-Spam-Flag"; remove-header "X-Spam-Status"; remove-header "X-Spam-Level"; }"#;
+
+impl<'a> Site<'a> {
+    /// Returns the service that the `content_filter` of another one names, if it runs `spamc`.
+    pub(super) fn spamc_of(&self, parameters: Parameters<'_>) -> Option<(&'a Service, Spamc<'a>)> {
+        let filter = parameters.text("content_filter");
+        let service = self.agent(filter.split(':').next()?)?;
+        Some((service, Spamc::of(service)?))
+    }
+
+    /// Returns the rules for the stage `data` that take the place of such a filter.
+    pub(super) fn spamd_rules(&mut self, server: Parameters<'_>) -> Vec<String> {
+        let Some((service, spamc)) = self.spamc_of(server) else { return Vec::new() };
+        let origin = &service.origin;
+        self.main.text(&format!("{}_destination_recipient_limit", service.name));
+        self.review_spamc(&spamc, origin);
+        self.review_second_pass(server);
+        let address = address(&spamc);
+        self.report.need(&format!(
+            "SpamAssassin's spamd at {address}, with its rules and its Bayes database. It is told no user name, so start it with --username."
+        ));
+        let bytes = spamc.bytes_max.map(|bytes| bytes.to_string());
+        let timeout = spamc.seconds_max.map(|seconds| match seconds {
+            1..=FILTER_TIMEOUT_MAX => duration(seconds),
+            _ => duration(FILTER_TIMEOUT_MAX),
+        });
+        let options = property("server", &address)
+            + &property("max-size", &bytes.unwrap_or_default())
+            + &property("timeout", &timeout.unwrap_or_default())
+            + &property("unavailable", if spamc.needs_answer { "defer" } else { "" });
+        let name = self.out.define(Kind::Spamd, "spamassassin", &origin.to_string(), &options);
+        let call = format!("require{}", property("passes", &name));
+        vec![
+            FORGERY_RULE.to_owned(),
+            commented(&cite(server, "content_filter"), &call),
+            commented("Just below the required_score of SpamAssassin.", FLAG_RULE),
+        ]
+    }
+
+    fn review_spamc(&self, spamc: &Spamc<'_>, origin: &Origin) {
+        let what = "spamd now checks mail before it is accepted, and spam gets only the fields X-Spam and X-Spam-Flag";
+        let advice = "If your required_score is not 5, change score-over in the policy. Options in spamc.conf were not read.";
+        self.report.note(origin, what, advice);
+        if spamc.user.is_some_and(|user| user.contains('$')) {
+            let what = "spamd no longer uses the preferences of each recipient";
+            let advice =
+                "Give users their thresholds as personal settings (docs/reference/filters.md).";
+            self.report.attention(origin, what, advice);
+        }
+        if !spamc.others.is_empty() {
+            let what =
+                format!("these options of spamc were not translated: {}", spamc.others.join(" "));
+            let advice =
+                "Check whether the spamd filter does without them (docs/reference/filters.md).";
+            self.report.attention(origin, &what, advice);
+        }
+    }
+
+    /// Reports what Postfix did to the mail when `sendmail` submitted it again.
+    fn review_second_pass(&mut self, server: Parameters<'_>) {
+        let pickup = self.pickup();
+        let cleanup = self.cleanup_of(pickup);
+        if !pickup.has_word("receive_override_options", "no_header_body_checks") {
+            let name = "header_checks";
+            let tables = self.tables_of(cleanup, name, Role::HeaderChecks);
+            if self.lowered_rules(&tables).iter().any(|rule| tests_verdict(rule)) {
+                let what = "header_checks no longer see the marks of SpamAssassin";
+                let advice = "Replace these patterns by rules with `score-over` (docs/guides/spam-and-viruses.md).";
+                self.report.attention(&cleanup.origin(name), what, advice);
+            }
+        }
+        let name = "non_smtpd_milters";
+        let earlier = server.words("smtpd_milters");
+        let mut later = cleanup.words(name);
+        later.retain(|milter| skips_milters(server) || !earlier.contains(milter));
+        if !later.is_empty() && !skips_milters(pickup) {
+            let what = "non_smtpd_milters no longer see the mail that passes SpamAssassin";
+            let advice = "If they must, add them to smtpd_milters, and import again.";
+            self.report.attention(&cleanup.origin(name), what, advice);
+        }
+    }
+}
+
+fn skips_milters(service: Parameters<'_>) -> bool {
+    service.has_word("receive_override_options", "no_milters")
+}
+
+/// Whether a line of a table of header checks, in lower case, looks for a mark of SpamAssassin.
+fn tests_verdict(rule: &str) -> bool {
+    let text = rule.replace('\\', "");
+    text.contains("x-spam") || text.contains("*spam") || text.contains("[spam")
+}
+
+/// Returns the option `server` of the filter.
+fn address(spamc: &Spamc<'_>) -> String {
+    if let Some(socket) = spamc.socket {
+        return socket.to_owned();
+    }
+    let port = spamc.port.unwrap_or(SPAMD_PORT);
+    let hosts = spamc.hosts.unwrap_or("127.0.0.1").split(',');
+    let servers = hosts.map(|host| {
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    });
+    servers.collect::<Vec<_>>().join(" ")
+}
