@@ -3,6 +3,7 @@
 mod content;
 mod effects;
 mod guards;
+mod labels;
 mod local;
 mod maintenance;
 mod old_names;
@@ -189,7 +190,7 @@ fn open_relays_are_closed() {
 fn bad_table_lines_are_reported_and_let_nothing_through() {
     let lines = "smtpd_sender_restrictions = hash:/etc/postfix/a, pcre:/etc/postfix/b\ntransport_maps = hash:/etc/postfix/t";
     let tables = [
-        ("a", "x.example FILTER smtp:[f]\nlonely\ny.example OK\n.z.example REJECT\n"),
+        ("a", "x.example reject_typo\nlonely\ny.example OK\n.z.example REJECT\n"),
         ("b", "/^a@/ OK\n/^(.)\\1@/ REJECT\n"),
         ("t", "x.example smtp:[no..host\ny.example virtual:\n"),
     ];

@@ -29,6 +29,7 @@ impl<'a> Site<'a> {
         let mut cited = Vec::from_iter((!primary.is_empty()).then_some("header_checks"));
         for name in ["mime_header_checks", "nested_header_checks"] {
             let tables = self.tables_of(cleanup, name, Role::HeaderChecks);
+            self.labels.add_search(&tables);
             self.report_edits_of_parts(cleanup, name, &tables, tables != primary);
             if tables != primary {
                 options += &format!(" {}={}", name.replace('_', "-"), quoted(&tables));
@@ -47,7 +48,9 @@ impl<'a> Site<'a> {
                 self.report.attention(&cleanup.origin("body_checks_size_limit"), &what, advice);
             }
         }
-        let rules = self.lowered_rules(&format!("{primary} {body}"));
+        let searched = format!("{primary} {body}");
+        self.labels.add_search(&searched);
+        let rules = self.lowered_rules(&searched);
         if rules.iter().any(|rule| has_action(rule, "pass"))
             && !server.text("smtpd_milters").is_empty()
         {
@@ -64,6 +67,7 @@ impl<'a> Site<'a> {
         let name = "milter_header_checks";
         let cleanup = self.cleanup_of(server);
         let tables = self.tables_of(cleanup, name, Role::HeaderChecks);
+        self.labels.add_search(&tables);
         let rule = format!("check{}", property("milter-header-checks", &tables));
         (!tables.is_empty()).then(|| commented(&cite(cleanup, name), &rule))
     }

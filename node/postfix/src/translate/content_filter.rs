@@ -1,11 +1,19 @@
 //! Translates `content_filter`, and the service to which the filter returns its mail.
 
 use super::{
+    labels::Filter,
     output::{comment, commented, property, quoted},
     site::{Site, cite},
     transports::Target,
 };
-use crate::read::{cidr, master::Service, parameters::Parameters};
+use crate::{
+    read::{
+        cidr,
+        master::{Service, port_number},
+        parameters::Parameters,
+    },
+    report::Origin,
+};
 
 const PROXY_FILTER: &str = "smtpd_proxy_filter";
 const XFORWARD_HOSTS: &str = "smtpd_authorized_xforward_hosts";
@@ -21,6 +29,11 @@ struct Reinjection<'a> {
     parameters: Parameters<'a>,
     port: u16,
     is_on_loopback: bool,
+}
+
+fn is_loopback(host: &str) -> bool {
+    ["localhost", "[localhost]", "ip6-localhost", "ipv6-localhost"].contains(&host)
+        || cidr::network(host).is_some_and(|net| net.addr().is_loopback())
 }
 
 pub(super) fn skips_aliases(parameters: Parameters<'_>) -> bool {
@@ -44,14 +57,15 @@ impl<'a> Site<'a> {
     fn reinjections(&self) -> Vec<Reinjection<'a>> {
         let all: &'a [Service] = self.services;
         let servers = all.iter().filter(|service| service.program == "smtpd");
-        if servers.clone().all(|it| self.filter_of(self.main.with(&it.overrides)).is_none()) {
+        if servers.clone().all(|it| self.filter_of(self.main.with(&it.overrides)).is_none())
+            && !self.labels.filters(None).iter().any(|filter| self.is_filter(&filter.target))
+        {
             return Vec::new();
         }
         let describe = |service: &'a Service| {
             let (host, port) = service.name.rsplit_once(':').unwrap_or(("", &service.name));
             let port = port.parse::<u16>().ok().filter(|port| ![25, 465, 587].contains(port))?;
-            let is_on_loopback = ["localhost", "ip6-localhost", "ipv6-localhost"].contains(&host)
-                || cidr::network(host).is_some_and(|net| net.addr().is_loopback());
+            let is_on_loopback = is_loopback(host);
             let parameters = self.main.with(&service.overrides);
             let is_likely =
                 is_on_loopback || port == USUAL_PORT || parameters.is_set(XFORWARD_HOSTS);
@@ -60,6 +74,40 @@ impl<'a> Site<'a> {
         let mut found: Vec<_> = servers.filter_map(describe).collect();
         found.sort_by_key(|it| it.port != USUAL_PORT);
         found
+    }
+
+    /// Whether a target of `FILTER` looks like a server that returns the mail, which Postfix does
+    /// not need to know.
+    fn is_filter(&self, target: &str) -> bool {
+        let target = self.with_default_hop(target);
+        let (name, hop) = target.split_once(':').unwrap_or_default();
+        let agent = self.agent(name).filter(|it| matches!(&*it.program, "smtp" | "lmtp"));
+        let Some(agent) = agent.filter(|_| !hop.is_empty()) else { return false };
+        let xforward = agent.overrides.0.get(&format!("{}_send_xforward_command", agent.program));
+        let (host, port) = hop.trim_start_matches("inet:").rsplit_once(':').unwrap_or_default();
+        xforward.is_some_and(|setting| setting.value.eq_ignore_ascii_case("yes"))
+            || is_loopback(host) && port_number(port) != port_number("lmtp")
+            || self.smtp_servers().iter().any(|server| server.text("content_filter") == target)
+    }
+
+    /// Returns the router for a target of `FILTER`, if that returns the mail.
+    pub(super) fn returning_router(&mut self, filter: &Filter) -> Option<String> {
+        let Filter { target, label, origin } = filter;
+        if !self.is_filter(target) {
+            return None;
+        }
+        let back = self.reinjection()?;
+        let route = self.route_to_filter(target, origin)?;
+        self.report_filter(target, origin);
+        if self.labels.filters(Some(back.port)).iter().any(|again| again.label == *label) {
+            let what = format!(
+                "the service {} may also choose FILTER {target}, but a message passes only one filter",
+                back.service.name
+            );
+            let advice = "If returned mail needs no second filter, take the table from that service, and import again.";
+            self.report.attention(origin, &what, advice);
+        }
+        Some(format!("nexthop \"label_{label}\" content-filter=#true label=\"{label}\"{route}"))
     }
 
     fn reinjection(&self) -> Option<Reinjection<'a>> {
@@ -99,24 +147,13 @@ impl<'a> Site<'a> {
     /// Reports on the filter of a service, before any ACL is written. Returns a comment for its ACL:
     /// routers choose the filter by the ACL, so services with different ones must not share that.
     pub(super) fn review_filter(&mut self, parameters: Parameters<'a>) -> Option<String> {
-        let filter = self.filter_of(parameters);
-        let back = self.reinjection();
-        let origin = parameters.origin(OVERRIDES);
-        let is_mapped_in_other_pass = back.is_some_and(|back| match filter {
-            Some(_) => !skips_aliases(back.parameters),
-            None => back.parameters.origin(OVERRIDES) == origin,
-        });
-        let is_resubmitted = self.spamc_of(parameters).is_some() && !skips_aliases(self.pickup());
-        if skips_aliases(parameters) && !is_mapped_in_other_pass && !is_resubmitted {
-            self.report_skipped_aliases(parameters);
-        }
-        let (name, value) = filter?;
+        let (name, value) = self.filter_of(parameters)?;
         let origin = parameters.origin(name);
         if self.filter_route(parameters).is_none() {
             let what = format!("{name} names no SMTP or LMTP server");
             let advice = "Use the filter as a milter, or call spamd, clamd or rspamd directly (docs/guides/spam-and-viruses.md).";
             self.report.blocker(&origin, &what, advice);
-        } else if back.is_none() {
+        } else if self.reinjection().is_none() {
             let what =
                 format!("{name} is set, but no service without a filter takes the mail back");
             let advice = "Add one such as 127.0.0.1:10025 to master.cf, and import again.";
@@ -126,15 +163,36 @@ impl<'a> Site<'a> {
             let advice = "Let the filter tag or discard spam, or use it as a milter.";
             self.report.attention(&origin, what, advice);
         } else {
-            let what =
-                format!("the filter {value} gets XFORWARD, and recipients before aliases apply");
-            let advice = "Each node must reach it, and get its own mail back from it.";
-            self.report.note(&origin, &what, advice);
-            self.report.need(&format!(
-                "The content filter {value}, which must return mail to the same node."
-            ));
+            self.report_filter(&value, &origin);
         }
         Some(comment(&format!("The filter {value} gets this mail after it is accepted.")))
+    }
+
+    fn report_filter(&self, value: &str, origin: &Origin) {
+        let what = format!("the filter {value} gets XFORWARD, and recipients before aliases apply");
+        let advice = "Each node must reach it, and get its own mail back from it.";
+        self.report.note(origin, &what, advice);
+        self.report
+            .need(&format!("The content filter {value}, which must return mail to the same node."));
+    }
+
+    /// Reports a service without aliases, unless they apply before or after a filter instead.
+    pub(super) fn review_aliases(&self, parameters: Parameters<'_>) {
+        if !skips_aliases(parameters) {
+            return;
+        }
+        let is_mapped_in_other_pass = match (self.filter_of(parameters), self.reinjection()) {
+            _ if self.spamc_of(parameters).is_some() => !skips_aliases(self.pickup()),
+            (Some(_), Some(back)) => !skips_aliases(back.parameters),
+            (None, Some(back)) => {
+                let origin = parameters.origin(OVERRIDES);
+                origin == back.parameters.origin(OVERRIDES) && origin != self.main.origin(OVERRIDES)
+            }
+            (_, None) => false,
+        };
+        if !is_mapped_in_other_pass {
+            self.report_skipped_aliases(parameters);
+        }
     }
 
     fn report_skipped_aliases(&self, parameters: Parameters<'_>) {
@@ -146,11 +204,15 @@ impl<'a> Site<'a> {
     /// Defines the transport to the filter of a service, and returns the options of its router.
     fn filter_route(&mut self, parameters: Parameters<'_>) -> Option<String> {
         let (name, value) = self.filter_of(parameters)?;
+        self.route_to_filter(&value, &parameters.origin(name))
+    }
+
+    fn route_to_filter(&mut self, target: &str, origin: &Origin) -> Option<String> {
+        let value = self.with_default_hop(target);
         let (agent, written_hop) = value.split_once(':')?;
         let agent = self.agent(agent).filter(|it| matches!(&*it.program, "smtp" | "lmtp"))?;
         self.main.with(&agent.overrides).text(&format!("{}_send_xforward_command", agent.program));
-        let Target::Transport(transport, hop) = self.target_of(&value, &parameters.origin(name))
-        else {
+        let Target::Transport(transport, hop) = self.target_of(&value, origin) else {
             return None;
         };
         // Names such as `localhost` have no MX records.
@@ -170,18 +232,27 @@ impl<'a> Site<'a> {
         (!written_hop.is_empty()).then_some(options)
     }
 
-    /// Sends the mail of an ACL through the filter of its service.
-    pub(super) fn filter_router(&mut self, parameters: Parameters<'_>, acl: &str) {
+    /// Sends the mail of an ACL through the filter of its service, unless it has one of the labels
+    /// `unfiltered`.
+    pub(super) fn filter_router(
+        &mut self,
+        parameters: Parameters<'_>,
+        acl: &str,
+        unfiltered: &str,
+    ) {
         let Some(((name, _), route)) =
             self.filter_of(parameters).zip(self.filter_route(parameters))
         else {
             return;
         };
         let start = format!("nexthop {}", quoted(&format!("filter_{acl}")));
-        if !self.out.routers.iter().any(|router| router.contains(&start)) {
-            let router =
-                format!("{start} content-filter=#true{}{route}", property("personality", acl));
-            self.out.routers.insert(0, commented(&cite(parameters, name), &router));
+        if !self.out.filter_routers.iter().any(|router| router.contains(&start)) {
+            let mut conditions = property("personality", acl);
+            if !unfiltered.is_empty() {
+                conditions += &property("label", &format!("!{unfiltered}"));
+            }
+            let router = format!("{start} content-filter=#true{conditions}{route}");
+            self.out.filter_routers.push(commented(&cite(parameters, name), &router));
         }
     }
 
@@ -194,7 +265,8 @@ impl<'a> Site<'a> {
             self.report.note(&parameters.origin("content_filter"), what, advice);
         } else if !parameters.text("content_filter").is_empty() {
             self.review_filter(parameters);
-            self.filter_router(parameters, "local");
+            self.review_aliases(parameters);
+            self.filter_router(parameters, "local", "");
         } else if self.runs("pickup") && skips_aliases(parameters) {
             self.report_skipped_aliases(parameters);
         }

@@ -66,6 +66,8 @@ pub(crate) struct Output {
     pub(super) personalities: Vec<String>,
     pub(super) rewriting: Vec<String>,
     pub(super) table_sets: Vec<String>,
+    /// The routers with `content-filter`, which must come first.
+    pub(super) filter_routers: Vec<String>,
     pub(super) routers: Vec<String>,
     pub(super) retry: Vec<String>,
     pub(crate) node_files: BTreeMap<String, Vec<u8>>,
@@ -138,7 +140,10 @@ impl Output {
             self.statements(&[Kind::Service, Kind::Acl]).join("\n\n"),
             wrapped("rewrite", &self.rewriting),
             self.statements(&[Kind::Rewrite]).join("\n\n"),
-            wrapped("routers", &[&self.table_sets[..], &self.routers].concat()),
+            wrapped(
+                "routers",
+                &[&self.table_sets[..], &self.filter_routers, &self.routers].concat(),
+            ),
             wrapped("transports", &self.statements(&[Kind::Smtp, Kind::Lmtp, Kind::Pipe])),
             wrapped("retry", &self.retry),
         ];
@@ -174,7 +179,7 @@ pub(super) fn unused(stem: &str, extension: &str, is_taken: impl Fn(&str) -> boo
 }
 
 /// Reduces a text to the characters that every name may have.
-fn plain(text: &str) -> String {
+pub(super) fn plain(text: &str) -> String {
     let keep = |c: char| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' };
     let name: String = text.to_ascii_lowercase().chars().map(keep).take(48).collect();
     match name.trim_matches(['_', '-']) {

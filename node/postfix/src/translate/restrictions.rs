@@ -392,7 +392,8 @@ impl Site<'_> {
         name: &str,
         origin: &Origin,
     ) -> Result<String, String> {
-        self.table(spec, role, name, origin).map_err(|error| {
+        let table = self.table(spec, role, name, origin);
+        table.inspect(|table| self.labels.add_search(table)).map_err(|error| {
             let what = missing(name, spec, &error);
             self.report.attention(
                 origin,

@@ -50,6 +50,7 @@ impl Site<'_> {
             );
         }
         self.hyphen_router();
+        self.resolver_at = self.out.routers.len();
         let moved = self.tables_of(main, "relocated_maps", Role::Plain);
         if !moved.is_empty() {
             self.router(
@@ -57,7 +58,6 @@ impl Site<'_> {
                 &format!("relocated \"relocated\"{}", property("tables", &moved)),
             );
         }
-        let reserved_at = self.out.routers.len();
         self.local_routers();
         if let Some(domains) = self.classes.virtual_alias.clone() {
             let text = self.unknown_user("unknown_virtual_alias_reject_code", "virtual alias");
@@ -99,7 +99,7 @@ impl Site<'_> {
             self.deliver(class);
         }
         self.deliver(Class { name: "default", conditions: "", parameter: "default_transport" });
-        self.reserved_routers(reserved_at);
+        self.reserved_routers();
     }
 
     fn copies(&mut self) {
@@ -165,14 +165,35 @@ impl Site<'_> {
         if name != "mailboxes" {
             self.exceptions(class);
         }
-        let statement = match target {
+        let statement = self.undelivered(name, conditions, target);
+        self.router(parameter, &statement);
+    }
+
+    /// Returns the router for a target that fails, defers or discards its mail.
+    pub(super) fn undelivered(&mut self, name: &str, conditions: &str, target: Target) -> String {
+        match target {
             Target::Fail(text) => {
                 format!("fail \"{name}\"{conditions}{}", property("message", &literal(&text)))
             }
             Target::Defer(text) => self.deferring(name, conditions, &text),
             _ => format!("discard \"{name}\"{conditions}"),
-        };
-        self.router(parameter, &statement);
+        }
+    }
+
+    /// Returns a router whose transport and next hop no table changes.
+    pub(super) fn fixed_next_hop(
+        &mut self,
+        name: &str,
+        conditions: &str,
+        transport: &str,
+        hop: &str,
+    ) -> String {
+        let levels = self.tls_tables();
+        let options = property("transport", transport)
+            + &property("relayhost", hop)
+            + &property("tls-tables", &self.table_set("smtp_tls_policy_maps", &levels));
+        let own = self.own_host(false);
+        format!("nexthop \"{name}\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{own}\"")
     }
 
     /// Adds a router for the addresses of a class to which a table gives another transport.
@@ -302,18 +323,19 @@ impl Site<'_> {
     }
 
     /// Adds the routers for the reserved domains that aliases lead to.
-    fn reserved_routers(&mut self, at: usize) {
-        if self.reserved_domains.contains(WAITING) {
-            let router = self.deferring("unfinished", &property("domains", WAITING), UNFINISHED);
-            self.out.routers.insert(
-                at,
-                commented("TODO: aliases that were not translated lead here.", &router),
-            );
-        }
+    fn reserved_routers(&mut self) {
+        let mut routers = Vec::new();
         if self.reserved_domains.contains(DISCARDED) {
             let router = format!("discard \"dev_null\"{}", property("domains", DISCARDED));
-            self.out.routers.insert(at, commented("Aliases for /dev/null lead here.", &router));
+            routers.push(commented("Aliases for /dev/null lead here.", &router));
         }
+        if self.reserved_domains.contains(WAITING) {
+            let router = self.deferring("unfinished", &property("domains", WAITING), UNFINISHED);
+            routers.push(commented("TODO: aliases that were not translated lead here.", &router));
+        }
+        let at = self.resolver_at;
+        self.resolver_at += routers.len();
+        self.out.routers.splice(at..at, routers);
     }
 
     /// Reports those of these parameters that have a value, but no effect.

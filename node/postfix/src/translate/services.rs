@@ -86,6 +86,8 @@ impl<'a> Site<'a> {
         let servers = self.servers();
         let translated: Vec<Stages> = servers.iter().map(|server| self.stages(server)).collect();
         self.needs_of_servers(&servers);
+        let unfiltered = self.label_routers();
+        servers.iter().for_each(|server| self.review_aliases(server.parameters));
         self.filter_local_mail();
         self.local_milters();
         // Only now is it known whether anything essential is missing.
@@ -104,7 +106,7 @@ impl<'a> Site<'a> {
         for (index, (server, stages)) in servers.iter().zip(translated).enumerate() {
             let acl =
                 self.out.define(Kind::Service, &server.acl_name(), "", &stages.block(&blockers));
-            self.filter_router(server.parameters, &acl);
+            self.filter_router(server.parameters, &acl, &unfiltered);
             let selectors =
                 if servers.len() == 1 { String::new() } else { server.selectors(&servers) };
             self.extensions(server.parameters, &selectors, has_logins);
@@ -291,6 +293,7 @@ impl<'a> Site<'a> {
     /// Translates everything that a server checks.
     fn stages(&mut self, server: &Server<'a>) -> Stages {
         let parameters = server.parameters;
+        self.labels.port = server.port;
         let mut stages = Stages::default();
         let is_mandatory = parameters.text("smtpd_tls_security_level") == "encrypt"
             || parameters.yes("smtpd_tls_wrappermode")

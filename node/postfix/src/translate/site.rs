@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::output::{EntryId, Kind, Output, block};
+use super::{
+    labels::Labels,
+    output::{EntryId, Kind, Output, block},
+};
 use crate::{
     choices::Choices,
     read::{master::Service, parameters::Parameters, source::Tree, table::Table},
@@ -114,6 +117,9 @@ pub(super) struct Site<'a> {
     pub(super) alias_keys: BTreeSet<(String, Role)>,
     /// The reserved domains that aliases lead to.
     pub(super) reserved_domains: BTreeSet<&'static str>,
+    pub(super) labels: Labels,
+    /// The index of the first router for something that `FILTER` overrides.
+    pub(super) resolver_at: usize,
 }
 
 impl<'a> Site<'a> {
@@ -150,6 +156,8 @@ impl<'a> Site<'a> {
             local_targets: BTreeMap::new(),
             alias_keys: BTreeSet::new(),
             reserved_domains: BTreeSet::new(),
+            labels: Labels::default(),
+            resolver_at: 0,
         }
     }
 

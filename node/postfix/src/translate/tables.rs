@@ -163,6 +163,9 @@ impl Site<'_> {
     }
 
     fn write(&mut self, path: &str, table: &Table, role: Role) {
+        if matches!(role, Role::Access | Role::HeaderChecks) {
+            self.labels.add_table(table_name(path), table);
+        }
         let lines = self.lines(path, table, role);
         self.out.tables.entry(path.to_owned()).or_default().extend(lines);
     }

@@ -3,6 +3,7 @@
 use ppsw_mail::AddrSpec;
 
 use super::{
+    labels::argument_of,
     site::{Role, Site, UNFINISHED},
     tls::NO_NAME,
 };
@@ -44,7 +45,11 @@ const ACTIONS: [&str; 14] = [
 impl Site<'_> {
     pub(super) fn value(&mut self, entry: &Entry, role: Role) -> String {
         let is_map = !matches!(entry.key, Key::Pattern(_));
+        let filter = argument_of(entry, "filter");
         let value = match role {
+            Role::Access | Role::HeaderChecks if let Some(target) = filter => {
+                self.label_action(entry, target, role)
+            }
             Role::Members | Role::Hosts => "OK".to_owned(),
             Role::Plain | Role::RelayHosts => entry.value.clone(),
             Role::VirtualAliases | Role::LocalAliases => self.aliases(entry, role),
@@ -88,12 +93,6 @@ impl Site<'_> {
         }
         if is_number || ACTIONS.contains(&word.as_str()) {
             return entry.value.clone();
-        }
-        if word == "filter" {
-            let what = "the action FILTER has no equivalent";
-            let advice = "Its mail is deferred. Use a router with `senders` or `domains`, or a content filter.";
-            self.report.attention(&entry.origin, what, advice);
-            return format!("451 {UNFINISHED}");
         }
         self.restrictions_in_table(&entry.value, &entry.origin)
     }
