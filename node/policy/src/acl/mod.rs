@@ -10,6 +10,7 @@ pub(crate) mod connection;
 pub(crate) mod content;
 pub(crate) mod context;
 pub(crate) mod cycles;
+pub(crate) mod dead_ends;
 pub(crate) mod decision;
 mod dns_list;
 pub(crate) mod evaluate;

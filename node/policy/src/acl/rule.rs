@@ -194,7 +194,7 @@ impl Rule {
     }
 
     /// Whether the rules after this one can never run.
-    fn always_decides(&self) -> bool {
+    pub(super) fn always_decides(&self) -> bool {
         let ends = !matches!(self.verb, Verb::Require | Verb::Warn | Verb::Check);
         ends && !self.steps.iter().any(|step| matches!(step, Step::Test(_)))
     }
@@ -284,6 +284,12 @@ fn compile_stages(children: &[KdlNode], compiler: &mut Compiler<'_>) -> BTreeMap
         let inner = child.children().map_or(&[][..], KdlDocument::nodes);
         if !child.entries().is_empty() {
             compiler.errors.at(span, format!("{word:?} takes only a block of rules"));
+        }
+        // Every personality needs the stage `rcpt`, so an empty one is a way to close it.
+        if inner.is_empty() && stage != Stage::Rcpt && stage.can_refuse() {
+            let what =
+                format!("the empty stage {word} refuses everything; add `accept`, or remove it");
+            compiler.errors.warn(span, what);
         }
         if found.insert(stage, rules(inner, Some(stage), compiler)).is_some() {
             compiler.errors.at(span, format!("stage {word:?} appears twice; merge the two"));

@@ -49,6 +49,7 @@ use crate::{
         condition::Condition,
         connection::{Connection, Transaction},
         context::{Context, LoadMetrics},
+        dead_ends,
         decision::{Decision, Stage},
         evaluate::{self, Acls, ContentNeeds},
         explanation::Explanation,
@@ -265,6 +266,7 @@ impl Configuration {
         let mut warnings = self.warnings.to_vec();
         warnings.extend(stage_check::warnings(self.acls()));
         warnings.extend(self.unassigned_labels());
+        warnings.extend(dead_ends::warnings(self.acls(), &self.personality_names()));
         warnings.sort_by_key(|warning| warning.line);
         warnings.dedup();
         warnings.extend(self.table_uses.wide_wildcards(self.tables()));

@@ -181,3 +181,66 @@ async fn subroutines_are_checked_in_the_stages_of_their_callers() {
         expect(&warnings("", "", &top, "").await, expected, stages);
     }
 }
+
+/// Returns the warnings about an ACL for strangers that has these further stages.
+async fn warnings_of_stages(stages: &str, table: &str) -> String {
+    let rcpt = if stages.contains("rcpt") { "" } else { r#"rcpt { accept domains="+local" }"# };
+    let top = format!(
+        r#"personality "mx" name="mx.a.example"
+        acl "mx" {{ {stages}
+            {rcpt} }}
+        acl "forgetful" {{ deny senders="a@b.example" }}
+        acl "complete" {{ deny senders="a@b.example"; accept }}
+        acl "unused" {{ data {{ deny senders="a@b.example" }} }}"#
+    );
+    warnings("", "", &top, table).await
+}
+
+#[tokio::test]
+async fn a_stage_that_can_never_accept_is_reported() {
+    for (stages, expected) in [
+        (r#"data { deny attachments="*.exe" }"#, r#"policy.kdl:3: the stage data of acl "mx""#),
+        (r#"data { discard attachments="*.exe" }"#, "end the stage with `accept`"),
+        (r#"connect { warn log="hello" }"#, "the stage connect"),
+        (r#"rcpt { require domains="+local" }"#, "the stage rcpt"),
+        (r#"mail { require acl="complete" }"#, "end the stage with"),
+        (r#"mail { check sender-access="t" }"#, "end the stage with"),
+        (r#"mail { accept acl="forgetful" }"#, r#"end acl "forgetful" with"#),
+        (r#"mail { require acl="forgetful"; accept }"#, r#"end acl "forgetful" with"#),
+        ("data { }", "refuses everything"),
+    ] {
+        expect(&warnings_of_stages(stages, "b.example REJECT\n").await, expected, stages);
+    }
+}
+
+#[tokio::test]
+async fn a_stage_that_may_accept_or_means_to_refuse_is_not_reported() {
+    for (stages, table) in [
+        (r#"data { deny attachments="*.exe"; accept }"#, ""),
+        (r#"auth { accept encrypted=#true }"#, ""),
+        (r#"auth { deny message="No logins here" }"#, ""),
+        (r#"connect { defer message="Closed for maintenance" }"#, ""),
+        (r#"rcpt { check action="REJECT Closed" }"#, ""),
+        (r#"rcpt { discard domains="+local" }"#, ""),
+        ("rcpt { }", ""),
+        ("data { discard }", ""),
+        (r#"quit { warn log="bye" }; notquit { warn log="lost" }"#, ""),
+        (r#"mail { accept acl="complete" }"#, ""),
+        (r#"mail { accept acl="!forgetful" }"#, ""),
+        (r#"mail { check sender-access="t" }"#, "b.example REJECT\nc.example OK\n"),
+        (r#"mail { check sender-access="t" }"#, ""),
+        (r#"mail { check policy-service="127.0.0.1:10023" }"#, ""),
+    ] {
+        expect(&warnings_of_stages(stages, table).await, "", stages);
+    }
+}
+
+#[test]
+fn shipped_policies_have_no_warnings() {
+    let deploy = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy");
+    for name in
+        ["starter", "cambridge", "microsoft365", "exim/relay", "exim/satellite", "exim/smarthost"]
+    {
+        assert_eq!(Configuration::load(&deploy.join(name)).unwrap().warnings(), [], "{name}");
+    }
+}

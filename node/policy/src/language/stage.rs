@@ -30,6 +30,11 @@ pub(crate) const STAGES: [(&str, Stage); 10] = [
 ];
 
 impl Stage {
+    /// Whether the rules of the stage can refuse anything. A session ends whatever they say.
+    pub(crate) const fn can_refuse(self) -> bool {
+        !matches!(self, Self::Quit | Self::NotQuit)
+    }
+
     /// The name of the stage in the policy.
     pub fn name(self) -> &'static str {
         STAGES.iter().find(|(_, stage)| *stage == self).map_or("", |(name, _)| name)
