@@ -3,6 +3,7 @@
 
 pub(crate) mod access;
 pub(crate) mod author;
+pub(crate) mod barriers;
 pub(crate) mod callout;
 pub(crate) mod check;
 pub(crate) mod condition;

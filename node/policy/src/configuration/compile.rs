@@ -166,6 +166,7 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
         }
     }
     compiler.text_names = options.texts.names();
+    compiler.recipient_delimiter.clone_from(&options.recipient_delimiter);
     let server = Server::compile(&of_server, &lists, options.message_size_limit, compiler);
     compiler.filters = filter::compile(filters, compiler);
     let rewrites = for_routing(&mut options, &lists, compiler, |compiler| {

@@ -3,6 +3,7 @@
 
 mod accounts;
 mod actions;
+mod bypasses;
 pub(crate) mod callouts;
 pub(crate) mod compile;
 pub(crate) mod decoy;
@@ -267,6 +268,7 @@ impl Configuration {
         warnings.extend(stage_check::warnings(self.acls()));
         warnings.extend(self.unassigned_labels());
         warnings.extend(dead_ends::warnings(self.acls(), &self.personality_names()));
+        warnings.extend(self.bypass_warnings());
         warnings.sort_by_key(|warning| warning.line);
         warnings.dedup();
         warnings.extend(self.table_uses.wide_wildcards(self.tables()));
@@ -664,5 +666,7 @@ mod lookup_tests;
 mod rate_tests;
 #[cfg(test)]
 mod recipient_tests;
+#[cfg(test)]
+mod subaddress_tests;
 #[cfg(test)]
 mod tests;

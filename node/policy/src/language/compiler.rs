@@ -31,6 +31,7 @@ pub(crate) struct Compiler<'t> {
     /// The names of the `rewrite` blocks that have one.
     pub(crate) rewrite_names: Vec<String>,
     pub(crate) text_names: Vec<String>,
+    pub(crate) recipient_delimiter: String,
     pub(crate) filters: Vec<Arc<Filter>>,
     pub(crate) table_uses: Uses,
     /// Set while routers or rewriting rules are compiled.
@@ -58,6 +59,7 @@ impl<'t> Compiler<'t> {
             acl_names: HashMap::new(),
             rewrite_names: Vec::new(),
             text_names: Vec::new(),
+            recipient_delimiter: String::new(),
             filters: Vec::new(),
             table_uses: Uses::default(),
             of_routers: None,

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     accounts::ORIGIN,
-    tables::{Expression, Search, Tables, line::folded},
+    tables::{Expression, Search, Tables, line::folded, local_part::without_suffix},
 };
 
 /// The kind of items in a list.
@@ -73,6 +73,8 @@ pub(crate) enum Matcher {
 pub(crate) enum Subject<'a> {
     Domain(&'a str),
     LocalPart(&'a str),
+    /// A local part that an item may also match without its suffix, and the delimiters of that.
+    Subaddress(&'a str, &'a str),
     Address(&'a str),
     /// Address and name of a host, and our address that it is connected to.
     Host(IpAddr, Option<&'a str>, Option<IpAddr>),
@@ -95,6 +97,13 @@ impl List {
             if item.matcher.matches(subject, world) {
                 if let Subject::LocalPart(key) | Subject::Address(key) = subject
                     && item.matcher.is_entry(key, world.tables)
+                {
+                    world.facts.found_entry(key);
+                }
+                // An item for `anna` does not list `anna+user%b.example`, which contains a route.
+                if let Subject::Subaddress(key, _) = subject
+                    && item.matcher.is_entry(key, world.tables)
+                    && item.matcher.matches(Subject::LocalPart(key), world)
                 {
                     world.facts.found_entry(key);
                 }
@@ -215,6 +224,11 @@ impl Matcher {
         match subject {
             Subject::LocalPart(text) => others(text).any(|it| matches(Subject::LocalPart(&it))),
             Subject::Address(text) => others(text).any(|it| matches(Subject::Address(&it))),
+            Subject::Subaddress(text, delimiters) => {
+                self.matches(Subject::LocalPart(text), world)
+                    || without_suffix(text, delimiters)
+                        .is_some_and(|base| self.matches(Subject::LocalPart(&base), world))
+            }
             Subject::Domain(_) | Subject::Host(..) => false,
         }
     }
@@ -223,7 +237,9 @@ impl Matcher {
         match self {
             Self::Glob(glob) => match subject {
                 Subject::Domain(text) => glob.matches_domain(text),
-                Subject::LocalPart(text) | Subject::Address(text) => glob.matches(&folded(text)),
+                Subject::LocalPart(text)
+                | Subject::Subaddress(text, _)
+                | Subject::Address(text) => glob.matches(&folded(text)),
                 Subject::Host(_, name, _) => {
                     glob.is_any() || name.is_some_and(|name| glob.matches_domain(name))
                 }
@@ -248,9 +264,10 @@ impl Matcher {
             Self::Search(tables) => {
                 let has = |key: &str| search_in(world, tables, key);
                 match subject {
-                    Subject::Domain(key) | Subject::LocalPart(key) | Subject::Address(key) => {
-                        has(key)
-                    }
+                    Subject::Domain(key)
+                    | Subject::LocalPart(key)
+                    | Subject::Subaddress(key, _)
+                    | Subject::Address(key) => has(key),
                     Subject::Host(address, name, _) => {
                         name.is_some_and(has) || has(&address.to_canonical().to_string())
                     }
@@ -258,7 +275,9 @@ impl Matcher {
             }
             Self::Expression(expression) => match subject {
                 Subject::Domain(text) => expression.is_match(&canonical(text)),
-                Subject::LocalPart(text) => expression.is_match(&unquoted(text)),
+                Subject::LocalPart(text) | Subject::Subaddress(text, _) => {
+                    expression.is_match(&unquoted(text))
+                }
                 Subject::Address(text) => expression.is_match(&canonical_address(text)),
                 Subject::Host(_, name, _) => name.is_some_and(|name| expression.is_match(name)),
             },
@@ -271,7 +290,9 @@ impl Matcher {
                 match subject {
                     Subject::Domain(text) => canonical(&filled) == canonical(text),
                     Subject::Address(text) => AddrSpec::new(&filled).is_same(text),
-                    Subject::LocalPart(text) => filled.eq_ignore_ascii_case(text),
+                    Subject::LocalPart(text) | Subject::Subaddress(text, _) => {
+                        filled.eq_ignore_ascii_case(text)
+                    }
                     Subject::Host(..) => false,
                 }
             }
@@ -291,7 +312,7 @@ fn in_table(name: &str, partial: bool, subject: Subject<'_>, tables: &Tables) ->
     };
     match subject {
         Subject::Domain(text) => domain(text),
-        Subject::LocalPart(text) => tables.get(name, text).is_some(),
+        Subject::LocalPart(text) | Subject::Subaddress(text, _) => tables.get(name, text).is_some(),
         Subject::Address(text) => {
             tables.get(name, text).is_some()
                 || AddrSpec::new(text).parts().is_some_and(|(_, text)| domain(text))
@@ -308,7 +329,7 @@ fn is_own(subject: Subject<'_>, personalities: &Personalities) -> bool {
         Subject::Host(client, _, server) => {
             server.is_some_and(|server| server.to_canonical() == client.to_canonical())
         }
-        Subject::LocalPart(_) | Subject::Address(_) => false,
+        Subject::LocalPart(_) | Subject::Subaddress(..) | Subject::Address(_) => false,
     }
 }
 

@@ -30,6 +30,7 @@ pub(crate) mod selector;
 pub(crate) mod server;
 pub(crate) mod source;
 pub(crate) mod stage;
+pub(crate) mod subaddress;
 pub(crate) mod template;
 pub(crate) mod text_syntax;
 pub(crate) mod texts;

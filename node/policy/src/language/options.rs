@@ -26,6 +26,8 @@ pub struct Options {
     pub organisation: Organisation,
     /// The characters that begin the suffix of a local part in searches.
     pub recipient_delimiter: String,
+    /// Whether the conditions `local-parts` and `lookup` also try a recipient without that suffix.
+    pub is_delimiter_everywhere: bool,
     /// Dovecot's authentication sockets, which check the users that `users/passwd` lacks.
     pub dovecot_auth: Vec<String>,
     /// The socket of saslauthd, which checks those users if Dovecot does not.
@@ -224,6 +226,7 @@ impl Default for Options {
             qualify_domain: "localhost".to_owned(),
             organisation: Organisation::default(),
             recipient_delimiter: String::new(),
+            is_delimiter_everywhere: false,
             dovecot_auth: Vec::new(),
             saslauthd: None,
             saslauthd_realm: String::new(),
@@ -318,7 +321,8 @@ pub(crate) fn compile(
     lists: &mut OptionLists,
     compiler: &mut Compiler<'_>,
 ) {
-    setting.only(&[], &mut compiler.errors);
+    let known: &[&str] = if setting.name == "recipient_delimiter" { &["everywhere"] } else { &[] };
+    setting.only(known, &mut compiler.errors);
     warn_of_names(setting, compiler);
     match setting.name {
         "hosts_treat_as_local" => {
@@ -495,6 +499,8 @@ pub(crate) fn compile(
                     .at(entry.span(), "expected characters of a local part, like \"+\" or \"+-\"");
             }
             characters.clone_into(&mut options.recipient_delimiter);
+            options.is_delimiter_everywhere =
+                setting.option("everywhere").is_some_and(|entry| flag(entry, errors));
         }
         "srs_domain" => {
             let domain = text(entry, "a domain", errors);

@@ -15,7 +15,7 @@ use crate::{
         listing::Listing,
         template::{Facts, Placeholder},
     },
-    tables::Tables,
+    tables::{Tables, local_part::split_suffix},
 };
 
 /// An address with its history, which determines the routers that it skips.
@@ -276,6 +276,9 @@ impl Suffix {
         let start = match self {
             Self::Exact(end) => local.strip_suffix(end.as_str()).map(str::len),
             Self::From(start) => local.find(start.as_str()),
+            Self::Delimited(delimiters) => {
+                split_suffix(local, delimiters).map(|(base, _)| base.len())
+            }
         };
         start.filter(|start| *start > 0)
     }
@@ -288,7 +291,10 @@ impl Facts for View<'_> {
             Placeholder::LocalPart => Cow::Borrowed(self.local),
             Placeholder::Prefix => Cow::Borrowed(self.prefix),
             Placeholder::Suffix => Cow::Borrowed(self.suffix),
-            Placeholder::Address => Cow::Owned(self.address.text()),
+            // As in rules, quotes must not get an address past an entry that names it.
+            Placeholder::Address => Cow::Owned(
+                AddrSpec::new(&self.address.text()).without_needless_quotes().into_owned(),
+            ),
             Placeholder::QualifyDomain => (&*self.definitions.options.qualify_domain).into(),
             Placeholder::Sender => Cow::Borrowed(self.context.sender),
             Placeholder::SenderDomain => AddrSpec::new(self.context.sender).canonical_domain(),

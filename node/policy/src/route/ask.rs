@@ -103,7 +103,9 @@ impl AddressResolver<'_> {
             Precondition::Domains(list) => {
                 list.holds(Subject::Domain(&view.address.domain), &world)
             }
-            Precondition::LocalParts(list) => list.holds(Subject::LocalPart(view.local), &world),
+            Precondition::LocalParts(list) => {
+                list.holds(view.definitions.recipient_subject(view.local), &world)
+            }
             Precondition::Senders(list) => {
                 list.holds(Subject::Address(view.context.sender), &world)
             }
@@ -130,7 +132,7 @@ impl AddressResolver<'_> {
                 view.context.id.is_some_and(|id| super::resolver::sample(id, *of))
             }
             Precondition::Lookup { negated, text } => {
-                text.fill(view).is_some_and(|text| found(&text)) != *negated
+                view.definitions.look_up(text, view).is_some_and(|text| found(&text)) != *negated
             }
             Precondition::HasTable { negated, name } => {
                 name.fill(view).is_some_and(|name| tables.has(&name)) != *negated

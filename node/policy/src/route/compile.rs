@@ -14,7 +14,10 @@ use kdl::{KdlDocument, KdlNode};
 use miette::SourceSpan;
 use ppsw_mail::canonical;
 
-use self::{affixes::affixes, table_sets::TableSets};
+use self::{
+    affixes::{affixes, suffixes},
+    table_sets::TableSets,
+};
 use super::{
     destination::{Protocol, Tls},
     router::{
@@ -425,11 +428,7 @@ fn common(
                 .prefixes
                 .extend(affixes(setting, compiler).iter().map(|word| Prefix::parse(word)));
         }
-        "local-part-suffix" => {
-            parts
-                .suffixes
-                .extend(affixes(setting, compiler).iter().map(|word| Suffix::parse(word)));
-        }
+        "local-part-suffix" => parts.suffixes.extend(suffixes(setting, compiler)),
         "content-filter" => {
             if setting.flag(&mut compiler.errors) {
                 router.conditions.push((Precondition::AwaitsFilter, said));

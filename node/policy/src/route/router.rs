@@ -202,6 +202,8 @@ pub(crate) enum Suffix {
     Exact(String),
     /// Everything from the first occurrence of a text. `+*` in the policy.
     From(String),
+    /// Everything from the first of these characters, which are those of `recipient_delimiter`.
+    Delimited(String),
 }
 
 impl Prefix {

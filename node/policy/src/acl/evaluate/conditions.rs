@@ -141,7 +141,9 @@ impl Evaluation<'_> {
                 size.is_some_and(|size| size > *n)
             }
             Condition::RecipientsOver(n) => self.transaction.recipients_accepted as u64 > *n,
-            Condition::Lookup(template) => template.fill(self).is_some_and(|text| found(&text)),
+            Condition::Lookup(template) => {
+                self.acls.definitions.look_up(template, self).is_some_and(|text| found(&text))
+            }
             Condition::HasLines(name) => {
                 let Some(name) = name.fill(self) else { return false };
                 self.acls.definitions.tables.lines(&name).is_some_and(|lines| !lines.is_empty())
@@ -200,9 +202,9 @@ impl Evaluation<'_> {
             ListSubject::Sender => has(Subject::Address(sender)),
             ListSubject::SenderDomain => has(Subject::Domain(AddrSpec::new(sender).domain())),
             ListSubject::Domain => self.recipient().is_some_and(|(_, it)| has(Subject::Domain(it))),
-            ListSubject::LocalPart => {
-                self.recipient().is_some_and(|(it, _)| has(Subject::LocalPart(it)))
-            }
+            ListSubject::LocalPart => self
+                .recipient()
+                .is_some_and(|(it, _)| has(self.acls.definitions.recipient_subject(it))),
             ListSubject::Author => {
                 let mut authors = self.transaction.authors.addresses().iter();
                 authors.any(|author| has(Subject::Address(author)))
@@ -246,7 +248,7 @@ impl Evaluation<'_> {
             Condition::RecipientsOver(_) => {
                 format!("{} were accepted", self.transaction.recipients_accepted)
             }
-            Condition::Lookup(template) => match template.fill(self) {
+            Condition::Lookup(template) => match self.acls.definitions.look_up(template, self) {
                 Some(text) => format!("found {text:?}"),
                 None => "a table has no such entry".to_owned(),
             },
@@ -321,9 +323,10 @@ impl Evaluation<'_> {
                     format!("{} ({})", client.to_canonical(), name.unwrap_or(missing))
                 }
                 Subject::Address(sender) if member == ListSubject::Sender => format!("<{sender}>"),
-                Subject::Address(text) | Subject::Domain(text) | Subject::LocalPart(text) => {
-                    text.to_owned()
-                }
+                Subject::Address(text)
+                | Subject::Domain(text)
+                | Subject::LocalPart(text)
+                | Subject::Subaddress(text, _) => text.to_owned(),
             };
             places.push(self.describe_matching_item(list, subject, &shown));
             false

@@ -1,6 +1,21 @@
 //! Compiles `local-part-prefix` and `local-part-suffix`.
 
-use crate::language::{compiler::Compiler, source::Setting};
+use crate::{
+    language::{compiler::Compiler, source::Setting},
+    route::router::Suffix,
+};
+
+/// Compiles suffixes. `#true` stands for those that `recipient_delimiter` defines.
+pub(super) fn suffixes(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Vec<Suffix> {
+    if !matches!(setting.values[..], [entry] if entry.value().as_bool() == Some(true)) {
+        return affixes(setting, compiler).iter().map(|word| Suffix::parse(word)).collect();
+    }
+    if compiler.recipient_delimiter.is_empty() {
+        let what = "local-part-suffix=#true needs `recipient_delimiter`";
+        compiler.errors.help(setting.span, what, "set that, or name a suffix such as \"+*\"");
+    }
+    vec![Suffix::Delimited(compiler.recipient_delimiter.to_ascii_lowercase())]
+}
 
 /// Compiles prefixes or suffixes. They are in lower case.
 pub(super) fn affixes(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Vec<String> {

@@ -1,0 +1,240 @@
+//! Finds recipients that a rule closes, but that a router also takes with a suffix or prefix.
+
+use futures::FutureExt as _;
+use ppsw_mail::AddrSpec;
+
+use super::{
+    Configuration,
+    simulated::{Good, SENDER},
+};
+use crate::{
+    acl::barriers::{self, Barrier, Selector},
+    files::POLICY,
+    language::{
+        list::{List, Matcher},
+        template::Piece,
+    },
+    route::{
+        self, MessageContext, RouteResult,
+        router::{Precondition, Prefix, Router, Suffix},
+    },
+    tables::TableError,
+};
+
+/// Maximum number of names that are taken from one list or table. Its entries are mostly alike.
+const NAMES_MAX: usize = 200;
+
+/// Maximum number of addresses from one source that are tried for a barrier.
+const TRIES_MAX: usize = 1_000;
+
+/// Maximum number of barriers that are examined in one ACL.
+const BARRIERS_MAX: usize = 100;
+
+/// Stands for the text that a sender is free to choose.
+const ANY_TEXT: &str = "x";
+
+/// A way to write a local part that a router undoes.
+struct Disguise<'a> {
+    router: &'a Router,
+    /// The fixed part of the prefix or suffix.
+    mark: &'a str,
+    prefix: String,
+    suffix: String,
+    /// It is a suffix that `recipient_delimiter` can describe.
+    is_subaddress: bool,
+}
+
+impl Configuration {
+    /// Returns a warning for each rule that a sender can get past in this way.
+    pub(super) fn bypass_warnings(&self) -> Vec<TableError> {
+        let disguises: Vec<_> = self.routing.routers.iter().flat_map(disguises).collect();
+        // A pattern names nobody, so the site's own names are tried too.
+        let known = self.known_names();
+        let mut warnings = Vec::new();
+        for acl in self.personality_names() {
+            let mut all = barriers::of_acl(self.acls(), &acl);
+            all.truncate(BARRIERS_MAX);
+            for barrier in &all {
+                let Some(what) = self.bypass(&acl, barrier, &all, &disguises, &known) else {
+                    continue;
+                };
+                let line = barrier.rule.place.line as usize;
+                warnings.push(TableError { file: POLICY.to_owned(), line, what });
+            }
+        }
+        warnings
+    }
+
+    /// Describes an address that gets past one of the barriers of an ACL.
+    fn bypass(
+        &self,
+        acl: &str,
+        barrier: &Barrier<'_>,
+        all: &[Barrier<'_>],
+        disguises: &[Disguise<'_>],
+        known: &[String],
+    ) -> Option<String> {
+        let definitions = &self.definitions;
+        let named = self.names_of(barrier);
+        let tries = disguises.iter().flat_map(|disguise| {
+            let domains = self.domains_for(barrier, disguise.router);
+            let share = TRIES_MAX / disguises.len() + 1;
+            let first = addresses(&named, domains.clone()).take(share);
+            let both = first.chain(addresses(known, domains).take(share));
+            both.map(move |address| (disguise, address))
+        });
+        for (disguise, address) in tries {
+            let (local, domain) = AddrSpec::new(&address).parts_or("");
+            // A rule for `anna+shop` is not meant to close the other addresses of `anna`.
+            if local.contains(disguise.mark) || !barrier.closes(&address, definitions) {
+                continue;
+            }
+            let other = format!("{}{local}{}@{domain}", disguise.prefix, disguise.suffix);
+            let is_closed = barrier.closes(&other, definitions)
+                || all.iter().any(|it| it.refuses && it.closes(&other, definitions));
+            if !is_closed && self.is_taken_by(disguise.router, &other, acl) {
+                return Some(self.describe_bypass(barrier, &address, &other, disguise));
+            }
+        }
+        None
+    }
+
+    fn describe_bypass(
+        &self,
+        barrier: &Barrier<'_>,
+        address: &str,
+        other: &str,
+        disguise: &Disguise<'_>,
+    ) -> String {
+        let options = self.options();
+        let delimiters = options.recipient_delimiter.as_str();
+        let is_known = delimiters.contains(disguise.mark);
+        // The delimiter makes no difference to a pattern table.
+        let is_applied = is_known
+            && (options.is_delimiter_everywhere || matches!(barrier.selector, Selector::Access(_)));
+        let advice = if disguise.is_subaddress && !is_applied {
+            let wanted = [delimiters, if is_known { "" } else { disguise.mark }].concat();
+            format!("write `recipient_delimiter {wanted:?} everywhere=#true`")
+        } else {
+            "make the rule match such addresses too".to_owned()
+        };
+        format!(
+            "this rule closes {address}, but not {other}, which the router {:?} also takes; {advice}",
+            disguise.router.name
+        )
+    }
+
+    /// Whether a router takes an address, or one that it leads to, and the mail is then delivered.
+    fn is_taken_by(&self, router: &Router, address: &str, acl: &str) -> bool {
+        let context = MessageContext { sender: SENDER, personality: acl, ..<_>::default() };
+        // The simulated DNS answers at once.
+        let routed = route::explain(self.routes(), &Good, &context, address, false).now_or_never();
+        let Some((targets, steps)) = routed else { return false };
+        let mut tried = steps.iter().flat_map(|step| &step.routers);
+        let mut originals = targets.iter().filter(|target| target.copy.is_none());
+        tried.any(|it| it.decides && it.name == router.name)
+            && originals.any(|target| matches!(target.result, RouteResult::Deliver(_)))
+    }
+
+    /// Returns the local parts and addresses that a barrier names.
+    fn names_of(&self, barrier: &Barrier<'_>) -> Vec<String> {
+        match barrier.selector {
+            Selector::LocalParts(list) => self.members(list),
+            Selector::Access(search) => self.keys(search.tables.iter().map(|name| &**name)),
+            Selector::Lookup(text) => {
+                let mut tables = Vec::new();
+                for piece in text.all_pieces() {
+                    match piece {
+                        Piece::Table { table, .. } => tables.extend(table.literal()),
+                        Piece::Search { search, .. } => {
+                            tables.extend(search.tables.iter().map(|name| &**name));
+                        }
+                        _ => {}
+                    }
+                }
+                self.keys(tables.into_iter())
+            }
+        }
+    }
+
+    /// Returns keys of the tables of users and domains.
+    fn known_names(&self) -> Vec<String> {
+        let mut tables: Vec<&str> = self.tables().names().collect();
+        tables.retain(|name| name.starts_with("domains/") || name.starts_with("users/"));
+        tables.sort_unstable();
+        self.keys(tables.into_iter().take(NAMES_MAX))
+    }
+
+    /// Returns the domains in which a barrier and a router may meet.
+    fn domains_for(&self, barrier: &Barrier<'_>, router: &Router) -> Vec<String> {
+        let mut domains = vec![self.options().qualify_domain.clone()];
+        for (condition, _) in &router.conditions {
+            if let Precondition::Domains(list) = condition {
+                domains.extend(self.members(list));
+            }
+        }
+        domains.extend(barrier.domain_lists().flat_map(|(list, _)| self.members(list)));
+        domains
+    }
+
+    /// Returns texts that the items of a list match.
+    fn members(&self, list: &List) -> Vec<String> {
+        let mut members = Vec::new();
+        for item in list.all_items(&self.definitions.lists).into_iter().take(NAMES_MAX) {
+            match &item.matcher {
+                Matcher::Glob(pattern) => members.push(pattern.example(ANY_TEXT)),
+                other => members.extend(self.keys(other.tables().iter().map(|name| &**name))),
+            }
+        }
+        members
+    }
+
+    fn keys<'t>(&self, tables: impl Iterator<Item = &'t str>) -> Vec<String> {
+        let entries = tables.flat_map(|table| self.tables().entries(table).take(NAMES_MAX));
+        entries.map(|(key, ..)| key.to_owned()).collect()
+    }
+}
+
+/// Returns the names that are addresses, and then each of the others in each domain.
+fn addresses(names: &[String], domains: Vec<String>) -> impl Iterator<Item = String> {
+    let (complete, bare): (Vec<_>, Vec<_>) =
+        names.iter().partition(|name| !AddrSpec::new(name).domain().is_empty());
+    let completed = domains.into_iter().flat_map(move |domain| {
+        let locals = bare.clone().into_iter().map(|name| AddrSpec::new(name).local());
+        locals.map(move |local| format!("{local}@{domain}"))
+    });
+    complete.into_iter().cloned().chain(completed)
+}
+
+/// Returns the affixes that make no difference to a router. One that it requires, such as
+/// `-request`, makes another address, unless it is a mere separator before a free text.
+fn disguises(router: &Router) -> Vec<Disguise<'_>> {
+    let Some(affix) = &router.affix else { return Vec::new() };
+    let mut found = Vec::new();
+    for suffix in &affix.suffixes {
+        let (marks, free_text) = match suffix {
+            Suffix::Exact(end) => (vec![end.as_str()], ""),
+            Suffix::From(start) => (vec![start.as_str()], ANY_TEXT),
+            Suffix::Delimited(delimiters) => (delimiters.matches(|_| true).collect(), ANY_TEXT),
+        };
+        for mark in marks {
+            let is_subaddress = mark.len() == 1 && !free_text.is_empty();
+            if affix.optional || is_subaddress {
+                let suffix = [mark, free_text].concat();
+                found.push(Disguise { router, mark, prefix: String::new(), suffix, is_subaddress });
+            }
+        }
+    }
+    for prefix in &affix.prefixes {
+        let (mark, free_text) = match prefix {
+            Prefix::Exact(start) => (start.as_str(), ""),
+            Prefix::UpTo(end) => (end.as_str(), ANY_TEXT),
+        };
+        if affix.optional || mark.len() == 1 && !free_text.is_empty() {
+            let prefix = [free_text, mark].concat();
+            let suffix = String::new();
+            found.push(Disguise { router, mark, prefix, suffix, is_subaddress: false });
+        }
+    }
+    found
+}

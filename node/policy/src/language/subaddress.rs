@@ -1,0 +1,89 @@
+//! Lets the conditions of rules and routers recognise a recipient with a suffix, such as `anna+shop`,
+//! if `recipient_delimiter` has the option `everywhere`.
+
+use std::borrow::Cow;
+
+use ppsw_mail::AddrSpec;
+
+use super::{
+    definitions::Definitions,
+    list::Subject,
+    template::{Facts, Placeholder, Template},
+};
+use crate::tables::{Tables, local_part::without_suffix};
+
+impl Definitions {
+    /// Returns the local part of a recipient as the subject of a list.
+    pub(crate) fn recipient_subject<'a>(&'a self, local: &'a str) -> Subject<'a> {
+        match self.delimiters_in(local) {
+            Some(delimiters) => Subject::Subaddress(local, delimiters),
+            None => Subject::LocalPart(local),
+        }
+    }
+
+    /// Fills in the text of a condition `lookup`. As in a search, an entry for the whole recipient
+    /// comes before one that lacks the suffix.
+    pub(crate) fn look_up(&self, text: &Template, facts: &dyn Facts) -> Option<String> {
+        text.fill(facts).or_else(|| {
+            if !self.options.is_delimiter_everywhere || !reads_local_part(text) {
+                return None;
+            }
+            let address = facts.placeholder(Placeholder::Address);
+            let delimiters = self.delimiters_in(AddrSpec::new(&address).local())?;
+            text.fill(&WithoutSuffix { facts, delimiters })
+        })
+    }
+
+    /// Returns the delimiters if they apply to conditions, and a local part contains one.
+    fn delimiters_in(&self, local: &str) -> Option<&str> {
+        let delimiters = self.options.recipient_delimiter.as_str();
+        let applies =
+            self.options.is_delimiter_everywhere && local.contains(|c| delimiters.contains(c));
+        applies.then_some(delimiters)
+    }
+}
+
+/// Whether a text depends on the local part of the recipient.
+pub(crate) fn reads_local_part(text: &Template) -> bool {
+    text.uses(Placeholder::LocalPart) || text.uses(Placeholder::Address)
+}
+
+/// The same facts, except that the recipient lacks its suffix.
+struct WithoutSuffix<'a> {
+    facts: &'a dyn Facts,
+    delimiters: &'a str,
+}
+
+impl Facts for WithoutSuffix<'_> {
+    fn placeholder(&self, placeholder: Placeholder) -> Cow<'_, str> {
+        let whole = self.facts.placeholder(placeholder);
+        let short = match placeholder {
+            Placeholder::LocalPart => without_suffix(&whole, self.delimiters),
+            Placeholder::Address => AddrSpec::new(&whole).parts().and_then(|(local, domain)| {
+                Some(format!("{}@{domain}", without_suffix(local, self.delimiters)?))
+            }),
+            _ => None,
+        };
+        short.map_or(whole, Cow::Owned)
+    }
+
+    fn variable(&self, name: &str) -> Option<&str> {
+        self.facts.variable(name)
+    }
+
+    fn setting(&self, name: &str) -> Option<&str> {
+        self.facts.setting(name)
+    }
+
+    fn parameter(&self, name: &str) -> Option<&str> {
+        self.facts.parameter(name)
+    }
+
+    fn tables(&self) -> &Tables {
+        self.facts.tables()
+    }
+
+    fn looked_up(&self, table: &str, key: &str, found: Option<&str>) {
+        self.facts.looked_up(table, key, found);
+    }
+}
