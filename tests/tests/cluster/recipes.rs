@@ -52,6 +52,26 @@ const EFFECTS: &[(&str, Effect)] = &[
         copy(demo, &id, ANNA);
         copy(demo, &id, BEN);
     }),
+    ("Let only staff write to an alias", |demo| {
+        for all in
+            ["all@example.edu", "All@example.edu", "\"all\"@example.edu", "all+x@example.org"]
+        {
+            assert_refused(incoming(demo, DORA, all), "Only for staff");
+            assert_refused(incoming(demo, ANNA, all), "Only for staff");
+            copy(demo, &outgoing(demo, all), BEN);
+        }
+        copy(demo, &submit(demo, "all@example.edu", "text/plain").unwrap(), ANNA);
+        copy(demo, &incoming(demo, DORA, "office+all@example.org").unwrap(), BEN);
+
+        let aliases = "everybody: all@example.edu\\nnews: all@example.edu, anna@example.edu\\n";
+        run(demo, &format!("printf '{aliases}' >> domains/example.edu/aliases"));
+        verify(demo, "$ ppswctl policy push . --reason aliases && echo pushed\npushed");
+        let id =
+            wait_for("the new aliases", PATIENCE, || incoming(demo, DORA, "news@example.edu").ok());
+        copy(demo, &id, ANNA);
+        assert!(copy(demo, &id, DORA).contains("Only for staff"));
+        assert_refused(incoming(demo, DORA, "everybody@example.edu"), "Only for staff");
+    }),
     ("Add a user", |demo| {
         let carol = "carol@example.edu";
         let (id, content) = message(carol);
@@ -81,6 +101,14 @@ const EFFECTS: &[(&str, Effect)] = &[
         assert_refused(attach("application/octet-stream; name=a.iso"), "Attachment blocked");
         assert_refused(attach("multipart/mixed"), "Malformed message");
         attach("application/pdf; name=a.pdf").unwrap();
+    }),
+    ("Block attachments", |demo| {
+        assert_refused(
+            submit(demo, DORA, "application/octet-stream; name=a.iso"),
+            "Attachment blocked",
+        );
+        copy(demo, &submit(demo, DORA, "text/plain").unwrap(), DORA);
+        copy(demo, &outgoing(demo, DORA), DORA);
     }),
     ("Add a disclaimer to outgoing mail", |demo| {
         assert!(copy(demo, &outgoing(demo, DORA), DORA).contains("charity"));
@@ -249,6 +277,15 @@ fn incoming(demo: &Cluster, from: &str, to: &str) -> io::Result<String> {
 
 fn outgoing(demo: &Cluster, to: &str) -> String {
     send(demo.node(1).smart, ANNA, &[to]).unwrap()
+}
+
+/// Sends a new message with this content type as the user Ben, and returns its unique field.
+fn submit(demo: &Cluster, to: &str, kind: &str) -> io::Result<String> {
+    let (id, content) = message(BEN);
+    let content = format!("Content-Type: {kind}\r\n{content}");
+    let mut client = log_in(demo, "ben", demo.password("ben"))?;
+    client.send(BEN, &[to], content.as_bytes()).map_err(|error| error.source)?.want(250)?;
+    Ok(id)
 }
 
 fn log_in(demo: &Cluster, user: &str, password: &str) -> io::Result<Client> {
