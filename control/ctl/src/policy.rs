@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, io, path::Path, process::ExitCode};
 
+use bytes::Bytes;
 use ppsw_policy::{
     Configuration, Problem, faults_of, files,
     limits::TABLE_BYTES_MAX,
@@ -27,6 +28,9 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
     }
     for entry in loaded.iter().flat_map(|configuration| configuration.warnings()) {
         note!("warning: {entry}");
+    }
+    if let Ok(configuration) = &loaded {
+        warn_of_wide_relaying(configuration).await;
     }
     let mut faults = import.errors;
     faults.extend(files.iter().flat_map(faults_of));
@@ -93,6 +97,20 @@ pub(crate) fn warn_of_hashes(files: &BTreeMap<String, impl AsRef<[u8]>>) {
     for fault in Tables::from_files(&table).iter().flat_map(passwords::faults) {
         note!("warning: {fault}");
     }
+}
+
+/// Names the networks and wildcards that let strangers relay, although they make no open relay.
+async fn warn_of_wide_relaying(configuration: &Configuration) {
+    for warning in configuration.relay_warnings().await {
+        note!("warning: {warning}");
+    }
+}
+
+/// Like [`warn_of_wide_relaying`], for the files of a push. The node reports their errors.
+pub(crate) async fn warn_before_push(files: &BTreeMap<String, Bytes>) {
+    let files = files.iter().map(|(path, content)| (path.clone(), content.to_vec())).collect();
+    let Ok(configuration) = Configuration::from_files(&files) else { return };
+    warn_of_wide_relaying(&configuration).await;
 }
 
 /// Says that `--force`, which may have been meant for a shorter table, has let an open relay through.

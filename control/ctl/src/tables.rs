@@ -29,6 +29,7 @@ pub(crate) async fn push(admin: &mut Admin, options: Push, as_json: bool) -> Res
     let Push { dir, reason, author, force, allow_open_relay } = options;
     let files = unpushed::read(&dir)?;
     crate::policy::warn_of_hashes(&files);
+    crate::policy::warn_before_push(&files).await;
     let version = client::NewVersion { files, author, reason, force, allow_open_relay };
     let pushed = client::push(admin, version).await?;
     if let Done::Activated(done) = &pushed.done

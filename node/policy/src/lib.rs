@@ -24,6 +24,7 @@ pub mod limits;
 pub mod lists;
 pub mod offline;
 pub mod passwords;
+pub mod public;
 pub mod rate;
 pub mod retry;
 pub mod return_path;

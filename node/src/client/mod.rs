@@ -24,7 +24,6 @@ mod named;
 pub(crate) mod open;
 mod opportunistic;
 pub(crate) mod pool;
-pub(crate) mod public;
 pub(crate) mod race;
 pub(crate) mod reply;
 pub mod sandbox;

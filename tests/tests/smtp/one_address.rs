@@ -177,6 +177,16 @@ fn open_relay_needs_a_flag(site: &Site) {
 }
 
 #[test]
+fn check_and_push_warn_of_a_mistyped_network() {
+    let site = Site::start();
+    fs::write(site.dir.join("tables/inside"), "172.0.0.0/8\n").unwrap();
+    let checked = site.cluster.ctl(&["policy", "check", site.dir.to_str().unwrap()]);
+    for (code, text) in [checked, site.push("", &[])] {
+        assert!(code == 0 && text.contains("warning: tables/inside:1: 172.0.0.0/8 lets"), "{text}");
+    }
+}
+
+#[test]
 fn status_warns_while_a_table_opens_the_relay() {
     let site = Site::start();
     let policy = format!(

@@ -1,5 +1,8 @@
 //! Detects open relays: personalities through which a stranger can send to a foreign domain.
 
+mod warnings;
+mod wide_networks;
+
 use std::{
     fmt,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},

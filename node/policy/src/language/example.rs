@@ -30,6 +30,16 @@ const SMALL_CLASS: usize = 4;
 /// No name or address is longer than this.
 const EXAMPLE_BYTES_MAX: usize = 512;
 
+/// The entries of the Public Suffix List below which a stranger is assumed to get a name.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Suffixes {
+    /// Those of the registries.
+    #[default]
+    Icann,
+    /// Also those of the private section. Some of these give names to anybody, such as `eu.org`.
+    All,
+}
+
 /// A text that a pattern may match.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Example {
@@ -96,13 +106,36 @@ impl Example {
     /// Whether a stranger can own this name, or the domain of this address: the pattern does not
     /// spell out the name that has to be registered.
     pub(crate) fn is_foreign(&self) -> bool {
-        let domain = AddrSpec::new(&self.text).parts().map_or(&*self.text, |(_, domain)| domain);
+        let domain = self.domain();
         let fixed_bytes = self.fixed_end().trim_end_matches('.').len();
         if domain.starts_with('[') {
             return fixed_bytes < domain.len();
         }
         let domain = domain.trim_end_matches('.').to_ascii_lowercase();
         registered_bytes(&domain).is_some_and(|bytes| bytes > fixed_bytes) && is_domain(&domain)
+    }
+
+    /// Like [`Self::is_foreign`], for a choice of suffixes.
+    pub(crate) fn is_foreign_below(&self, suffixes: Suffixes) -> bool {
+        self.is_foreign() || suffixes == Suffixes::All && self.private_suffix().is_some()
+    }
+
+    /// Returns the suffix from the private section of the Public Suffix List that the pattern
+    /// spells out, if it leaves the name below that suffix open.
+    pub(crate) fn private_suffix(&self) -> Option<String> {
+        let domain = self.domain().trim_end_matches('.').to_ascii_lowercase();
+        let registered = psl::domain(domain.as_bytes())?;
+        let suffix = registered.suffix();
+        let is_open = registered.as_bytes().len() > self.fixed_end().trim_end_matches('.').len();
+        if suffix.typ() != Some(psl::Type::Private) || !is_open || !is_domain(&domain) {
+            return None;
+        }
+        Some(String::from_utf8_lossy(suffix.as_bytes()).into_owned())
+    }
+
+    /// Returns the name, or the domain of the address.
+    fn domain(&self) -> &str {
+        AddrSpec::new(&self.text).parts().map_or(&*self.text, |(_, domain)| domain)
     }
 
     /// Returns examples for a pattern in which `*` matches any text.
@@ -128,8 +161,7 @@ impl Example {
         let is_lookalike =
             |it: &Self| expression.is_match(&it.text) && it.clone().with_open_dot().is_foreign();
         let example = loose.find(is_lookalike)?;
-        let domain = AddrSpec::new(&example.text).parts().map_or(&*example.text, |(_, it)| it);
-        Some(domain.to_owned())
+        Some(example.domain().to_owned())
     }
 
     /// Returns some texts that an expression matches.

@@ -1,6 +1,8 @@
 //! Pattern tables: rules with regular expressions or networks, of which the first that matches wins.
 //! The format is that of Postfix's regexp_table(5), pcre_table(5) and cidr_table(5).
 
+mod networks;
+
 use std::{borrow::Cow, net::IpAddr};
 
 use ipnet::IpNet;

@@ -9,6 +9,7 @@ use std::{
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use ppsw_dial::{Stream, interleave, race};
+use ppsw_policy::public::is_public;
 use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::{
     task::JoinSet,
@@ -20,7 +21,6 @@ use url::{Host, Url};
 use super::{
     Connection, FETCH_HEAD_BYTES_MAX, FetchError, HttpsFetcher, Proxy, protocol_error, tls_error,
 };
-use crate::client::public::is_public;
 
 /// One way to a server.
 enum Route<'a> {

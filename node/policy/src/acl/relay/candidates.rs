@@ -13,7 +13,7 @@ use crate::{
         decision::Stage,
     },
     language::{
-        example::Example,
+        example::{Example, Suffixes},
         fact::Fact,
         list::{Item, Matcher},
         template::{Piece, Placeholder, Template},
@@ -105,6 +105,7 @@ pub(super) fn visit(
 ) -> Coverage {
     let mut visitor = CandidateVisitor::new(slot, &stranger.acls.definitions.tables, visit);
     visitor.qualify_domain = &stranger.acls.definitions.options.qualify_domain;
+    visitor.suffixes = stranger.suffixes;
     for example in default_texts(slot.fact, stranger) {
         visitor.pass_to_visitor(&example);
     }
@@ -186,6 +187,7 @@ struct CandidateVisitor<'v> {
     part: AddressPart,
     tables: &'v Tables,
     qualify_domain: &'v str,
+    suffixes: Suffixes,
     /// The literal parts of the templates, which surround the stranger's text in a key.
     separators: Vec<&'v str>,
     visit: &'v mut dyn FnMut(&Example) -> bool,
@@ -218,6 +220,7 @@ impl<'v> CandidateVisitor<'v> {
             part: AddressPart::Whole,
             tables,
             qualify_domain: "",
+            suffixes: Suffixes::Icann,
             separators: Vec::new(),
             visit,
             has_stopped: false,
@@ -376,7 +379,7 @@ impl<'v> CandidateVisitor<'v> {
             return key.ends_with('@');
         }
         let below = Example::fixed(&format!(".{}", key.trim_start_matches(['*', '.'])));
-        key == "*" || Example::chosen("x").then(&below).is_foreign()
+        key == "*" || Example::chosen("x").then(&below).is_foreign_below(self.suffixes)
     }
 
     /// Visits what a key may stand for in any kind of search.
@@ -490,7 +493,9 @@ impl<'v> CandidateVisitor<'v> {
     }
 
     fn pass_to_visitor(&mut self, example: &Example) {
-        let fits = !self.slot.is_foreign || example.text().is_empty() || example.is_foreign();
+        let fits = !self.slot.is_foreign
+            || example.text().is_empty()
+            || example.is_foreign_below(self.suffixes);
         if fits && !self.has_stopped && self.matches_origin(example) {
             self.has_stopped = !(self.visit)(example);
         }

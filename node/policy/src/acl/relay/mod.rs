@@ -6,10 +6,13 @@
 //! recipient that give the answers which their path needs, and discards paths whose answers
 //! contradict each other (`solve`). Whatever it cannot rule out counts as possible.
 
+pub(crate) mod address_classes;
 pub(crate) mod candidates;
 mod conditions;
+pub(crate) mod networks;
 mod question;
 mod sets;
+mod shared_domains;
 mod solve;
 mod variables;
 mod walk;
@@ -27,7 +30,10 @@ use super::{
     evaluate::Acls,
     rule::{Acl, Rule, Step},
 };
-use crate::{language::fact::Fact, tables::Search};
+use crate::{
+    language::{example::Suffixes, fact::Fact},
+    tables::Search,
+};
 use question::{AccessRuling, ClientInputId, QuestionSubjectId, UntrustedClient};
 use sets::{Answer, SessionSet};
 use solve::{Constraint, ConstraintProblem, Outcome};
@@ -51,13 +57,31 @@ pub(crate) struct Path<'a> {
     pub(crate) sender: String,
     pub(crate) recipient: String,
     pub(crate) is_encrypted: bool,
+    /// Only a search with [`Suffixes::All`] finds one.
+    pub(crate) shared_domain: Option<SharedDomain>,
+}
+
+/// A suffix from the private section of the Public Suffix List, on which a path depends.
+#[derive(Debug)]
+pub(crate) struct SharedDomain {
+    pub(crate) name: String,
+    /// The recipient is below it, and not the client.
+    pub(crate) is_of_recipient: bool,
 }
 
 /// Results that are the same for all connections, and slow to compute for large tables.
 #[derive(Default)]
 pub(crate) struct TableCache<'a> {
+    /// The results depend on these, so the searches that use the cache take them from here.
+    suffixes: Suffixes,
     rulings: HashMap<&'a Search, Rc<[AccessRuling<'a>]>>,
     holds_for_foreign_domains: HashMap<QuestionSubjectId<'a>, bool>,
+}
+
+impl TableCache<'_> {
+    pub(crate) fn for_suffixes(suffixes: Suffixes) -> Self {
+        Self { suffixes, ..Self::default() }
+    }
 }
 
 /// Returns a path on which the client of a connection can relay. `routes_foreign_domains`: the routers can
@@ -70,7 +94,9 @@ pub(crate) fn find<'a>(
     memory: &mut TableCache<'a>,
 ) -> Option<Path<'a>> {
     let personality = acls.definitions.personality(connection.ends());
-    let stranger = UntrustedClient { acls, personality, connection: connection.clone(), context };
+    let connection = connection.clone();
+    let stranger =
+        UntrustedClient { acls, personality, connection, context, suffixes: memory.suffixes };
     let repetitions = relevant_repetitions(acls);
     // Most policies are closed whatever their variables contain, which is much quicker to show.
     if repetitions > 0 {
@@ -238,6 +264,7 @@ impl<'a> RelaySearch<'_, 'a> {
             sender: self.text_of(Fact::Sender, texts),
             recipient: self.text_of(Fact::Recipient, texts),
             is_encrypted: tls.is_some_and(|question| answers.contains(&(*question, true))),
+            shared_domain: self.shared_domain(answers),
         }
     }
 

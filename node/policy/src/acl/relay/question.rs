@@ -13,7 +13,7 @@ use crate::{
         evaluate::{Acls, Evaluation},
     },
     language::{
-        example::Example,
+        example::{Example, Suffixes},
         fact::Fact,
         list::{Matcher, domain_literal},
         personality::Personality,
@@ -113,6 +113,7 @@ pub(super) struct UntrustedClient<'a> {
     pub(super) personality: &'a Personality,
     pub(super) connection: Connection,
     pub(super) context: Context<'a>,
+    pub(super) suffixes: Suffixes,
 }
 
 impl UntrustedClient<'_> {
@@ -153,7 +154,7 @@ impl UntrustedClient<'_> {
                 let Some((_, name)) = said else { return false };
                 match domain_literal(name.text()) {
                     Some(address) => address != self.connection.client.ip(),
-                    None => !name.is_foreign(),
+                    None => !name.is_foreign_below(self.suffixes),
                 }
             }
         }

@@ -1,8 +1,8 @@
-//! Keeps connections that strangers direct out of private networks.
+//! Tells the public addresses of the Internet from private and reserved ones.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use ipnet::{Ipv4Net, Ipv6Net};
+use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 /// IPv4 networks that are not globally reachable (IANA's registry, RFC 6890), and multicast.
 const SPECIAL_V4: [Ipv4Net; 14] = [
@@ -22,7 +22,8 @@ const SPECIAL_V4: [Ipv4Net; 14] = [
     v4(224, 0, 0, 3),
 ];
 
-const GLOBAL_V6: Ipv6Net = v6(0x2000, 0, 3);
+/// The global unicast addresses of IPv6.
+pub(crate) const GLOBAL_V6: Ipv6Net = v6(0x2000, 0, 3);
 
 /// Parts of [`GLOBAL_V6`] for protocols such as Teredo, for documentation, and for 6to4, which can
 /// lead to any IPv4 address.
@@ -40,7 +41,13 @@ const fn v6(a: u16, b: u16, length: u8) -> Ipv6Net {
     Ipv6Net::new_assert(Ipv6Addr::new(a, b, 0, 0, 0, 0, 0, 0), length)
 }
 
-pub(crate) fn is_public(address: IpAddr) -> bool {
+/// Returns the networks of IPv4 and the parts of [`GLOBAL_V6`] that are not public.
+pub(crate) fn special_networks() -> impl Iterator<Item = IpNet> {
+    SPECIAL_V4.into_iter().map(IpNet::V4).chain(SPECIAL_V6.map(IpNet::V6))
+}
+
+/// Whether a host on the Internet can have this address.
+pub fn is_public(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => !SPECIAL_V4.iter().any(|net| net.contains(&address)),
         IpAddr::V6(address) if NAT64.contains(&address) => {

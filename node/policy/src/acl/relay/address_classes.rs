@@ -1,0 +1,151 @@
+//! Divides the public addresses into classes that the networks of a policy do not tell apart. The
+//! rules then need to be searched only once for each class.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeSet, HashMap},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    ops::Range,
+};
+
+use ipnet::{IpNet, Ipv4Net};
+
+use super::networks::Network;
+use crate::public::{GLOBAL_V6, is_public, special_networks};
+
+/// An address family.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Family {
+    V4,
+    V6,
+}
+
+impl Family {
+    /// Returns the network that has all public addresses of the family.
+    fn space(self) -> IpNet {
+        match self {
+            Self::V4 => Ipv4Net::default().into(),
+            Self::V6 => GLOBAL_V6.into(),
+        }
+    }
+
+    /// Returns the addresses of a network as numbers, as far as they are in [`Self::space`].
+    pub(crate) fn range_of(self, net: IpNet) -> Option<Range<u128>> {
+        let space = self.space();
+        let common = match (space.contains(&net), net.contains(&space)) {
+            (true, _) => net,
+            (false, true) => space,
+            (false, false) => return None,
+        };
+        Some(number_of(common.network())..number_of(common.broadcast()) + 1)
+    }
+
+    fn address(self, number: u128) -> IpAddr {
+        match self {
+            Self::V4 => Ipv4Addr::from_bits(number as u32).into(),
+            Self::V6 => Ipv6Addr::from_bits(number).into(),
+        }
+    }
+}
+
+fn number_of(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => address.to_bits().into(),
+        IpAddr::V6(address) => address.to_bits(),
+    }
+}
+
+/// Consecutive public addresses that are in the same networks.
+#[derive(Debug)]
+pub(crate) struct Segment {
+    pub(crate) addresses: Range<u128>,
+    /// The index of the smallest of these networks.
+    pub(crate) narrowest: Option<usize>,
+}
+
+impl Segment {
+    pub(crate) const fn size(&self) -> u128 {
+        self.addresses.end - self.addresses.start
+    }
+}
+
+/// Public addresses for which all comparisons with networks have the same results.
+#[derive(Debug)]
+pub(crate) struct AddressClass {
+    pub(crate) first: IpAddr,
+    pub(crate) last: IpAddr,
+    pub(crate) size: u128,
+    pub(crate) segments: Vec<Segment>,
+}
+
+/// Returns the classes of a family, the largest first. It sweeps once over the ends of all networks.
+pub(crate) fn classes(networks: &[Network<'_>], family: Family) -> Vec<AddressClass> {
+    let named = networks.iter().enumerate().map(|(index, network)| (network.net, Some(index)));
+    let special = special_networks().chain([family.space()]).map(|net| (net, None));
+    let mut ends = Vec::new();
+    for (net, index) in named.chain(special) {
+        if let Some(range) = family.range_of(net) {
+            ends.extend([(range.start, index), (range.end, index)]);
+        }
+    }
+    ends.sort_unstable();
+    let mut position = Position::default();
+    let mut by_effects: HashMap<u64, AddressClass> = HashMap::new();
+    for (&(start, index), &(end, _)) in ends.iter().zip(ends.iter().skip(1)) {
+        if let Some(index) = index {
+            position.cross(networks, index);
+        }
+        let first = family.address(start);
+        if start == end || !is_public(first) {
+            continue;
+        }
+        let class = by_effects.entry(position.effects).or_insert_with(|| AddressClass {
+            first,
+            last: first,
+            size: 0,
+            segments: Vec::new(),
+        });
+        class.last = family.address(end - 1);
+        class.size += end - start;
+        class.segments.push(Segment { addresses: start..end, narrowest: position.narrowest() });
+    }
+    let mut classes: Vec<AddressClass> = by_effects.into_values().collect();
+    classes.sort_by_key(|class| (Reverse(class.size), class.first));
+    classes
+}
+
+/// The networks that contain the address which the sweep has reached.
+#[derive(Default)]
+struct Position {
+    by_index: BTreeSet<usize>,
+    by_prefix_len: BTreeSet<(Reverse<u8>, usize)>,
+    /// The exclusive or of the effects of the networks that count.
+    effects: u64,
+}
+
+impl Position {
+    /// Enters or leaves a network.
+    fn cross(&mut self, networks: &[Network<'_>], index: usize) {
+        let network = &networks[index];
+        let key = (Reverse(network.net.prefix_len()), index);
+        self.effects ^= self.effect_of(networks, network.group);
+        if self.by_index.insert(index) {
+            self.by_prefix_len.insert(key);
+        } else {
+            self.by_index.remove(&index);
+            self.by_prefix_len.remove(&key);
+        }
+        self.effects ^= self.effect_of(networks, network.group);
+    }
+
+    fn effect_of(&self, networks: &[Network<'_>], group: usize) -> u64 {
+        match self.by_index.range(group..).next() {
+            Some(&first) if networks[first].group == group => networks[first].effect,
+            _ => 0,
+        }
+    }
+
+    fn narrowest(&self) -> Option<usize> {
+        self.by_prefix_len.first().map(|(_, index)| *index)
+    }
+}

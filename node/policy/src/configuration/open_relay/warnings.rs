@@ -1,0 +1,147 @@
+//! Warns about personalities that are no open relays, but relay for more clients or to more domains
+//! than one site can have.
+
+use std::net::IpAddr;
+
+use super::{
+    ROUTING_STRANGER, describe,
+    wide_networks::{Relaying, too_many},
+};
+use crate::{
+    acl::{
+        connection::Connection,
+        context::Context,
+        relay::{
+            self, Path, TableCache,
+            address_classes::{AddressClass, Family, classes},
+            networks::{Network, networks_of},
+        },
+    },
+    configuration::{Configuration, simulated::everybody_is_good},
+    files::POLICY,
+    language::example::Suffixes,
+    tables::TableError,
+};
+
+/// Maximum number of classes of addresses that are searched for one personality and family. Each
+/// takes a pass through the rules.
+const CLASSES_MAX: usize = 1_024;
+
+impl Configuration {
+    /// Returns warnings about wide networks and wildcards that let strangers relay. It leaves out
+    /// the personalities that [`Self::open_relays`] reports because of their rules.
+    pub async fn relay_warnings(&self) -> Vec<TableError> {
+        let mut warnings = Vec::new();
+        for personality in &self.personality_names() {
+            let routes_foreign_domains = self.routes_foreign_domains(personality).await;
+            let found = self.warnings_about(personality, routes_foreign_domains);
+            if !found.is_empty() && self.first_path(personality, routes_foreign_domains).is_none() {
+                warnings.extend(found);
+            }
+        }
+        warnings
+    }
+
+    fn warnings_about(&self, personality: &str, routes_foreign_domains: bool) -> Vec<TableError> {
+        let eval_context = everybody_is_good(ROUTING_STRANGER);
+        let verifier = self.simulated_verifier();
+        let context = eval_context.context(&verifier, None);
+        let search = Search { configuration: self, context, personality, routes_foreign_domains };
+        let networks = networks_of(self.acls(), personality);
+        let mut warnings = Vec::new();
+        let mut about_wildcard = None;
+        for family in [Family::V4, Family::V6] {
+            let classes = classes(&networks, family);
+            if about_wildcard.is_none() {
+                about_wildcard = classes.first().and_then(|most| search.wildcard_warning(most));
+            }
+            warnings.extend(search.relaying(&networks, family, classes).warnings());
+        }
+        warnings.extend(about_wildcard);
+        warnings
+    }
+}
+
+/// The search for paths through the rules of one personality.
+#[derive(Clone, Copy)]
+struct Search<'a> {
+    configuration: &'a Configuration,
+    context: Context<'a>,
+    personality: &'a str,
+    routes_foreign_domains: bool,
+}
+
+impl<'a> Search<'a> {
+    /// Returns the addresses that may relay. It stops as soon as they cannot be too many.
+    fn relaying(
+        self,
+        networks: &'a [Network<'a>],
+        family: Family,
+        mut classes: Vec<AddressClass>,
+    ) -> Relaying<'a> {
+        classes.truncate(CLASSES_MAX);
+        let mut possible: u128 = classes.iter().map(|class| class.size).sum();
+        let mut cache = TableCache::default();
+        let mut segments = Vec::new();
+        let mut line = None;
+        for class in classes {
+            if possible < too_many(family) {
+                break;
+            }
+            // A regular expression or a single entry may admit one address, but not its class.
+            let found = self.path_of(class.first, &mut cache);
+            match found.and_then(|_| self.path_of(class.last, &mut cache)) {
+                Some((_, path)) => {
+                    line.get_or_insert_with(|| last_line(&path));
+                    segments.extend(class.segments);
+                }
+                None => possible -= class.size,
+            }
+        }
+        let line = line.unwrap_or_default();
+        Relaying { personality: self.personality, family, networks, segments, line }
+    }
+
+    /// Warns if these clients can relay with a name below a domain that gives names to anybody.
+    fn wildcard_warning(self, clients: &AddressClass) -> Option<TableError> {
+        let mut cache = TableCache::for_suffixes(Suffixes::All);
+        let mut found = self.path_of(clients.first, &mut cache);
+        if found.is_none() && !self.routes_foreign_domains {
+            // The routers may take such a name although they take no other foreign domain.
+            let routing_all = Self { routes_foreign_domains: true, ..self };
+            found = routing_all.path_of(clients.first, &mut cache);
+        }
+        let (connection, mut path) = found?;
+        let shared = path.shared_domain.take()?;
+        let line = last_line(&path);
+        let whom = if shared.is_of_recipient { "to any domain" } else { "for any client" };
+        let what = format!(
+            "the personality {personality:?} relays {whom} below {suffix}, where anybody can get a \
+             name; the path is {path}; name only the site's own domain, as in *.NAME.{suffix}",
+            personality = self.personality,
+            suffix = shared.name,
+            path = describe(self.personality, &connection, path).path.join(", then "),
+        );
+        Some(TableError { file: POLICY.to_owned(), line, what })
+    }
+
+    fn path_of(self, client: IpAddr, cache: &mut TableCache<'a>) -> Option<(Connection, Path<'a>)> {
+        let acls = self.configuration.acls();
+        let mut connections =
+            self.configuration.connections_to(self.personality, client).into_iter();
+        connections.find_map(|connection| {
+            let path =
+                relay::find(acls, self.context, &connection, self.routes_foreign_domains, cache)?;
+            Some((connection, path))
+        })
+    }
+}
+
+/// Returns the line of the rule that accepts the recipient.
+fn last_line(path: &Path<'_>) -> usize {
+    path.rules.last().map_or(0, |(rule, ..)| rule.place.line as usize)
+}
+
+#[cfg(test)]
+#[path = "warning_tests.rs"]
+mod tests;
