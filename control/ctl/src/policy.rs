@@ -26,11 +26,8 @@ pub(crate) async fn check(dir: &Path, as_json: bool) -> ExitCode {
     if let Ok(files) = &files {
         warn_of_hashes(files);
     }
-    for entry in loaded.iter().flat_map(|configuration| configuration.warnings()) {
-        note!("warning: {entry}");
-    }
     if let Ok(configuration) = &loaded {
-        warn_of_wide_relaying(configuration).await;
+        print_warnings(configuration).await;
     }
     let mut faults = import.errors;
     faults.extend(files.iter().flat_map(faults_of));
@@ -99,18 +96,20 @@ pub(crate) fn warn_of_hashes(files: &BTreeMap<String, impl AsRef<[u8]>>) {
     }
 }
 
-/// Names the networks and wildcards that let strangers relay, although they make no open relay.
-async fn warn_of_wide_relaying(configuration: &Configuration) {
-    for warning in configuration.relay_warnings().await {
+async fn print_warnings(configuration: &Configuration) {
+    let mut warnings = configuration.warnings();
+    warnings.extend(configuration.relay_warnings().await);
+    warnings.extend(configuration.choice_warnings().await);
+    for warning in warnings {
         note!("warning: {warning}");
     }
 }
 
-/// Like [`warn_of_wide_relaying`], for the files of a push. The node reports their errors.
+/// Prints the warnings of `policy check` about the files of a push. The node reports their errors.
 pub(crate) async fn warn_before_push(files: &BTreeMap<String, Bytes>) {
     let files = files.iter().map(|(path, content)| (path.clone(), content.to_vec())).collect();
     let Ok(configuration) = Configuration::from_files(&files) else { return };
-    warn_of_wide_relaying(&configuration).await;
+    print_warnings(&configuration).await;
 }
 
 /// Says that `--force`, which may have been meant for a shorter table, has let an open relay through.

@@ -1,6 +1,7 @@
 //! Rewriting rules for addresses, with the flags and the order of evaluation of Exim.
 
 mod maps;
+mod probed;
 
 use std::{borrow::Cow, fmt};
 
@@ -9,6 +10,7 @@ use miette::SourceSpan;
 use ppsw_base::Glob;
 use ppsw_mail::{
     AddrSpec, canonical,
+    local_part::unquoted,
     message::{AddressField, Replacement, qualified_header, replace_addresses, replace_bare_names},
     smtp::{address::is_domain, mailbox_fault},
 };
@@ -21,8 +23,10 @@ use crate::{
         compiler::Compiler,
         definitions::Definitions,
         diagnostic::Place,
+        filled::{Filled, Origin, Role, Span},
         item_syntax,
         list::{Kind, List, Subject},
+        slots::{Misfit, NewAddress, OneAddress},
         source::{Setting, flag, place, text},
         template::{Facts, Piece, Placeholder, Scope, Template},
         text_syntax,
@@ -77,7 +81,7 @@ struct Rule {
     place: Place,
     pattern: Pattern,
     /// `None`: a match does not change the address.
-    to: Option<Template>,
+    to: Option<Template<OneAddress>>,
     flags: Flags,
 }
 
@@ -162,13 +166,38 @@ impl Rewrites {
         self.apply_set(&RuleSet::default(), definitions, address, place)
     }
 
-    /// Like [`Self::apply`], for any block.
+    /// Like [`Self::apply`], for any block. A rule is skipped if a value does not fit its result.
     pub(crate) fn apply_set(
         &self,
         set: &RuleSet,
         definitions: &Definitions,
         address: &str,
         place: AddressPlace,
+    ) -> Option<Rewriting> {
+        self.apply_all(set, definitions, address, place, &mut None)
+    }
+
+    /// Applies a block to a recipient. A recipient that a rule cannot rewrite must not go where it was
+    /// addressed, because the rule may exist to prevent just that.
+    pub(crate) fn apply_to_recipient(
+        &self,
+        set: &RuleSet,
+        definitions: &Definitions,
+        address: &str,
+    ) -> Result<Option<Rewriting>, Misfit> {
+        let mut misfit = None;
+        let place = AddressPlace::EnvelopeRecipient;
+        let rewriting = self.apply_all(set, definitions, address, place, &mut misfit);
+        misfit.map_or(Ok(rewriting), Err)
+    }
+
+    fn apply_all(
+        &self,
+        set: &RuleSet,
+        definitions: &Definitions,
+        address: &str,
+        place: AddressPlace,
+        misfit: &mut Option<Misfit>,
     ) -> Option<Rewriting> {
         let rules = &self.rules;
         let mut current = Cow::Borrowed(address);
@@ -192,6 +221,13 @@ impl Rewrites {
             for _ in 0..if rule.flags.repeat { REWRITE_REPEATS_MAX } else { 1 } {
                 let Some(new) = rule.apply(&current, definitions) else { break };
                 matched = true;
+                let new = match new {
+                    Ok(new) => new.map(|new| new.text(&definitions.options.qualify_domain)),
+                    Err(error) => {
+                        misfit.get_or_insert(error);
+                        None
+                    }
+                };
                 let Some(new) = new.filter(|new| is_good(new, address) && **new != *current) else {
                     break;
                 };
@@ -231,11 +267,12 @@ impl Rewrites {
     ) -> Option<Vec<u8>> {
         let applies = |rule: &&Rule| rule.set == *set && rule.flags.places & HEADER == HEADER;
         let mapped = |name: &str| {
-            let found =
-                Match { definitions, address: name, local: name, domain: "", wild: Vec::new() };
+            let name = Filled::of_address(name, Origin::OTHER);
+            let found = Match::new(definitions, name.span());
             self.rules.iter().filter(applies).find_map(|rule| match &rule.pattern {
                 Pattern::Replacer(map @ Replacer::Map(_)) => {
-                    map.apply(&found).filter(|new| is_good(new, name))
+                    let new = map.apply(&found)?.ok()?.text(&definitions.options.qualify_domain);
+                    is_good(&new, name.shown()).then_some(new)
                 }
                 _ => None,
             })
@@ -288,84 +325,118 @@ fn completed(header: &[u8], complete: impl FnOnce() -> Vec<u8>) -> Option<Vec<u8
 /// Whether `new` may replace `old`: it must be a valid address, and must not require SMTPUTF8 if
 /// `old` does not.
 fn is_good(new: &str, old: &str) -> bool {
-    mailbox_fault(new).is_none() && (new.is_ascii() || !old.is_ascii())
+    // A header may have a malformed local part, whose meaning is not known. Quotes would make one up.
+    let quotes_malformed = new.starts_with('"')
+        && mailbox_fault(&format!("{}@x", AddrSpec::new(old).local())).is_some();
+    mailbox_fault(new).is_none() && (new.is_ascii() || !old.is_ascii()) && !quotes_malformed
 }
 
+/// The new address from a rule that matches. It is `None` if the address does not change.
+type Replaced = Result<Option<NewAddress>, Misfit>;
+
 impl Rule {
-    /// `None`: the pattern does not match. `Some(None)`: it matches, but the address does not
-    /// change.
-    fn apply(&self, address: &str, definitions: &Definitions) -> Option<Option<String>> {
-        self.apply_as_written(address, definitions).or_else(|| {
-            match AddrSpec::new(address).without_needless_quotes() {
-                Cow::Owned(plain) => self.apply_as_written(&plain, definitions),
-                Cow::Borrowed(_) => None,
-            }
-        })
+    /// Returns `None` if the pattern does not match. Quotes must not take an address past a rule, so
+    /// each of its spellings is tried.
+    fn apply(&self, address: &str, definitions: &Definitions) -> Option<Replaced> {
+        let (local, domain) = AddrSpec::new(address).parts()?;
+        let origin = Origin::of_recipient(Role::At);
+        let usual = AddrSpec::new(address).without_needless_quotes();
+        let replaced = self.apply_to(Filled::of_address(&usual, origin).span(), definitions);
+        if replaced.is_some() || !local.starts_with('"') {
+            return replaced;
+        }
+        let replaced = self.apply_to(Filled::of_address(address, origin).span(), definitions);
+        // A regular expression could not tell the end of a bare local part.
+        if replaced.is_some() || !matches!(self.pattern, Pattern::Parts { .. }) {
+            return replaced;
+        }
+        let mut bare = Filled::default();
+        bare.push(&unquoted(local), Some(Origin::of_recipient(Role::Local)));
+        bare.push_address(&format!("@{domain}"), origin);
+        self.apply_to(bare.span(), definitions)
     }
 
-    fn apply_as_written(&self, address: &str, definitions: &Definitions) -> Option<Option<String>> {
-        let (local, domain) = AddrSpec::new(address).parts()?;
+    fn apply_to(&self, address: Span<'_>, definitions: &Definitions) -> Option<Replaced> {
+        let mut found = Match::new(definitions, address);
         // Patterns contain the canonical form of domains, and ignore case.
-        let canonical = if domain.is_ascii() { Cow::Borrowed(domain) } else { canonical(domain) };
-        let domain = &*canonical;
-        let mut found = Match { definitions, address, local, domain, wild: Vec::new() };
+        let mut in_ascii = Filled::default();
+        if !found.domain.shown().is_ascii() {
+            in_ascii
+                .push(&canonical(found.domain.shown()), Some(Origin::of_recipient(Role::Domain)));
+            found.domain = in_ascii.span();
+        }
         match &self.pattern {
-            Pattern::Parts { local: local_pattern, domain: domain_pattern } => {
-                let good = match domain_pattern {
-                    DomainPattern::Wild(wild) => {
-                        found.wild = wild.captures(domain)?;
-                        true
-                    }
-                    DomainPattern::Listed(list) => {
-                        list.holds(Subject::Domain(domain), &definitions.world(&found))
-                    }
-                };
-                if !good {
+            Pattern::Parts { local, domain: DomainPattern::Wild(domain) } => {
+                let of_domain = captures(domain, found.domain)?;
+                found.wild = captures(local, found.local)?;
+                found.wild.extend(of_domain);
+            }
+            Pattern::Parts { local, domain: DomainPattern::Listed(list) } => {
+                if !list.holds(Subject::Domain(found.domain.shown()), &definitions.world(&found)) {
                     return None;
                 }
-                found.wild.splice(..0, local_pattern.captures(local)?);
+                found.wild = captures(local, found.local)?;
             }
-            Pattern::Replacer(replacer) => return replacer.apply(&found).map(Some),
+            Pattern::Replacer(replacer) => return replacer.apply(&found).map(|new| new.map(Some)),
             Pattern::Whole(regex) => {
-                let groups = regex.captures(address)?;
-                let texts = groups.iter().skip(1).map(|group| group.map_or("", |g| g.as_str()));
-                found.wild.extend(texts);
+                let groups = regex.captures(address.shown())?;
+                let ranges = groups.iter().skip(1).map(|group| group.map_or(0..0, |it| it.range()));
+                found.wild.extend(ranges.map(|range| address.slice(range)));
             }
         }
-        Some(self.to.as_ref().and_then(|to| to.fill(&found)))
+        let new = self.to.as_ref().and_then(|to| to.value(&found));
+        Some(new.map_or(Ok(None), |new| new.map(OneAddress::valid)))
     }
+}
+
+fn captures<'t>(pattern: &Glob, text: Span<'t>) -> Option<Vec<Span<'t>>> {
+    Some(pattern.captures(text.shown())?.into_iter().map(|range| text.slice(range)).collect())
 }
 
 /// An address that matches a pattern, with the texts of its wildcards.
 struct Match<'a> {
     definitions: &'a Definitions,
-    address: &'a str,
-    local: &'a str,
-    domain: &'a str,
-    wild: Vec<&'a str>,
+    address: Span<'a>,
+    local: Span<'a>,
+    domain: Span<'a>,
+    wild: Vec<Span<'a>>,
+}
+
+impl<'a> Match<'a> {
+    fn new(definitions: &'a Definitions, address: Span<'a>) -> Self {
+        let (local, domain) = match AddrSpec::new(address.shown()).parts() {
+            Some((local, _)) => address.around(local.len(), '@'),
+            None => (address, Span::default()),
+        };
+        Self { definitions, address, local, domain, wild: Vec::new() }
+    }
+
+    fn part(&self, field: Placeholder) -> Span<'a> {
+        match field {
+            Placeholder::Domain => self.domain,
+            Placeholder::LocalPart => self.local,
+            Placeholder::Address => self.address,
+            Placeholder::QualifyDomain => self.definitions.options.qualify_domain.as_str().into(),
+            // Templates of rewriting rules cannot contain the fields of rules and routers.
+            _ => Span::default(),
+        }
+    }
 }
 
 impl Facts for Match<'_> {
     fn placeholder(&self, field: Placeholder) -> Cow<'_, str> {
-        Cow::Borrowed(match field {
-            Placeholder::Domain => self.domain,
-            Placeholder::LocalPart => self.local,
-            Placeholder::Address => self.address,
-            Placeholder::QualifyDomain => &self.definitions.options.qualify_domain,
-            // Templates of rewriting rules cannot contain the fields of rules and routers.
-            _ => "",
-        })
+        self.part(field).shown().into()
     }
 
-    fn wildcard(&self, number: usize) -> &str {
+    fn fill_slot(&self, field: Placeholder, out: &mut Filled) {
+        out.push_span(self.part(field));
+    }
+
+    fn wildcard(&self, number: usize) -> Span<'_> {
         match number.checked_sub(1) {
             None => self.address,
             Some(at) => self.wild.get(at).copied().unwrap_or_default(),
         }
-    }
-
-    fn variable(&self, _: &str) -> Option<&str> {
-        None
     }
 
     fn parameter(&self, _: &str) -> Option<&str> {
@@ -467,7 +538,7 @@ fn rule(node: &KdlNode, set: &RuleSet, compiler: &mut Compiler<'_>) -> Option<Ru
 fn address_rule(
     setting: &Setting<'_>,
     compiler: &mut Compiler<'_>,
-) -> Option<(Pattern, Option<Template>)> {
+) -> Option<(Pattern, Option<Template<OneAddress>>)> {
     setting.only(&["to", "flags"], &mut compiler.errors);
     let entry = setting.value("a pattern like \"*@cam\"", &mut compiler.errors)?;
     let written = text(entry, "a pattern like \"*@cam\"", &mut compiler.errors)?;
@@ -478,7 +549,7 @@ fn address_rule(
     };
     let to = match text(to, "an address", &mut compiler.errors)? {
         "*" => None,
-        text => Some(replacement(text, to.span(), &pattern, compiler)?),
+        text => Some(replacement(text, to.span(), &pattern, compiler)?.typed()),
     };
     Some((pattern, to))
 }

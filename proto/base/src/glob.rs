@@ -33,14 +33,14 @@ impl Glob {
         self.scan(text, |_| ()).is_some()
     }
 
-    /// Matches the text in ASCII lower case, and returns what each star has matched, in its
-    /// original case. Each star matches as little as possible.
+    /// Matches the text in ASCII lower case, and returns the place of the text that each star has
+    /// matched. Each star matches as little as possible.
     #[must_use]
-    pub fn captures<'t>(&self, text: &'t str) -> Option<Vec<&'t str>> {
+    pub fn captures(&self, text: &str) -> Option<Vec<Range<usize>>> {
         let has_upper_case = text.bytes().any(|byte| byte.is_ascii_uppercase());
         let folded = has_upper_case.then(|| text.to_ascii_lowercase());
         let mut found = Vec::new();
-        self.scan(folded.as_deref().unwrap_or(text), |range| found.push(&text[range]))?;
+        self.scan(folded.as_deref().unwrap_or(text), |range| found.push(range))?;
         Some(found)
     }
 
@@ -88,9 +88,9 @@ mod tests {
     }
 
     #[test]
-    fn captures_are_short_and_keep_their_case() {
+    fn captures_are_short_and_ignore_case() {
         let glob = Glob::new("x*.*");
-        assert_eq!(glob.captures("XÖ.B.c"), Some(vec!["Ö", "B.c"]));
+        assert_eq!(glob.captures("XÖ.B.c"), Some(vec![1..3, 4..7]));
         assert_eq!(glob.captures("x"), None);
         assert!(!glob.matches("X."));
     }

@@ -36,6 +36,7 @@ pub(crate) struct Barrier<'a> {
 }
 
 /// The place where a barrier has its recipients.
+#[derive(Clone, Copy)]
 pub(crate) enum Selector<'a> {
     LocalParts(&'a List),
     Lookup(&'a Template),
@@ -80,7 +81,7 @@ impl<'a> Walk<'a> {
     fn visit_rule(&mut self, rule: &'a Rule, refusal_closes: bool) {
         let source = rule.check.as_ref().map(|check| &check.source);
         let accepts = match source {
-            Some(Source::Action(action)) => Action::parse(action) == Ok(Action::Permit),
+            Some(Source::Action(action)) => Action::parse(&**action) == Ok(Action::Permit),
             _ => rule.verb == Verb::Accept,
         };
         let closes_if = match rule.verb {
@@ -152,7 +153,7 @@ impl<'a> Barrier<'a> {
             }
             Selector::Access(search) => {
                 let hit = definitions.tables.search(search, address);
-                hit.is_some_and(|hit| Action::parse(&hit.found.value).is_ok_and(is_obstacle))
+                hit.is_some_and(|hit| Action::parse(&*hit.found.value).is_ok_and(is_obstacle))
             }
         };
         is_selected == self.closes_if
@@ -186,10 +187,6 @@ impl Facts for RecipientFacts<'_> {
             Placeholder::QualifyDomain => &self.definitions.options.qualify_domain,
             _ => "",
         })
-    }
-
-    fn variable(&self, _: &str) -> Option<&str> {
-        None
     }
 
     fn parameter(&self, _: &str) -> Option<&str> {

@@ -125,7 +125,7 @@ impl<'a> DeadEndSearch<'a> {
 fn always_decides(check: &Check) -> bool {
     let Source::Action(action) = &check.source else { return false };
     matches!(
-        Action::parse(action),
+        Action::parse(&**action),
         Ok(Action::Reject(_)
             | Action::Defer(_)
             | Action::Reply(..)

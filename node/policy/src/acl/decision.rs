@@ -70,6 +70,8 @@ pub struct Decision {
     pub lock_user: Option<String>,
     /// Changes of the message, in order (`data` only).
     pub edits: Vec<Edit>,
+    /// The new recipients into whose local parts a value has put a route (`data` only).
+    pub unchecked_routes: Vec<String>,
     /// The kind of bad mail that filters have found (`data` only).
     pub bad_mail: Option<ClientEvent>,
     /// A filter has checked the message (`data` only).
@@ -159,6 +161,12 @@ pub enum Edit {
 }
 
 impl Edit {
+    /// Whether the edit gives the message this recipient.
+    pub(crate) fn adds(&self, recipient: &str) -> bool {
+        matches!(self, Self::Redirect(address) | Self::AddRecipient(EnvelopeAddress { address, .. })
+            if address == recipient)
+    }
+
     /// Whether none of the recipients gets the message.
     pub(crate) const fn diverts(&self) -> bool {
         matches!(self, Self::Discard | Self::Redirect(_))
@@ -206,6 +214,7 @@ impl Default for Decision {
             rate_charges: Vec::new(),
             log: Vec::new(),
             edits: Vec::new(),
+            unchecked_routes: Vec::new(),
             bad_mail: None,
             lock_user: None,
             filtered: false,

@@ -46,13 +46,15 @@ use super::{
     field_change::FieldChange,
     rate_key::RateKey,
     rule::{Acl, Body, Control, Rule, Step, Test, Verb},
-    settings::Settings,
 };
 use crate::{
     language::{
         definitions::Definitions,
+        fact::Fact,
+        filled::Filled,
         list::{List, Subject, World},
         personality::Personality,
+        slots::Domain,
         template::{Facts, Placeholder, Template},
     },
     tables::Tables,
@@ -214,6 +216,34 @@ async fn decide(
     (decision, evaluation.explanation_notes)
 }
 
+/// Whether a rule has a condition on the client that fails, or on the envelope if there is one.
+pub(crate) fn excludes(
+    acls: Acls<'_>,
+    rule: &Rule,
+    connection: &Connection,
+    envelope: Option<&Transaction>,
+    context: Context<'_>,
+) -> bool {
+    let personality = acls.definitions.personality(connection.ends());
+    let mut connection = connection.clone();
+    let none = Transaction::default();
+    let transaction = envelope.unwrap_or(&none);
+    let evaluation =
+        Evaluation::new(acls, personality, Stage::Rcpt, &mut connection, transaction, context);
+    // A modifier applies even if a condition after it fails.
+    let before = rule.steps.iter().take_while(|step| !matches!(step, Step::Redirect(_)));
+    let tests =
+        before.filter_map(|step| if let Step::Test(test) = step { Some(test) } else { None });
+    tests.filter(|test| test.is_plain).any(|test| {
+        let declaration = test.condition.declaration(&acls.definitions.lists);
+        let mut chosen = declaration.facts().iter().filter(|fact| fact.is_chosen());
+        let is_fixed = chosen
+            .all(|it| envelope.is_some() && matches!(it, Fact::Sender | Fact::Recipient))
+            && declaration.templates.iter().all(|text| text.variables().next().is_none());
+        is_fixed && evaluation.evaluate_simple_condition(&test.condition) == test.negated
+    })
+}
+
 fn default_refusal() -> Decision {
     Decision { verdict: Verdict::Deny(refusal::PROHIBITED.to_owned()), ..Decision::default() }
 }
@@ -347,7 +377,7 @@ impl Evaluation<'_> {
             Step::Test(_) | Step::Endpass => {}
             Step::Set(name, value) => {
                 let key = RateKey::of_value(value, self);
-                let value = value.fill_reply(self);
+                let value = value.fill_variable(self);
                 self.connection.variables.set(name.to_string(), value, key);
                 self.note_stored();
             }
@@ -388,11 +418,11 @@ impl Evaluation<'_> {
                 self.add_edit(Edit::Hold { reason, score, recheck: None, is_spam });
             }
             Step::Redirect(address) => {
-                let address = address.fill_reply(self);
-                self.add_edit(Edit::Redirect(address));
+                let edit = self.new_recipient(address.lenient_value(self), Edit::Redirect);
+                self.add_edit(edit);
             }
             Step::Settings(text) => {
-                self.decision.recipient_settings = Settings::parse(&text.fill_reply(self));
+                self.decision.recipient_settings = text.lenient_value(self).unwrap_or_default();
                 self.note_stored();
             }
             Step::Control(Control::AuthenticationResults) => {
@@ -417,9 +447,9 @@ impl Evaluation<'_> {
     }
 
     /// Fills in the domain of `control="submission"`. The default is `qualify_domain`.
-    fn submission_domain(&self, template: &Template) -> String {
-        match template.fill(self) {
-            Some(domain) if !domain.is_empty() => domain,
+    fn submission_domain(&self, template: &Template<Domain>) -> String {
+        match template.value(self) {
+            Some(Ok(Domain(domain))) if !domain.is_empty() => domain,
             _ => self.acls.definitions.options.qualify_domain.clone(),
         }
     }
@@ -502,8 +532,8 @@ impl Facts for Evaluation<'_> {
         }
     }
 
-    fn variable(&self, name: &str) -> Option<&str> {
-        self.connection.variables.get(name)
+    fn variable(&self, name: &str) -> Option<&Filled> {
+        self.connection.variables.value(name)
     }
 
     fn parameter(&self, name: &str) -> Option<&str> {

@@ -19,6 +19,7 @@ pub(crate) mod explanation;
 pub(crate) mod field_change;
 pub(crate) mod filter;
 pub(crate) mod guess;
+pub(crate) mod probed;
 mod rate_key;
 pub(crate) mod reach;
 pub(crate) mod relay;

@@ -15,6 +15,7 @@ use super::{
     condition::{self, Condition, ResultSource},
     decision::{STAGES, Stage},
     field_change::FieldPattern,
+    settings::Settings,
     tolerance::Tolerance,
 };
 use crate::{
@@ -22,6 +23,7 @@ use crate::{
         compiler::{Compiler, NameSpan, negation},
         diagnostic::Place,
         label,
+        slots::{Domain, OneAddress, Wording},
         source::{Setting, flag, place, text},
         template::{Scope, Template, is_name},
         text_syntax,
@@ -71,7 +73,7 @@ pub(crate) enum Verb {
 pub(crate) struct Rule {
     pub(crate) place: Place,
     pub(crate) verb: Verb,
-    pub(crate) message: Option<Template>,
+    pub(crate) message: Option<Template<Wording>>,
     /// Codes for its refusals.
     pub(crate) codes: Codes,
     /// Conditions and modifiers in the order of the policy.
@@ -98,9 +100,9 @@ pub(crate) enum Step {
     PrefixSubject(Template),
     Label(Box<str>),
     Hold(Template),
-    Redirect(Template),
+    Redirect(Template<OneAddress>),
     /// Sets the personal settings of the recipient.
-    Settings(Template),
+    Settings(Template<Settings>),
     Control(Control),
 }
 
@@ -127,7 +129,7 @@ impl Test {
 pub(crate) enum Control {
     Submission {
         sender_retain: bool,
-        domain: Option<Template>,
+        domain: Option<Template<Domain>>,
     },
     Strict(Vec<Tolerance>),
     EnforceSyncOff,
@@ -318,6 +320,15 @@ fn rules(nodes: &[KdlNode], stage: Option<Stage>, compiler: &mut Compiler<'_>) -
     found
 }
 
+/// Returns a condition without any effect that follows the last modifier of a `warn` rule.
+fn idle_condition(rule: &Rule) -> Option<&Test> {
+    let [before @ .., Step::Test(last)] = &rule.steps[..] else { return None };
+    let has_modifier = before.iter().any(|step| !matches!(step, Step::Test(_)));
+    // Other conditions may count something, or ask a filter.
+    let is_idle = last.is_plain || matches!(last.condition, Condition::Content(_));
+    (rule.verb == Verb::Warn && has_modifier && is_idle).then_some(last)
+}
+
 fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Option<Rule> {
     let word = node.name().value();
     let span = node.name().span();
@@ -345,7 +356,7 @@ fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_
             if rule.message.is_some() {
                 compiler.errors.at(setting.span, "a rule can have only one message");
             }
-            rule.message = parsed;
+            rule.message = parsed.map(Template::typed);
             if let Some(text) = text {
                 warn_about_code_class(&setting, text, *verb, compiler);
             }
@@ -360,6 +371,14 @@ fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_
             let test = condition::compile(&setting, stage, 0, compiler);
             rule.steps.extend(test.map(Step::Test));
         }
+    }
+    if let Some(test) = idle_condition(&rule) {
+        let what = format!(
+            "{} restricts nothing, because a modifier depends only on the conditions before it; \
+             write the modifier last",
+            test.text
+        );
+        compiler.errors.warn(span, what);
     }
     let accepts = matches!(verb, Verb::Accept | Verb::Discard | Verb::Warn);
     let endpass = rule.steps.iter().any(|step| matches!(step, Step::Endpass));
@@ -444,7 +463,10 @@ fn compile_modifier(
     match setting.name {
         "settings" => {
             let text = setting.text("settings like \"reject=15 junk=5\"", &mut compiler.errors)?;
-            compiler.template(setting.span, text, Scope::Rule).map(Step::Settings)
+            compiler
+                .template(setting.span, text, Scope::Rule)
+                .map(Template::typed)
+                .map(Step::Settings)
         }
         "endpass" => {
             if !matches!(verb, Verb::Accept | Verb::Discard) {
@@ -516,7 +538,7 @@ fn compile_modifier(
             }
             let template = compiler.template(setting.span, address, Scope::Rule)?;
             compiler.warn(setting.span, address, text_syntax::address_fault(&template));
-            Some(Step::Redirect(template))
+            Some(Step::Redirect(template.typed()))
         }
         _ => compile_control(setting, stage, compiler).map(Step::Control),
     }
@@ -568,7 +590,7 @@ fn compile_control(
             if let Some(entry) = setting.option("domain")
                 && let Some(written) = text(entry, "a domain", &mut compiler.errors)
             {
-                domain = compiler.template(entry.span(), written, Scope::Rule);
+                domain = compiler.template(entry.span(), written, Scope::Rule).map(Template::typed);
             }
             Some(Control::Submission { sender_retain, domain })
         }

@@ -1,8 +1,14 @@
 //! Personal settings of a recipient, for rules about whole messages.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
-use crate::accounts::SpamChoices;
+use crate::{
+    accounts::SpamChoices,
+    language::{
+        filled::Span,
+        slots::{Meaning, Misfit},
+    },
+};
 
 /// The settings of a recipient.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,17 +24,24 @@ pub struct Settings {
 impl Settings {
     /// Reads a text such as `reject=15 junk=5`. The last value of a name counts, so defaults come
     /// first. People may also write commas, and blanks around `=`.
-    pub(crate) fn parse(text: &str) -> Self {
-        let spaced = text.replace('=', " = ");
-        let words = spaced.split([' ', '\t', ',', ';', '\n']).filter(|word| !word.is_empty());
-        let mut words = words.peekable();
+    pub(crate) fn parse<'a>(text: impl Into<Span<'a>>) -> Self {
+        let mut tokens = tokens(text.into()).into_iter().peekable();
         let mut settings = BTreeMap::new();
-        while let Some(name) = words.next() {
-            let has_value = words.next_if_eq(&"=").is_some();
-            let value = if has_value { words.next_if(|word| *word != "=") } else { None };
-            if name != "=" {
-                settings.insert(name.to_ascii_lowercase(), value.unwrap_or_default().to_owned());
-            }
+        while let Some(token) = tokens.next() {
+            let has_value = tokens.next_if(Option::is_none).is_some();
+            let value = if has_value { tokens.next_if(Option::is_some).flatten() } else { None };
+            let Some(name) = token.map(Span::shown).filter(|name| !name.is_empty()) else {
+                continue;
+            };
+            let (name, value) = match value {
+                Some(value) => (name, value.shown()),
+                // A value that stands alone fills the slot of one whole setting.
+                None if token.is_some_and(Span::has_only_values) => {
+                    name.split_once('=').unwrap_or((name, ""))
+                }
+                None => (name, ""),
+            };
+            settings.insert(name.to_ascii_lowercase(), value.to_owned());
         }
         Self { by_name: settings, ..Self::default() }
     }
@@ -61,6 +74,36 @@ impl Settings {
     }
 }
 
+impl Meaning for Settings {
+    fn read(text: Span<'_>) -> Result<Self, Misfit> {
+        Ok(Self::parse(text))
+    }
+}
+
+/// Shows the values from the policy.
+impl fmt::Display for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let settings = self.by_name.iter().map(|(name, value)| format!("{name}={value}"));
+        f.write_str(&settings.collect::<Vec<_>>().join(" "))
+    }
+}
+
+/// Returns the words of a text, with `None` for each `=`. An empty value is a word too.
+fn tokens(text: Span<'_>) -> Vec<Option<Span<'_>>> {
+    let mut tokens = Vec::new();
+    for word in text.split(&[' ', '\t', ',', ';', '\n']) {
+        for (index, part) in word.split(&['=']).enumerate() {
+            if index > 0 {
+                tokens.push(None);
+            }
+            if part.written() != Some("") {
+                tokens.push(Some(part));
+            }
+        }
+    }
+    tokens
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -78,7 +121,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn arbitrary_text_does_not_panic(text in "[a= ,]{0,12}") {
-            Settings::parse(&text);
+            Settings::parse(text.as_str());
         }
     }
 }

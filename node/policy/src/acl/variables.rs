@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::rate_key::RateKey;
+use crate::language::filled::Filled;
 
 /// The variables of a connection, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -10,27 +11,31 @@ pub struct Variables(BTreeMap<String, Variable>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Variable {
-    text: String,
+    text: Filled,
     /// The facts that the text was made of. A rate counts by these.
     key: RateKey,
 }
 
 impl Variables {
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(|variable| variable.text.as_str())
+        self.0.get(name).map(|variable| variable.text.shown())
+    }
+
+    pub(super) fn value(&self, name: &str) -> Option<&Filled> {
+        self.0.get(name).map(|variable| &variable.text)
     }
 
     pub(super) fn key(&self, name: &str) -> Option<&RateKey> {
         self.0.get(name).map(|variable| &variable.key)
     }
 
-    /// Sets a variable to a literal text.
-    pub(crate) fn insert(&mut self, name: String, text: String) {
-        let key = RateKey::of_text(&text);
+    /// Sets a variable in a simulation, in which no rate counts.
+    pub(crate) fn insert(&mut self, name: String, text: Filled) {
+        let key = RateKey::of_text(text.shown());
         self.set(name, text, key);
     }
 
-    pub(super) fn set(&mut self, name: String, text: String, key: RateKey) {
+    pub(super) fn set(&mut self, name: String, text: Filled, key: RateKey) {
         self.0.insert(name, Variable { text, key });
     }
 

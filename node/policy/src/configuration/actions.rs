@@ -130,6 +130,7 @@ impl Configuration {
         };
         match effect {
             Ok(Effect::Redirect(address) | Effect::Bcc(address)) if !has_groups => {
+                let address = address.shown();
                 mailbox_fault(address).map(|fault| format!("{address:?} is no address: {fault}"))
             }
             Err(BadAction::Address(_) | BadAction::Field(_) | BadAction::DnsList(_))

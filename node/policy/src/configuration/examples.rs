@@ -71,7 +71,7 @@ impl Configuration {
             let entries = self
                 .tables()
                 .values(table)
-                .filter(|(_, action, _)| Action::parse(action).is_ok_and(Action::may_accept));
+                .filter(|(_, action, _)| Action::parse(*action).is_ok_and(Action::may_accept));
             let addresses = entries.filter_map(|(key, ..)| address_in(key));
             clients.extend(addresses.take(EXAMPLES_OF_TABLE_MAX));
         }

@@ -123,7 +123,7 @@ async fn capture_does_not_choose_a_label() {
     envelope.content.bytes = b"Subject: a\r\n\r\n".to_vec();
     for (check, table, fate) in [
         ("sender-access", "/^(.)@/ LABEL $1", "451"),
-        ("sender-access", "/^(.)@/ L${1}BEL a", "451"),
+        ("sender-access", "/^(.)@/ LABEL a$1", "451"),
         ("header-checks", "/^Subject: (.)/ LABEL $1", "neither"),
     ] {
         let stages = format!(r#"rcpt {{ accept }}; data {{ check {check}="patterns/p"; accept }}"#);

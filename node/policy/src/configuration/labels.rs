@@ -41,6 +41,11 @@ impl Configuration {
         warnings
     }
 
+    /// Returns the labels that make a difference to routers, beginning with the empty one.
+    pub(super) fn routed_labels(&self) -> BTreeSet<&str> {
+        self.routing.routers.iter().flat_map(tested_labels).chain([""]).collect()
+    }
+
     fn tests_labels(&self) -> bool {
         self.routing.routers.iter().flat_map(tested_labels).next().is_some()
     }

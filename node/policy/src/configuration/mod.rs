@@ -5,6 +5,7 @@ mod accounts;
 mod actions;
 mod bypasses;
 pub(crate) mod callouts;
+mod choices;
 pub(crate) mod compile;
 pub(crate) mod decoy;
 pub(crate) mod delivery;
@@ -288,17 +289,10 @@ impl Configuration {
         let context = eval_context.context(&verifier, listing.as_ref());
         let mut decision =
             evaluate::run(self.acls(), stage, connection, transaction, context).await;
-        if stage == Stage::Rcpt
-            && let Some(objection) = self
-                .objection(
-                    &decision.verdict,
-                    connection,
-                    transaction,
-                    eval_context,
-                    listing.as_ref(),
-                )
-                .await
-        {
+        let listing = listing.as_ref();
+        let objection =
+            self.objection(stage, &mut decision, connection, transaction, eval_context, listing);
+        if let Some(objection) = objection.await {
             objection.apply(&mut decision);
         }
         decision
@@ -379,17 +373,10 @@ impl Configuration {
         let context = eval_context.context(&verifier, listing.as_ref());
         let (mut decision, mut explanation) =
             evaluate::explain(self.acls(), stage, connection, transaction, context).await;
-        if stage == Stage::Rcpt
-            && let Some(objection) = self
-                .objection(
-                    &decision.verdict,
-                    connection,
-                    transaction,
-                    eval_context,
-                    listing.as_ref(),
-                )
-                .await
-        {
+        let listing = listing.as_ref();
+        let objection =
+            self.objection(stage, &mut decision, connection, transaction, eval_context, listing);
+        if let Some(objection) = objection.await {
             objection.explain(&mut explanation);
             objection.apply(&mut decision);
         }

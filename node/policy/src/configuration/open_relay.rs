@@ -59,6 +59,10 @@ pub struct OpenRelay {
     pub path: Vec<String>,
     /// The recipient is in one of our domains, and its local part leads to the foreign one.
     pub by_local_part: bool,
+    /// The rules accept the recipient rightly, but the statement in `path` makes a foreign one.
+    pub by_statement: bool,
+    /// The rules admit a very wide network, but not all of the Internet.
+    pub by_network: bool,
 }
 
 impl fmt::Display for OpenRelay {
@@ -75,6 +79,9 @@ impl fmt::Display for OpenRelay {
                 ") takes mail from <{}> to <{}> from any client",
                 self.sender, self.recipient
             )?;
+            if self.by_network {
+                write!(f, " in a very wide public network")?;
+            }
             self.describe_client(f)?;
         } else {
             write!(f, ") has a path on which any client can send to a foreign domain")?;
@@ -86,7 +93,21 @@ impl fmt::Display for OpenRelay {
                  deny hosts=\"!+relay\" local-parts=\"*%* *!* *@*\""
             );
         }
+        if self.by_statement {
+            return write!(
+                f,
+                "; {} then lets the client choose the domain, so end it with a domain of yours, or \
+                 take it from a table",
+                self.path.join(" and ")
+            );
+        }
         write!(f, "; the path is {}", self.path.join(", then "))?;
+        if self.by_network {
+            return write!(
+                f,
+                "; look for a prefix that is too short among the networks that may relay"
+            );
+        }
         write!(
             f,
             "; it depends on no address, certificate or login of the client, so its acl needs an \
@@ -123,6 +144,9 @@ impl Configuration {
             if open.is_none() {
                 open = self.open_by_local_part(personality).await;
             }
+            if open.is_none() {
+                open = self.open_by_statement(personality).await;
+            }
             found.extend(open);
         }
         found
@@ -138,7 +162,11 @@ impl Configuration {
             ..connection
         };
         let helo = open.helo.as_deref().unwrap_or(NAME);
+        let mut elsewhere = stranger.clone();
+        elsewhere.client.set_ip(far_from(stranger.client.ip()));
         open.is_confirmed = self.admits(stranger, helo, &open.sender, &open.recipient).await;
+        open.by_network =
+            open.is_confirmed && !self.admits(elsewhere, helo, &open.sender, &open.recipient).await;
         Some(open)
     }
 
@@ -249,6 +277,8 @@ impl Configuration {
                         is_confirmed: true,
                         path: Vec::new(),
                         by_local_part: true,
+                        by_statement: false,
+                        by_network: false,
                     });
                 }
             }
@@ -256,8 +286,30 @@ impl Configuration {
         None
     }
 
+    /// Follows the recipients that the rules accept to a transport.
+    async fn open_by_statement(&self, personality: &str) -> Option<OpenRelay> {
+        let found =
+            self.strangers_choices(personality).await.into_iter().find(|it| it.is_relayed)?;
+        let (sender, recipient) = found.envelope?;
+        Some(OpenRelay {
+            personality: personality.to_owned(),
+            server: found.connection.server.ip(),
+            client: found.connection.client.ip(),
+            client_name: None,
+            helo: None,
+            sender,
+            recipient,
+            is_encrypted: false,
+            is_confirmed: true,
+            path: vec![format!("line {} ({})", found.place.line, found.place.text)],
+            by_local_part: false,
+            by_statement: true,
+            by_network: false,
+        })
+    }
+
     /// Returns examples of the domains that rules and routers name.
-    fn named_domains(&self) -> Vec<String> {
+    pub(super) fn named_domains(&self) -> Vec<String> {
         let mut domains = vec![self.options().qualify_domain.clone()];
         for condition in self.all_conditions() {
             if let Condition::InList(ListSubject::Domain | ListSubject::SenderDomain, list) =
@@ -274,9 +326,23 @@ impl Configuration {
         domains
     }
 
-    async fn admits(&self, connection: Connection, helo: &str, sender: &str, to: &str) -> bool {
+    pub(super) async fn admits(
+        &self,
+        connection: Connection,
+        helo: &str,
+        sender: &str,
+        to: &str,
+    ) -> bool {
         let eval_context = everybody_is_good(connection.client.ip());
         Session::new(self, &eval_context, connection).admits(helo, sender, to).await
+    }
+}
+
+/// Returns a public address of the same family that shares no likely network with a stranger's.
+const fn far_from(stranger: IpAddr) -> IpAddr {
+    match stranger {
+        IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::new(81, 2, 69, 7)),
+        IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::new(0x2a02, 0x7700, 0, 0, 0, 0, 0, 0x77)),
     }
 }
 
@@ -310,6 +376,8 @@ fn describe(personality: &str, connection: &Connection, path: Path<'_>) -> OpenR
         is_confirmed: false,
         path: rules,
         by_local_part: false,
+        by_statement: false,
+        by_network: false,
     }
 }
 

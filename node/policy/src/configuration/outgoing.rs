@@ -14,6 +14,7 @@ use crate::{
         action::Effect,
         header_action::{HeaderAction, as_key, is_mime_field, key_for_log},
     },
+    language::{filled::Filled, template::entry},
     rewrite::{AddressPlace, Rewriting},
     route::Changes,
     tables::Search,
@@ -133,7 +134,8 @@ impl Configuration {
                 new.note(format!("{} header {}", key_for_log(text), key_for_log(&key)))
             };
             let mut replacement = None;
-            match hit.as_ref().map(|hit| HeaderAction::parse(&hit.found.value)) {
+            let action = hit.map(|hit| entry(&hit, Filled::of_value(&key).span()));
+            match action.as_ref().map(|action| HeaderAction::parse(action.span())) {
                 None | Some(Ok(HeaderAction::Dunno)) => {}
                 Some(Ok(action)) if signed.forbids(action, field) => note("a DKIM signature keeps"),
                 Some(Ok(HeaderAction::Effect(Effect::Log(text)))) => {

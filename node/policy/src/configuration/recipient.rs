@@ -1,4 +1,5 @@
-//! The checks of recipients that apply with every policy, after its own rules.
+//! The checks of recipients that apply with every policy, after its own rules. They also cover the
+//! recipients that rules add.
 
 use ppsw_mail::smtp::codes::{Codes, Enhanced};
 
@@ -6,7 +7,7 @@ use super::{Configuration, EvaluationContext};
 use crate::{
     acl::{
         connection::{Connection, Transaction},
-        decision::{Decision, Verdict},
+        decision::{Decision, Edit, Stage, Verdict},
         explanation::{Explanation, TriedRule},
     },
     language::{diagnostic::Place, listing::Listing},
@@ -16,6 +17,7 @@ use crate::{
 /// The system is not configured correctly (X.3.5).
 const NOT_CONFIGURED: Enhanced = Enhanced::new("4.3.5");
 const NOT_AUTHORIZED: Enhanced = Enhanced::new("5.7.1");
+const BAD_SYNTAX: Enhanced = Enhanced::new("5.1.3");
 const NOT_NOW: Enhanced = Enhanced::new("4.3.0");
 
 /// A refusal that replaces the verdict of the rules.
@@ -44,27 +46,71 @@ impl Objection {
 }
 
 impl Configuration {
-    /// Checks the verdict of the rules on a recipient. There is a `listing` if its local part
+    /// Checks the decision of the rules. There is a `listing` if the local part of the recipient
     /// contains a route.
     pub(super) async fn objection(
         &self,
-        verdict: &Verdict,
+        stage: Stage,
+        decision: &mut Decision,
         connection: &Connection,
         transaction: &Transaction,
         eval_context: &EvaluationContext,
         listing: Option<&Listing>,
     ) -> Option<Objection> {
-        match verdict {
-            // Boxed, so that this rare case does not enlarge the future of every check.
-            Verdict::Accept => {
-                Box::pin(self.untrusted_route(connection, transaction, eval_context, listing?))
-                    .await
+        match decision.verdict {
+            Verdict::Accept => {}
+            Verdict::Deny(_) | Verdict::Defer(_) | Verdict::Drop(_) if stage == Stage::Rcpt => {
+                return self.unconfigured(connection);
             }
-            Verdict::Discard => None,
-            Verdict::Deny(_) | Verdict::Defer(_) | Verdict::Drop(_) => {
-                self.unconfigured(connection)
+            _ => return None,
+        }
+        if !decision.unchecked_routes.is_empty() {
+            // Boxed, so that this rare case does not enlarge the future of every check.
+            return Box::pin(self.hold_for_routes(decision, connection, transaction, eval_context))
+                .await;
+        }
+        let recipient = transaction.recipient.as_deref().filter(|_| stage == Stage::Rcpt)?;
+        if let Err(misfit) = self.routes().rewrite(recipient) {
+            let verdict = Verdict::Deny(format!("The address cannot be rewritten: {misfit}"));
+            let rule = "refuse a recipient that does not fit the result of a rewriting rule";
+            return Some(Objection { verdict, status: BAD_SYNTAX, rule });
+        }
+        Box::pin(self.untrusted_route(recipient, connection, transaction, eval_context, listing?))
+            .await
+    }
+
+    /// Holds a message instead of giving it a recipient whose route would be refused in `RCPT`. The
+    /// sender has not asked for that recipient, so the message is not refused, but it must not
+    /// escape the copy either.
+    async fn hold_for_routes(
+        &self,
+        decision: &mut Decision,
+        connection: &Connection,
+        transaction: &Transaction,
+        eval_context: &EvaluationContext,
+    ) -> Option<Objection> {
+        for address in std::mem::take(&mut decision.unchecked_routes) {
+            let Some(at) = decision.edits.iter().position(|edit| edit.adds(&address)) else {
+                continue;
+            };
+            let listing = Listing::default();
+            match self
+                .untrusted_route(&address, connection, transaction, eval_context, &listing)
+                .await
+            {
+                None => {}
+                Some(later @ Objection { verdict: Verdict::Defer(_), .. }) => return Some(later),
+                Some(_) => {
+                    let reason = format!(
+                        "a rule cannot add the recipient {address}: its local part contains %, ! or @"
+                    );
+                    decision.edits[at] =
+                        Edit::Hold { reason, score: None, recheck: None, is_spam: false };
+                    decision.edits.retain(|edit| !edit.adds(&address));
+                }
             }
         }
+        None
     }
 
     /// Makes a refusal temporary if the client has come to an address without a service.
@@ -81,12 +127,12 @@ impl Configuration {
     /// another host. That host trusts us, so together we would be an open relay.
     async fn untrusted_route(
         &self,
+        recipient: &str,
         connection: &Connection,
         transaction: &Transaction,
         eval_context: &EvaluationContext,
         listing: &Listing,
     ) -> Option<Objection> {
-        let recipient = transaction.recipient.as_deref()?;
         // We have made and signed such a return path ourselves.
         let is_tagged = self.definitions.restore(recipient).is_some();
         if is_tagged
@@ -97,20 +143,26 @@ impl Configuration {
         }
         let personality = &self.definitions.personality(connection.ends()).acl;
         let context = MessageContext { sender: &transaction.sender, personality, ..<_>::default() };
-        let rewritten = self.routes().rewrite(recipient);
+        let rewritten = self.routes().rewrite(recipient).unwrap_or_default();
         let address = rewritten.as_ref().map_or(recipient, |rewriting| &rewriting.new);
-        let (verdict, status) =
-            match onward(self.routes(), &*eval_context.dns, &context, address, listing).await {
-                Onward::Ends => return None,
-                Onward::Passes => {
-                    let text = "Relaying is not permitted: the local part contains %, ! or @";
-                    (Verdict::Deny(text.to_owned()), NOT_AUTHORIZED)
-                }
-                Onward::Unknown => {
-                    let text = "The address cannot be routed now, please try later";
-                    (Verdict::Defer(text.to_owned()), NOT_NOW)
-                }
-            };
+        let mut fate = Onward::Ends;
+        // The message may still get any label.
+        for label in self.routed_labels() {
+            let context = MessageContext { label, ..context };
+            fate = fate
+                .max(onward(self.routes(), &*eval_context.dns, &context, address, listing).await);
+        }
+        let (verdict, status) = match fate {
+            Onward::Ends => return None,
+            Onward::Passes => {
+                let text = "Relaying is not permitted: the local part contains %, ! or @";
+                (Verdict::Deny(text.to_owned()), NOT_AUTHORIZED)
+            }
+            Onward::Unknown => {
+                let text = "The address cannot be routed now, please try later";
+                (Verdict::Defer(text.to_owned()), NOT_NOW)
+            }
+        };
         let rule = "refuse %, ! and @ from untrusted clients in a local part that no table lists";
         Some(Objection { verdict, status, rule })
     }

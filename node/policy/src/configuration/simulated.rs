@@ -29,7 +29,7 @@ pub(super) const SENDER: &str = "sender@relay-test.example";
 pub(super) const CIPHER: &str = "TLS1.3:TLS_AES_256_GCM_SHA384";
 
 /// Returns services that have no objection to `client`, and ask no other host.
-pub(super) fn everybody_is_good(client: IpAddr) -> EvaluationContext {
+pub(crate) fn everybody_is_good(client: IpAddr) -> EvaluationContext {
     // Otherwise, greylisting would hide that a policy relays.
     let (clients, now) = (Clients::default(), SystemClock.now());
     (0..10).for_each(|_| clients.count(client, "", ClientEvent::Accepted, now));

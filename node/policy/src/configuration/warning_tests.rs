@@ -244,3 +244,14 @@ fn shipped_policies_have_no_warnings() {
         assert_eq!(Configuration::load(&deploy.join(name)).unwrap().warnings(), [], "{name}");
     }
 }
+
+#[tokio::test]
+async fn condition_after_the_last_modifier_of_a_warn_rule_gets_a_warning() {
+    for (rule, expected) in [
+        (r#"warn label="large" size-over="10M""#, "write the modifier last"),
+        (r#"warn size-over="10M" label="large""#, ""),
+        (r#"warn log="seen" rate-over="5/1h""#, ""),
+    ] {
+        expect(&warnings(rule, "", "", "").await, expected, rule);
+    }
+}

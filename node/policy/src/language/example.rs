@@ -65,6 +65,16 @@ impl Example {
         &self.text
     }
 
+    /// Returns the longest parts that are either chosen or fixed: the position, the text, and which.
+    pub(crate) fn runs(&self) -> impl Iterator<Item = (usize, &str, bool)> {
+        let mut start = 0;
+        self.chosen.chunk_by(|one, next| one == next).map(move |run| {
+            let range = start..start + run.len();
+            start = range.end;
+            (range.start, &self.text[range], run[0])
+        })
+    }
+
     /// Whether the example stands only for itself.
     pub(crate) const fn is_exact(&self) -> bool {
         !self.has_variants

@@ -237,9 +237,10 @@ impl Matcher {
         match self {
             Self::Glob(glob) => match subject {
                 Subject::Domain(text) => glob.matches_domain(text),
-                Subject::LocalPart(text)
-                | Subject::Subaddress(text, _)
-                | Subject::Address(text) => glob.matches(&folded(text)),
+                Subject::LocalPart(text) | Subject::Subaddress(text, _) => {
+                    glob.matches_local_part(text)
+                }
+                Subject::Address(text) => glob.matches(&folded(text)),
                 Subject::Host(_, name, _) => {
                     glob.is_any() || name.is_some_and(|name| glob.matches_domain(name))
                 }
@@ -247,7 +248,7 @@ impl Matcher {
             Self::Address(local_glob, domain_glob) => match subject {
                 Subject::Address(text) => {
                     AddrSpec::new(text).parts().is_some_and(|(local, domain)| {
-                        local_glob.matches(&folded(local)) && domain_glob.matches_domain(domain)
+                        local_glob.matches_local_part(local) && domain_glob.matches_domain(domain)
                     })
                 }
                 _ => false,
@@ -363,6 +364,12 @@ impl NamePattern {
         self.of_domain.as_ref().unwrap_or(&self.folded).matches(&canonical(domain))
     }
 
+    /// Whether a local part matches, with or without its quotes, even if it needs them.
+    fn matches_local_part(&self, local: &str) -> bool {
+        self.matches(&folded(local))
+            || local.starts_with('"') && self.matches(&folded(&unquoted(local)))
+    }
+
     /// Returns a text that matches, with `word` for each star.
     pub(crate) fn example(&self, word: &str) -> String {
         self.folded.parts().join(word)
@@ -384,9 +391,6 @@ pub(crate) struct NoFacts<'a>(pub(crate) &'a Tables);
 impl Facts for NoFacts<'_> {
     fn placeholder(&self, _: Placeholder) -> Cow<'_, str> {
         Cow::Borrowed("")
-    }
-    fn variable(&self, _: &str) -> Option<&str> {
-        None
     }
     fn parameter(&self, _: &str) -> Option<&str> {
         None

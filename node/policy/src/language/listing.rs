@@ -7,11 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ppsw_mail::{AddrSpec, canonical, local_part::unquoted};
 
+/// The characters with which a local part can name another domain.
+pub(crate) const ROUTE_MARKS: [char; 3] = ['%', '!', '@'];
+
 /// Whether another server may read the local part of an address as a route. Quotes and backslashes
 /// make no difference, because servers remove them first.
 pub fn has_route(address: &str) -> bool {
     let local = AddrSpec::new(address).local();
-    local.bytes().any(|byte| matches!(byte, b'%' | b'!' | b'@'))
+    local.bytes().any(|byte| ROUTE_MARKS.contains(&char::from(byte)))
 }
 
 /// Records whether rules or routers have found a recipient in a table or list. An entry for its

@@ -7,6 +7,7 @@ use ppsw_mail::AddrSpec;
 
 use super::{
     definitions::Definitions,
+    filled::Filled,
     list::Subject,
     template::{Facts, Placeholder, Template},
 };
@@ -67,7 +68,7 @@ impl Facts for WithoutSuffix<'_> {
         short.map_or(whole, Cow::Owned)
     }
 
-    fn variable(&self, name: &str) -> Option<&str> {
+    fn variable(&self, name: &str) -> Option<&Filled> {
         self.facts.variable(name)
     }
 

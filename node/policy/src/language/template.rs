@@ -1,11 +1,15 @@
 //! Texts with placeholders, such as `{domain}` or `{table:users/cyrus:{local_part}}`. They are parsed
 //! once and filled in for each use.
+//!
+//! A template has the type of the thing that it stands for, such as an address or a route, and gives
+//! only that. See [`super::slots`].
 
-use std::borrow::Cow;
+use std::{borrow::Cow, marker::PhantomData};
 
 use super::{
     fact::{Fact, FactSet},
-    masked,
+    filled::{Filled, Origin, Role, Span},
+    slots::{Meaning, Misfit, TableName, Wording},
 };
 use crate::{
     limits,
@@ -16,10 +20,11 @@ use crate::{
 /// §4.5.3.1.5).
 const POLICY_TEXT_BYTES_MAX: usize = 2_048;
 
-/// A text with placeholders.
+/// A text with placeholders that stands for an `M`. A plain text is for people and for comparisons.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Template {
+pub(crate) struct Template<M = String> {
     pieces: Box<[Piece]>,
+    meaning: PhantomData<fn() -> M>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,10 +125,16 @@ pub(crate) enum Scope {
 /// Provides the values of placeholders.
 pub(crate) trait Facts {
     fn placeholder(&self, placeholder: Placeholder) -> Cow<'_, str>;
-    fn variable(&self, name: &str) -> Option<&str>;
+    /// Appends the value of a placeholder.
+    fn fill_slot(&self, placeholder: Placeholder, out: &mut Filled) {
+        placeholder.push_value(&self.placeholder(placeholder), out);
+    }
+    fn variable(&self, _name: &str) -> Option<&Filled> {
+        None
+    }
     /// The text that a wildcard has matched.
-    fn wildcard(&self, _number: usize) -> &str {
-        ""
+    fn wildcard(&self, _number: usize) -> Span<'_> {
+        Span::default()
     }
     /// Returns a personal setting of the recipients.
     fn setting(&self, _name: &str) -> Option<&str> {
@@ -146,9 +157,89 @@ pub(crate) struct BadTemplate {
     pub(crate) unknown: Option<(String, Vec<&'static str>)>,
 }
 
+impl Placeholder {
+    /// Appends a value of this placeholder, in which a local part has the quotes that it needs.
+    pub(crate) fn push_value(self, value: &str, out: &mut Filled) {
+        let is_recipient = self.facts().has(Fact::Recipient);
+        let role = match self {
+            Self::QualifyDomain | Self::Name => return out.push(value, None),
+            Self::Address | Self::Sender | Self::Author | Self::User => {
+                return out.push_address(value, Origin { role: Role::At, is_recipient });
+            }
+            Self::LocalPart | Self::SenderLocalPart => {
+                return out.push_local_part(value, Origin { role: Role::Local, is_recipient });
+            }
+            Self::Prefix | Self::Suffix => Role::Local,
+            Self::Domain | Self::SenderDomain | Self::AuthorDomain | Self::ClientName => {
+                Role::Domain
+            }
+            Self::Reason | Self::DnsText => Role::Answer,
+            Self::Helo | Self::Client | Self::Server | Self::TlsPeer | Self::DnsList => Role::Other,
+        };
+        out.push(value, Some(Origin { role, is_recipient }));
+    }
+}
+
 impl From<Placeholder> for Template {
     fn from(placeholder: Placeholder) -> Self {
-        Self { pieces: Box::new([Piece::Placeholder(placeholder)]) }
+        Self::of_piece(Piece::Placeholder(placeholder))
+    }
+}
+
+impl Piece {
+    /// Appends the text for this piece. Returns `None` if a table entry, parameter or setting is missing.
+    fn fill(&self, facts: &dyn Facts, out: &mut Filled) -> Option<()> {
+        match self {
+            Self::Text(text) => out.push(text, None),
+            Self::Placeholder(placeholder) => facts.fill_slot(*placeholder, out),
+            Self::Variable(name) => match facts.variable(name) {
+                Some(value) => out.push_span(value.span()),
+                None => out.push("", Some(Origin::OTHER)),
+            },
+            Self::Parameter(name) => out.push(facts.parameter(name)?, None),
+            Self::Setting(name) => out.push(facts.setting(name)?, Some(Origin::OTHER)),
+            Self::Wildcard(number) => match facts.wildcard(*number) {
+                capture if capture.is_empty() => out.push("", Some(Origin::OTHER)),
+                capture => out.push_span(capture),
+            },
+            Self::Table { table, key } => {
+                let TableName(table) = table.value_as(facts)?;
+                let key = key.filled(facts)?;
+                let found = facts.tables().lookup(&table, key.shown());
+                tell(facts)(&table, key.shown(), found.as_ref());
+                out.push_entry(&found?, key.span());
+            }
+            Self::Search { search: tables, key } => {
+                let key = key.filled(facts)?;
+                out.push_span(entry(&search(facts, tables, key.shown())?, key.span()).span());
+            }
+        }
+        Some(())
+    }
+}
+
+impl<M: Meaning> Template<M> {
+    /// Fills in the placeholders. Returns `None` if a table entry, parameter or setting is missing.
+    pub(crate) fn value(&self, facts: &dyn Facts) -> Option<Result<M, Misfit>> {
+        Some(M::read(self.filled(facts)?.span()))
+    }
+
+    /// Like [`Self::value`], but whatever is missing is empty.
+    pub(crate) fn lenient_value(&self, facts: &dyn Facts) -> Result<M, Misfit> {
+        let mut out = Filled::default();
+        for piece in &self.pieces {
+            if piece.fill(facts, &mut out).is_none() {
+                out.push("", Some(Origin::OTHER));
+            }
+        }
+        M::read(out.span())
+    }
+}
+
+impl Template<Wording> {
+    /// Like [`Template::fill_reply`], for a text that may begin with codes.
+    pub(crate) fn fill_reply(&self, facts: &dyn Facts) -> String {
+        Wording::of(self.filled_reply(facts).span()).0
     }
 }
 
@@ -157,6 +248,87 @@ impl Template {
         let mut parser = Parser { rest: text, scope };
         let template = parser.pieces(0, None)?;
         Ok(template)
+    }
+
+    /// Declares what the template stands for. It gives no text any more.
+    pub(crate) fn typed<M: Meaning>(self) -> Template<M> {
+        Template { pieces: self.pieces, meaning: PhantomData }
+    }
+
+    /// Fills in the placeholders. Returns `None` if a table entry, parameter or setting is missing.
+    pub(crate) fn fill(&self, facts: &dyn Facts) -> Option<String> {
+        self.filled(facts).map(Filled::into_shown)
+    }
+
+    /// Reads the template of a condition or a lookup, whose text the checks also need, as an `M`.
+    /// Returns `None` if something is missing or does not fit.
+    pub(crate) fn value_as<M: Meaning>(&self, facts: &dyn Facts) -> Option<M> {
+        M::read(self.filled(facts)?.span()).ok()
+    }
+
+    /// Fills in the placeholders, unless one is empty because it is not known yet. Tables and variables
+    /// count as unknown.
+    pub(crate) fn fill_known(&self, facts: &dyn Facts) -> Option<String> {
+        let known = self.pieces.iter().all(|piece| match piece {
+            Piece::Text(_) => true,
+            Piece::Placeholder(placeholder) => !facts.placeholder(*placeholder).is_empty(),
+            _ => false,
+        });
+        if known { self.fill(facts) } else { None }
+    }
+
+    /// Fills in the placeholders of a text for people. Omits missing values, replaces control characters
+    /// and limits the length.
+    pub(crate) fn fill_reply(&self, facts: &dyn Facts) -> String {
+        self.filled_reply(facts).into_shown()
+    }
+
+    /// Like [`Self::fill_reply`], for a variable, whose values must stay values wherever it is used.
+    pub(crate) fn fill_variable(&self, facts: &dyn Facts) -> Filled {
+        self.filled_reply(facts)
+    }
+
+    pub(crate) fn of_pieces(pieces: Vec<Piece>) -> Self {
+        Self { pieces: pieces.into(), meaning: PhantomData }
+    }
+
+    pub(crate) fn of_piece(piece: Piece) -> Self {
+        Self::of_pieces(vec![piece])
+    }
+
+    /// Creates a template that stands for a variable.
+    pub(crate) fn of_variable(name: &str) -> Self {
+        Self::of_piece(Piece::Variable(name.into()))
+    }
+}
+
+impl<M> Template<M> {
+    fn filled(&self, facts: &dyn Facts) -> Option<Filled> {
+        let mut out = Filled::default();
+        for piece in &self.pieces {
+            piece.fill(facts, &mut out)?;
+        }
+        Some(out)
+    }
+
+    fn filled_reply(&self, facts: &dyn Facts) -> Filled {
+        let mut out = Filled::default();
+        let mut room = POLICY_TEXT_BYTES_MAX;
+        for piece in &self.pieces {
+            let mut part = Filled::default();
+            piece.fill(facts, &mut part);
+            // Only the reason may have several lines.
+            let has_lines =
+                matches!(piece, Piece::Text(_) | Piece::Placeholder(Placeholder::Reason));
+            for run in part.span().runs() {
+                let text = if has_lines { run.text.into() } else { run.text.replace('\n', " ") };
+                let text = bounded_to(&text, room);
+                room -= text.len();
+                out.push(&text, run.origin);
+            }
+        }
+        out.truncate(out.shown().trim_end().len());
+        out
     }
 
     /// Returns the text if it contains no placeholders.
@@ -176,92 +348,6 @@ impl Template {
         }
     }
 
-    /// Fills in the placeholders. Returns `None` if a table entry, parameter or setting is missing.
-    pub(crate) fn fill(&self, facts: &dyn Facts) -> Option<String> {
-        self.filled(facts, false)
-    }
-
-    /// Like [`Self::fill`], for a list of addresses. See [`masked`].
-    pub(crate) fn fill_masked(&self, facts: &dyn Facts) -> Option<String> {
-        self.filled(facts, true)
-    }
-
-    fn filled(&self, facts: &dyn Facts, masks: bool) -> Option<String> {
-        // The value of a pattern may repeat parts of the key, so it is looked up again with a masked key.
-        let masked_key = |key: &Self, found: &Found<'_>| {
-            let may_repeat = masks && found.is_pattern();
-            may_repeat
-                .then(|| key.fill_masked(facts))
-                .flatten()
-                .filter(|key| masked::is_masked(key))
-        };
-        let mut out = String::new();
-        for piece in &self.pieces {
-            match piece {
-                Piece::Text(text) => out.push_str(text),
-                Piece::Placeholder(placeholder) if masks => {
-                    out.push_str(&masked::value(*placeholder, facts.placeholder(*placeholder)));
-                }
-                Piece::Placeholder(placeholder) => out.push_str(&facts.placeholder(*placeholder)),
-                Piece::Variable(name) => out.push_str(facts.variable(name).unwrap_or("")),
-                Piece::Parameter(name) => out.push_str(facts.parameter(name)?),
-                Piece::Setting(name) => out.push_str(facts.setting(name)?),
-                Piece::Wildcard(number) => out.push_str(facts.wildcard(*number)),
-                Piece::Table { table, key: template } => {
-                    let table = table.fill(facts)?;
-                    let key = template.fill(facts)?;
-                    let found = facts.tables().lookup(&table, &key);
-                    facts.looked_up(&table, &key, found.as_ref().map(|found| &*found.value));
-                    let found = found?;
-                    match masked_key(template, &found) {
-                        Some(key) => out.push_str(&facts.tables().lookup(&table, &key)?.value),
-                        None => out.push_str(&found.value),
-                    }
-                    if !found.is_pattern() {
-                        facts.found_entry(&key);
-                    }
-                }
-                Piece::Search { search: tables, key } => {
-                    let found = search(facts, tables, &key.fill(facts)?)?.found;
-                    match masked_key(key, &found) {
-                        Some(key) => out.push_str(&search(facts, tables, &key)?.found.value),
-                        None => out.push_str(&found.value),
-                    }
-                }
-            }
-        }
-        Some(out)
-    }
-
-    /// Fills in the placeholders, unless one is empty because it is not known yet. Tables and variables
-    /// count as unknown.
-    pub(crate) fn fill_known(&self, facts: &dyn Facts) -> Option<String> {
-        let known = self.pieces.iter().all(|piece| match piece {
-            Piece::Text(_) => true,
-            Piece::Placeholder(placeholder) => !facts.placeholder(*placeholder).is_empty(),
-            _ => false,
-        });
-        if known { self.fill(facts) } else { None }
-    }
-
-    /// Fills in the placeholders of a text for people. Omits missing values, replaces control characters
-    /// and limits the length.
-    pub(crate) fn fill_reply(&self, facts: &dyn Facts) -> String {
-        let mut out = String::new();
-        for piece in &self.pieces {
-            let single = Self { pieces: Box::new([piece.clone()]) };
-            match piece {
-                Piece::Text(text) => out.push_str(text),
-                // Only the reason may have several lines.
-                Piece::Placeholder(Placeholder::Reason) => {
-                    out.push_str(&facts.placeholder(Placeholder::Reason))
-                }
-                _ => out.push_str(&single.fill(facts).unwrap_or_default().replace('\n', " ")),
-            }
-        }
-        bounded(out.trim_end())
-    }
-
     /// The highest wildcard number in the template.
     pub(crate) fn wildcards(&self) -> Option<usize> {
         let each = self.pieces.iter().filter_map(|piece| match piece {
@@ -271,19 +357,6 @@ impl Template {
             _ => None,
         });
         each.max()
-    }
-
-    pub(crate) fn of_pieces(pieces: Vec<Piece>) -> Self {
-        Self { pieces: pieces.into() }
-    }
-
-    pub(crate) fn of_piece(piece: Piece) -> Self {
-        Self::of_pieces(vec![piece])
-    }
-
-    /// Creates a template that stands for a variable.
-    pub(crate) fn of_variable(name: &str) -> Self {
-        Self::of_piece(Piece::Variable(name.into()))
     }
 
     pub(crate) fn pieces(&self) -> &[Piece] {
@@ -337,7 +410,7 @@ impl Template {
     }
 
     /// Returns a copy in which these variables are replaced by the templates that they were set to.
-    pub(crate) fn with_variables(&self, values: &[(&str, Self)]) -> Self {
+    pub(crate) fn with_variables(&self, values: &[(&str, Template)]) -> Self {
         let mut pieces = Vec::new();
         for piece in &self.pieces {
             match piece {
@@ -356,7 +429,7 @@ impl Template {
                 _ => pieces.push(piece.clone()),
             }
         }
-        Self { pieces: pieces.into() }
+        Self { pieces: pieces.into(), meaning: PhantomData }
     }
 
     /// The tables that the template uses, except those whose names contain placeholders.
@@ -398,6 +471,26 @@ pub(crate) fn search<'a>(facts: &'a dyn Facts, search: &'a Search, key: &str) ->
     facts.tables().search_with(search, key, tell(facts))
 }
 
+/// Returns the value of the entry that a search for `key` has found.
+pub(crate) fn entry(hit: &Hit<'_>, key: Span<'_>) -> Filled {
+    let mut out = Filled::default();
+    if hit.found.captures.is_empty() || hit.key == key.shown() {
+        out.push_entry(&hit.found, key);
+        return out;
+    }
+    // The search has changed the quoting of an address.
+    let is_recipient = key.values().all(|value| value.origin.is_some_and(|it| it.is_recipient));
+    let origin = Origin { role: Role::Local, is_recipient };
+    let mut requoted = Filled::default();
+    if key.unquoted_chars().any(|(_, c)| c == '@') {
+        requoted.push_address(&hit.key, origin);
+    } else {
+        requoted.push(&hit.key, Some(origin));
+    }
+    out.push_entry(&hit.found, requoted.span());
+    out
+}
+
 /// Returns a function that passes the lookups of a search on to `facts`.
 pub(crate) fn tell(facts: &dyn Facts) -> impl FnMut(&str, &str, Option<&Found<'_>>) {
     move |table, key, found| {
@@ -410,10 +503,14 @@ pub(crate) fn tell(facts: &dyn Facts) -> impl FnMut(&str, &str, Option<&Found<'_
 
 /// Limits a text to [`POLICY_TEXT_BYTES_MAX`] and replaces control characters other than line ends.
 pub(crate) fn bounded(text: &str) -> String {
-    let mut out = String::with_capacity(text.len().min(POLICY_TEXT_BYTES_MAX));
+    bounded_to(text, POLICY_TEXT_BYTES_MAX)
+}
+
+fn bounded_to(text: &str, bytes: usize) -> String {
+    let mut out = String::with_capacity(text.len().min(bytes));
     for c in text.chars() {
         let c = if c.is_control() && c != '\n' { '?' } else { c };
-        if out.len() + c.len_utf8() > POLICY_TEXT_BYTES_MAX {
+        if out.len() + c.len_utf8() > bytes {
             break;
         }
         out.push(c);
@@ -469,7 +566,7 @@ impl<'t> Parser<'t> {
         if !text.is_empty() {
             pieces.push(Piece::Text(text.into_boxed_str()));
         }
-        Ok(Template { pieces: pieces.into_boxed_slice() })
+        Ok(Template::of_pieces(pieces))
     }
 
     fn placeholder(&mut self, depth: usize) -> Result<Piece, BadTemplate> {
@@ -566,9 +663,6 @@ mod tests {
     impl Facts for Fixed {
         fn placeholder(&self, placeholder: Placeholder) -> Cow<'_, str> {
             format!("<{placeholder:?}>").into()
-        }
-        fn variable(&self, _: &str) -> Option<&str> {
-            None
         }
         fn parameter(&self, name: &str) -> Option<&str> {
             (name == "here").then_some("yes")

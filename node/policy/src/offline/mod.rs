@@ -23,3 +23,8 @@ pub use crate::acl::guess::{Guesses, Unknown, Unknowns};
 
 #[cfg(test)]
 mod tests;
+
+#[cfg(test)]
+mod rule_slot_tests;
+#[cfg(test)]
+mod seeded_slot_tests;

@@ -9,6 +9,7 @@ use crate::{
         compiler::{Compiler, negation},
         list::{Kind, List, Subject},
         mapping::{Mapped, Mapping},
+        slots::{Misfit, NewAddress},
         source::{Setting, flag, text},
     },
     tables::Order,
@@ -27,25 +28,27 @@ pub(super) enum Replacer {
 
 impl Replacer {
     /// Returns the new address. `None`: the rule does not match.
-    pub(super) fn apply(&self, found: &Match<'_>) -> Option<String> {
+    pub(super) fn apply(&self, found: &Match<'_>) -> Option<Result<NewAddress, Misfit>> {
         let definitions = found.definitions;
         match self {
-            Self::Map(mapping) => {
-                match mapping.apply(found, found.address, &definitions.options.qualify_domain)? {
-                    Mapped::Addresses(addresses) => addresses.into_iter().next(),
-                    Mapped::Fail(_) => None,
-                }
-            }
+            Self::Map(mapping) => match mapping.apply(found, found.address)? {
+                Ok(Mapped::Addresses(addresses)) => addresses.into_iter().next().map(Ok),
+                Ok(Mapped::Fail(_)) => None,
+                Err(misfit) => Some(Err(misfit)),
+            },
             Self::Masquerade { domains, except } => {
-                let domain = canonical(found.domain);
+                let local = found.local.shown();
+                let domain = canonical(found.domain.shown());
                 let (is_exempt, parent) = domains.iter().find(|(_, parent)| {
                     let start = domain.strip_suffix(parent.as_str());
                     start.is_some_and(|start| start.is_empty() || start.ends_with('.'))
                 })?;
                 let stays = *is_exempt
                     || *parent == domain
-                    || definitions.holds(except, Subject::LocalPart(&unquoted(found.local)));
-                (!stays).then(|| format!("{}@{parent}", found.local))
+                    || definitions.holds(except, Subject::LocalPart(&unquoted(local)));
+                let domain = Some(parent.clone());
+                (!stays)
+                    .then(|| Ok(NewAddress { local: local.to_owned(), domain, ..<_>::default() }))
             }
         }
     }

@@ -162,8 +162,8 @@ proptest! {
         if let Some(found) = found {
             let mut parts = pattern.split('*');
             let mut whole = parts.next().unwrap().to_owned();
-            for (part, text) in parts.zip(&found) {
-                whole = whole + text + part;
+            for (part, range) in parts.zip(found) {
+                whole = whole + &text[range] + part;
             }
             prop_assert!(whole.eq_ignore_ascii_case(&text));
         }

@@ -2,7 +2,10 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use ppsw_mail::{AddrSpec, canonical, canonical_address, local_part::unquoted};
+use ppsw_mail::{
+    AddrSpec, canonical, canonical_address,
+    local_part::{unquoted, without_needless_quotes},
+};
 
 use super::{
     notes::{Keys, Notes},
@@ -12,7 +15,8 @@ use super::{
 use crate::{
     language::{
         definitions::Definitions,
-        listing::Listing,
+        filled::{Filled, Origin, Role},
+        listing::{Listing, ROUTE_MARKS},
         template::{Facts, Placeholder},
     },
     tables::{Tables, local_part::split_suffix},
@@ -35,6 +39,8 @@ pub(super) struct Address {
     pub(super) step: Option<usize>,
     /// Index of the router whose blind copy has led to this address.
     pub(super) blind: Option<usize>,
+    /// Its local part has a route that a client has supplied elsewhere than in the recipient.
+    pub(super) has_unchecked_route: bool,
 }
 
 /// An address that a router has replaced by others.
@@ -45,6 +51,7 @@ pub(super) struct Ancestor {
     /// Routers that took the address.
     routers: Vec<usize>,
     depth: usize,
+    has_unchecked_route: bool,
     from: Option<Arc<Self>>,
 }
 
@@ -72,6 +79,7 @@ impl Address {
             skip: Vec::new(),
             step: None,
             blind: None,
+            has_unchecked_route: false,
         }
     }
 
@@ -91,7 +99,9 @@ impl Address {
             let key = canonical_address(&AddrSpec::new(text).meaning()).to_ascii_lowercase();
             let from = self.from.take();
             let text = (*text).to_owned();
-            self.from = Some(Arc::new(Ancestor { text, key, routers: taken.clone(), depth, from }));
+            let routers = taken.clone();
+            let ancestor = Ancestor { text, key, routers, depth, has_unchecked_route: false, from };
+            self.from = Some(Arc::new(ancestor));
         }
         self.skip = self.seen_by(routers);
         self
@@ -118,6 +128,7 @@ impl Address {
             key: self.key(),
             routers: routers.to_vec(),
             depth: self.depth() + 1,
+            has_unchecked_route: self.has_unchecked_route,
             from: self.from.clone(),
         })
     }
@@ -125,6 +136,7 @@ impl Address {
     /// Makes this address a descendant of `from`.
     pub(super) fn child_of(mut self, from: &Arc<Ancestor>, routers: &[Router]) -> Self {
         self.from = Some(Arc::clone(from));
+        self.has_unchecked_route |= from.has_unchecked_route && self.local.contains(ROUTE_MARKS);
         self.skip = self.seen_by(routers);
         self
     }
@@ -199,6 +211,11 @@ impl Address {
     }
 }
 
+/// Returns the text of a recipient as a value.
+pub(super) fn as_value(address: &Address) -> Filled {
+    Filled::of_address(&address.text(), Origin::of_recipient(Role::At))
+}
+
 /// An address as a router sees it, without the affixes that this router removes.
 pub(super) struct View<'a> {
     pub(super) definitions: &'a Definitions,
@@ -208,6 +225,9 @@ pub(super) struct View<'a> {
     pub(super) local: &'a str,
     pub(super) prefix: &'a str,
     pub(super) suffix: &'a str,
+    /// Whether the policy spells out the prefix, so that it is no value from the client.
+    pub(super) is_prefix_written: bool,
+    pub(super) is_suffix_written: bool,
     /// Records lookups for a route trace, if one was requested.
     pub(super) notes: Option<&'a Notes>,
     /// Records whether a table or list has the address, if that was requested.
@@ -232,6 +252,8 @@ impl<'a> View<'a> {
             local,
             prefix: "",
             suffix: "",
+            is_prefix_written: false,
+            is_suffix_written: false,
             notes,
             listing: None,
             keys: None,
@@ -242,15 +264,21 @@ impl<'a> View<'a> {
     pub(super) fn without(mut self, affix: Option<&Affix>) -> Option<Self> {
         let Some(affix) = affix else { return Some(self) };
         if !affix.prefixes.is_empty() {
-            match affix.prefixes.iter().find_map(|prefix| prefix.length(self.local)) {
-                Some(length) => (self.prefix, self.local) = self.local.split_at(length),
+            match affix.prefixes.iter().find_map(|it| Some((it, it.length(self.local)?))) {
+                Some((prefix, length)) => {
+                    (self.prefix, self.local) = self.local.split_at(length);
+                    self.is_prefix_written = matches!(prefix, Prefix::Exact(_));
+                }
                 None if affix.optional => {}
                 None => return None,
             }
         }
         if !affix.suffixes.is_empty() {
-            match affix.suffixes.iter().find_map(|suffix| suffix.start(self.local)) {
-                Some(start) => (self.local, self.suffix) = self.local.split_at(start),
+            match affix.suffixes.iter().find_map(|it| Some((it, it.start(self.local)?))) {
+                Some((suffix, start)) => {
+                    (self.local, self.suffix) = self.local.split_at(start);
+                    self.is_suffix_written = matches!(suffix, Suffix::Exact(_));
+                }
                 None if affix.optional => {}
                 None => return None,
             }
@@ -296,18 +324,30 @@ impl Facts for View<'_> {
                 AddrSpec::new(&self.address.text()).without_needless_quotes().into_owned(),
             ),
             Placeholder::QualifyDomain => (&*self.definitions.options.qualify_domain).into(),
-            Placeholder::Sender => Cow::Borrowed(self.context.sender),
+            Placeholder::Sender => AddrSpec::new(self.context.sender).without_needless_quotes(),
             Placeholder::SenderDomain => AddrSpec::new(self.context.sender).canonical_domain(),
             Placeholder::SenderLocalPart => {
-                Cow::Borrowed(AddrSpec::new(self.context.sender).local())
+                without_needless_quotes(AddrSpec::new(self.context.sender).local())
             }
             // Templates of routers cannot contain the fields of rules.
             _ => Cow::Borrowed(""),
         }
     }
 
-    fn variable(&self, _: &str) -> Option<&str> {
-        None
+    fn fill_slot(&self, field: Placeholder, out: &mut Filled) {
+        let is_of_local_part =
+            matches!(field, Placeholder::LocalPart | Placeholder::Prefix | Placeholder::Suffix);
+        if is_of_local_part && self.address.local.starts_with('"') {
+            // An address that is made from it is quoted too, if the standard requires that.
+            out.push("", Some(Origin::of_recipient(Role::Quoting)));
+        }
+        match field {
+            // Routers have removed its quotes already.
+            Placeholder::LocalPart => out.push(self.local, Some(Origin::of_recipient(Role::Local))),
+            Placeholder::Prefix if self.is_prefix_written => out.push(self.prefix, None),
+            Placeholder::Suffix if self.is_suffix_written => out.push(self.suffix, None),
+            _ => field.push_value(&self.placeholder(field), out),
+        }
     }
 
     fn parameter(&self, _: &str) -> Option<&str> {

@@ -1,8 +1,8 @@
 //! The router `aliases`, which works like Postfix's `virtual_alias_maps`.
 
 use super::{
-    address::{Address, View},
-    ask::{Outcome, Product, UNROUTEABLE, declines},
+    address::{Address, View, as_value},
+    ask::{Outcome, Product, declines, fails, misfits},
     hosts::Found,
     redirect::Item,
     resolver::AddressResolver,
@@ -21,13 +21,11 @@ impl AddressResolver<'_> {
         taken: &[usize],
     ) -> Outcome {
         let qualify = self.domain_of_targets(router, view);
-        let addresses = match mapping.apply(view, &view.address.text(), qualify) {
+        let addresses = match mapping.apply(view, as_value(view.address).span()) {
             None => return declines("its tables have no such entry"),
-            Some(Mapped::Fail(text)) if text.is_empty() => {
-                return Outcome::Fail(UNROUTEABLE.into());
-            }
-            Some(Mapped::Fail(text)) => return Outcome::Fail(text),
-            Some(Mapped::Addresses(addresses)) => addresses,
+            Some(Err(misfit)) => return misfits(&misfit),
+            Some(Ok(Mapped::Fail(text))) => return fails(text),
+            Some(Ok(Mapped::Addresses(addresses))) => addresses,
         };
         if addresses.is_empty() {
             return declines("the entry is empty");
@@ -37,7 +35,8 @@ impl AddressResolver<'_> {
         }
         let from = view.address.ancestor(taken);
         let mut children = Vec::new();
-        for text in addresses {
+        for new in addresses {
+            let text = new.text(qualify);
             // The new addresses are not rewritten: Postfix, too, does that only before it looks up aliases.
             let child = Address::new(&text, qualify);
             let Some(child) = child.filter(|_| Item::Address(&text).fault(false).is_none()) else {

@@ -10,15 +10,16 @@ use super::{
     destination::{Destination, Host, Program, Protocol, Tls},
     hosts::{Found, RouteOptions, Search},
     notes::Lookups,
-    redirect::{self, Item},
+    redirect::Redirection,
     resolver::AddressResolver,
-    router::{Action, Command, NotFound, OwnHost, Precondition, Router, To},
+    router::{Action, Command, NotFound, OwnHost, Precondition, Router, Routes, To, Transport},
     target::RouteResult,
 };
 use crate::{
     language::{
         list::{List, Subject},
-        template::found,
+        slots::{Argument, Misfit, NewAddress, Operand, TableName, Wording},
+        template::{Template, found},
     },
     limits,
 };
@@ -65,6 +66,21 @@ pub(super) fn shown(product: &Product, unseen: bool) -> String {
     }
 }
 
+/// Fails an address because of a value that does not fit.
+pub(super) fn misfits(misfit: &Misfit) -> Outcome {
+    Outcome::Fail(misfit.reason())
+}
+
+/// Fails an address with the text after `:fail:`.
+pub(super) fn fails(Wording(text): Wording) -> Outcome {
+    Outcome::Fail(if text.is_empty() { UNROUTEABLE.to_owned() } else { text })
+}
+
+/// Returns the table that a template names. A value that does not fit names none.
+fn table_name(name: &Template<TableName>, view: &View<'_>) -> Option<String> {
+    Some(name.value(view)?.ok()?.0)
+}
+
 pub(super) fn declines(why: &'static str) -> Outcome {
     Outcome::Decline { why: Cow::Borrowed(why), said: false }
 }
@@ -96,7 +112,7 @@ impl AddressResolver<'_> {
         failed.map_or(Ok(view), |(_, text)| Err(text))
     }
 
-    fn holds(&self, condition: &Precondition, view: &View<'_>) -> bool {
+    pub(super) fn holds(&self, condition: &Precondition, view: &View<'_>) -> bool {
         let tables = &self.routes.definitions.tables;
         let world = self.routes.definitions.world(view);
         match condition {
@@ -135,17 +151,18 @@ impl AddressResolver<'_> {
                 view.definitions.look_up(text, view).is_some_and(|text| found(&text)) != *negated
             }
             Precondition::HasTable { negated, name } => {
-                name.fill(view).is_some_and(|name| tables.has(&name)) != *negated
+                table_name(name, view).is_some_and(|name| tables.has(&name)) != *negated
             }
             Precondition::HasLines { negated, name } => {
-                name.fill(view).is_some_and(|name| tables.len(&name) > 0) != *negated
+                table_name(name, view).is_some_and(|name| tables.len(&name) > 0) != *negated
             }
             Precondition::AwaitsFilter => view.context.awaits_filter && view.address.from.is_none(),
             Precondition::Original => {
                 view.address.from.is_none() && view.context.kind != Some(SenderKind::Notice)
             }
             Precondition::FromParent(parent) => {
-                let parent = parent.fill(view);
+                let parent = parent.value(view).and_then(Result::ok);
+                let parent = parent.map(|it| it.text(&view.definitions.options.qualify_domain));
                 let last = view.address.parent();
                 matches!((parent, last), (Some(a), Some(b)) if AddrSpec::new(&a).is_same(b))
             }
@@ -162,21 +179,22 @@ impl AddressResolver<'_> {
         taken: &[usize],
     ) -> Outcome {
         match &router.action {
-            Action::Fail { message } => {
-                Outcome::Fail(message.fill(view).unwrap_or_else(|| UNROUTEABLE.to_owned()))
-            }
-            Action::Redirect { to, .. } => match self.redirection(router, to, view) {
-                Some(data) => self.redirect(router, view, taken, &data),
-                None => declines("a table has no such entry"),
+            Action::Fail { message } => match message.value(view) {
+                Some(Ok(Wording(text))) => Outcome::Fail(text),
+                _ => Outcome::Fail(UNROUTEABLE.to_owned()),
             },
+            Action::Redirect { .. } => self.redirect(router, view, taken),
             Action::Manual { route, transport, randomize, not_found, ignore_hosts, .. } => {
-                let Some(route) = route.fill(view).filter(|route| !route.trim().is_empty()) else {
-                    return declines("a table has no such entry");
+                let route = match route.value(view) {
+                    Some(Ok(route)) if !route.is_blank() => route,
+                    Some(Err(misfit)) => return misfits(&misfit),
+                    _ => return declines("a table has no such entry"),
                 };
                 let route_options = RouteOptions { randomize: *randomize, not_found: *not_found };
                 let search = self.search(view, *transport, ignore_hosts);
-                let found =
-                    self.shared(index, router, &route, search.manual(&route, route_options)).await;
+                let found = self
+                    .shared(index, router, &route.text, search.manual(&route, route_options))
+                    .await;
                 self.found(router, Some(*transport), view, taken, found)
             }
             Action::Dns(options) => {
@@ -230,78 +248,80 @@ impl AddressResolver<'_> {
         }
     }
 
-    /// Returns the texts that contain the new addresses.
-    pub(super) fn redirection(
-        &self,
-        router: &Router,
-        to: &To,
-        view: &View<'_>,
-    ) -> Option<Vec<Cow<'_, str>>> {
+    /// Returns what a redirection makes of an address. `None`: a table or an entry is missing.
+    fn redirection(&self, to: &To, view: &View<'_>) -> Option<Result<Redirection, Misfit>> {
         match to {
-            To::Text(template) => {
-                let domain = self.domain_of_targets(router, view);
-                redirect::filled(template, view, domain).map(|text| vec![Cow::Owned(text)])
-            }
+            To::Text(template) => template.value(view),
             To::Lines(name) => {
-                let name = name.fill(view)?;
+                let name = table_name(name, view)?;
                 let lines = self.routes.definitions.tables.lines(&name);
                 if let Some(notes) = view.notes {
                     let found = lines
                         .map_or_else(|| "no such table".into(), |l| format!("{} lines", l.len()));
                     notes.add(format!("{name}: {found}"));
                 }
-                lines.map(|lines| lines.iter().map(|line| Cow::Borrowed(line.as_str())).collect())
+                lines.map(Redirection::of_lines)
             }
         }
     }
 
-    pub(super) fn redirect(
+    pub(super) fn redirect(&self, router: &Router, view: &View<'_>, taken: &[usize]) -> Outcome {
+        let Action::Redirect { ref to, allow_fail, .. } = router.action else {
+            return declines("it is not a redirection");
+        };
+        match self.redirection(to, view) {
+            None => declines("a table has no such entry"),
+            Some(Err(misfit)) => misfits(&misfit),
+            Some(Ok(Redirection::Addresses(new))) => self.replace(router, view, taken, &new),
+            Some(Ok(Redirection::Blackhole)) => self.discarded(router, view),
+            Some(Ok(Redirection::Fail(text))) if allow_fail => fails(text),
+            Some(Ok(Redirection::Fail(_) | Redirection::Forbidden(_))) => {
+                Outcome::Defer(format!("bad item in the data of router {}", router.name))
+            }
+        }
+    }
+
+    /// Replaces an address by those of a redirection.
+    fn replace(
         &self,
         router: &Router,
         view: &View<'_>,
         taken: &[usize],
-        data: &[Cow<'_, str>],
+        addresses: &[NewAddress],
     ) -> Outcome {
-        let Action::Redirect { ref to, allow_fail, check_ancestor, .. } = router.action else {
-            return declines("it is not a redirection");
-        };
-        // Members put themselves into list tables, so these may hold only addresses.
-        if matches!(to, To::Text(_)) && data.iter().any(|text| redirect::is_blackhole(text)) {
-            return self.discarded(router, view);
-        }
         let name = &router.name;
+        let is_list = matches!(router.action, Action::Redirect { to: To::Lines(_), .. });
+        let checks_ancestor =
+            matches!(router.action, Action::Redirect { check_ancestor: true, .. });
+        let qualify = self.domain_of_targets(router, view);
         let from = view.address.ancestor(taken);
         let mut children = Vec::new();
         let mut members = HashSet::new();
-        for item in data.iter().flat_map(|text| redirect::items(text)) {
-            let text = match item {
-                Item::Address(text) => text,
-                Item::Fail(text) if allow_fail => {
-                    return Outcome::Fail(if text.is_empty() { UNROUTEABLE } else { text }.into());
-                }
-                Item::Fail(_) | Item::Forbidden(_) => {
-                    return Outcome::Defer(format!("bad item in the data of router {name}"));
-                }
-            };
+        for new in addresses {
+            let text = new.text(qualify);
             if text.len() > limits::ROUTE_ADDRESS_BYTES_MAX {
                 let max = limits::ROUTE_ADDRESS_BYTES_MAX;
                 return Outcome::Defer(format!(
                     "router {name} makes an address of more than {max} bytes: probably a loop"
                 ));
             }
-            let Some(child) = Address::new(text, self.domain_of_targets(router, view)) else {
+            let Some(child) = Address::new(&text, qualify) else {
                 return Outcome::Defer(format!("{text:?} in the data of router {name}"));
             };
-            let child = self.rewritten(child);
+            let mut child = match self.rewritten(child) {
+                Ok(child) => child,
+                // The other members must not lose their mail, and an administrator can correct this.
+                Err(misfit) if is_list => return Outcome::Defer(misfit.to_string()),
+                Err(misfit) => return misfits(&misfit),
+            };
+            child.has_unchecked_route = new.adds_route;
             // Two spellings of a member are one entry of the table.
-            if matches!(to, To::Lines(_)) && !members.insert(child.key()) {
+            if is_list && !members.insert(child.key()) {
                 continue;
             }
-            let child = if check_ancestor && view.address.has_ancestor(&child) {
-                view.address.again(None)
-            } else {
-                child
-            };
+            if checks_ancestor && view.address.has_ancestor(&child) {
+                child = view.address.again(None);
+            }
             children.push(self.target(router, child, &from));
             if children.len() > limits::ROUTE_CHILDREN_MAX {
                 let max = limits::ROUTE_CHILDREN_MAX;
@@ -311,11 +331,15 @@ impl AddressResolver<'_> {
         if children.is_empty() {
             return declines("the entry is empty");
         }
-        Outcome::Take(if self.expands && router.expands_once() {
-            Product::Final(RouteResult::Expand(children.iter().map(Address::text).collect()))
-        } else {
-            Product::Children(children)
-        })
+        if !(self.expands && router.expands_once()) {
+            return Outcome::Take(Product::Children(children));
+        }
+        // The record has only the addresses, so this is the last chance to tell where a route came from.
+        if let Some(misfit) = children.iter().find_map(|child| self.strangers_route(child, view)) {
+            return misfits(&misfit);
+        }
+        let texts = children.iter().map(Address::text).collect();
+        Outcome::Take(Product::Final(RouteResult::Expand(texts)))
     }
 
     /// Returns the domain that a router gives to new addresses which have none.
@@ -343,10 +367,10 @@ impl AddressResolver<'_> {
     }
 
     /// Applies the rewriting rules for recipients to a new address.
-    pub(super) fn rewritten(&self, address: Address) -> Address {
-        let rewriting = self.routes.rewrite(&address.text());
+    pub(super) fn rewritten(&self, address: Address) -> Result<Address, Misfit> {
+        let rewriting = self.routes.rewrite(&address.text())?;
         let qualify = &self.routes.definitions.options.qualify_domain;
-        rewriting.and_then(|rewriting| Address::new(&rewriting.new, qualify)).unwrap_or(address)
+        Ok(rewriting.and_then(|rewriting| Address::new(&rewriting.new, qualify)).unwrap_or(address))
     }
 
     /// Converts the result of a search for hosts.
@@ -360,8 +384,12 @@ impl AddressResolver<'_> {
     ) -> Outcome {
         match found {
             Found::Hosts(hosts) => match self.destination(router, transport, view, hosts) {
-                Ok(to) => Outcome::Take(Product::Final(RouteResult::Deliver(Box::new(to)))),
-                Err(why) => Outcome::Defer(why),
+                Ok(Some(to)) => Outcome::Take(Product::Final(RouteResult::Deliver(Box::new(to)))),
+                Ok(None) => Outcome::Defer(format!(
+                    "5.3.5 a table has no entry for the command of router {}",
+                    router.name
+                )),
+                Err(misfit) => misfits(&misfit),
             },
             // The sender would leave as it is, and no other host could reply to it.
             Found::Widened(_) if self.is_sender && view.address.from.is_none() => {
@@ -397,21 +425,47 @@ impl AddressResolver<'_> {
         outcome
     }
 
-    /// Creates the destination. Fails if a table has no entry for the transport's command.
+    /// Objects to a route that a stranger has put into an address through the sender. The next host
+    /// trusts us and may follow it, so together we would be an open relay.
+    fn strangers_route(&self, address: &Address, view: &View<'_>) -> Option<Misfit> {
+        // A verification does not know yet who sends the message, and must not refuse our own clients.
+        let is_stranger = view.context.kind.map_or(!self.verify, |it| it == SenderKind::Stranger);
+        let slot = "a local part for a stranger, because its %, ! or @ may be taken for a route";
+        (address.has_unchecked_route && is_stranger).then(|| Misfit::new(&address.local, slot))
+    }
+
+    /// Checks the final address just before a transport gets it.
+    fn check_final(&self, transport: &Transport, view: &View<'_>) -> Result<(), Misfit> {
+        // Other protocols end at a mailbox or a program, which follow no route.
+        if transport.protocol == Protocol::Smtp
+            && let Some(misfit) = self.strangers_route(view.address, view)
+        {
+            return Err(misfit);
+        }
+        if let Some(set) = transport.client.changes.as_ref().and_then(|it| it.rewriting.as_ref()) {
+            let Routes { rewrites, definitions, .. } = self.routes;
+            rewrites.apply_to_recipient(set, definitions, &view.address.text())?;
+        }
+        Ok(())
+    }
+
+    /// Creates the destination. Returns `None` if a table has no entry for the transport's command.
     fn destination(
         &self,
         router: &Router,
         transport: Option<usize>,
         view: &View<'_>,
         hosts: Vec<Host>,
-    ) -> Result<Destination, String> {
+    ) -> Result<Option<Destination>, Misfit> {
         let transport = transport.and_then(|index| self.routes.routing.transports.get(index));
-        let program = match transport.and_then(|transport| transport.command.as_ref()) {
-            Some(command) => Some(program(command, view).ok_or_else(|| {
-                format!("5.3.5 a table has no entry for the command of router {}", router.name)
-            })?),
-            None => None,
-        };
+        if let Some(transport) = transport.filter(|_| !router.is_content_filter()) {
+            self.check_final(transport, view)?;
+        }
+        let mut program = None;
+        if let Some(command) = transport.and_then(|transport| transport.command.as_ref()) {
+            let Some(words) = words(command, view) else { return Ok(None) };
+            program = Some(program_of(command, words?, view));
+        }
         let mut client = transport.map(|transport| transport.client.clone()).unwrap_or_default();
         if router.is_content_filter() {
             client.is_content_filter = true;
@@ -425,7 +479,7 @@ impl AddressResolver<'_> {
         if let Some(patterns) = &client.tls_match {
             hosts.iter_mut().for_each(|host| host.require_names(patterns, &view.address.domain));
         }
-        Ok(Destination {
+        Ok(Some(Destination {
             router: router.name.clone(),
             transport: transport.map_or_else(String::new, |transport| transport.name.clone()),
             protocol: transport.map_or(Protocol::Smtp, |transport| transport.protocol),
@@ -434,16 +488,27 @@ impl AddressResolver<'_> {
             tls: transport.map_or_else(Tls::default, |transport| transport.tls),
             client,
             program,
-        })
+        }))
     }
 }
 
+/// Returns the program and its arguments, or `None` if a table entry is missing.
+fn words(command: &Command, view: &View<'_>) -> Option<Result<Vec<String>, Misfit>> {
+    let mut words = vec![command.program.value(view)?.map(|program| program.path)];
+    for argument in &command.arguments {
+        words.push(argument.value(view)?.map(|Argument(word)| word));
+    }
+    for operand in &command.operands {
+        words.push(operand.value(view)?.map(|Operand(word)| word));
+    }
+    Some(words.into_iter().collect())
+}
+
 /// Creates the command for an address. Its environment describes the address, with the variable
-/// names of Exim. Returns `None` if a table entry is missing.
-fn program(command: &Command, view: &View<'_>) -> Option<Program> {
+/// names of Exim.
+fn program_of(command: &Command, words: Vec<String>, view: &View<'_>) -> Program {
     let address = view.address;
-    let words = command.words.iter().map(|word| word.fill(view)).collect::<Option<Vec<_>>>()?;
-    Some(Program {
+    Program {
         words,
         user: command.user.clone(),
         via: command.via.clone(),
@@ -461,5 +526,5 @@ fn program(command: &Command, view: &View<'_>) -> Option<Program> {
             ("RECIPIENT", address.text()),
             ("QUALIFY_DOMAIN", view.definitions.options.qualify_domain.clone()),
         ],
-    })
+    }
 }

@@ -11,6 +11,7 @@ use ppsw_mail::{AddrSpec, message::Status};
 
 use super::{
     hosts::{Found, RouteOptions, Search},
+    manual_route::ManualRoute,
     notes::Lookups,
     redirect::{is_blackhole, is_plain, items},
     router::{Action, NotFound, Router, Routes, To},
@@ -20,7 +21,7 @@ use crate::{
     files::POLICY,
     language::{
         source::typographic_quotes,
-        template::{Facts, Placeholder, Template},
+        template::{Facts, Piece, Placeholder},
     },
     limits::CONFIGURATION_ERRORS_MAX,
     lists::{SETTINGS, Settings, ban, names::clash},
@@ -37,7 +38,6 @@ struct Entry<'a> {
     /// The domain of `domains/DOMAIN/aliases`.
     domain: &'a str,
     key: &'a str,
-    value: &'a str,
 }
 
 /// Maximum number of valid routes that are remembered. Tables of users repeat the same few message
@@ -46,13 +46,13 @@ const ROUTES_KNOWN_MAX: usize = 10_000;
 
 /// The way in which a router uses a table.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Use<'a> {
+enum Use {
     /// The values are addresses.
     Redirects { allow_fail: bool },
     /// The values are routes.
     Routes,
     /// The values are inserted into a template for addresses or routes.
-    Part { template: &'a Template, redirects: bool, allow_fail: bool },
+    Part,
 }
 
 impl Routes<'_> {
@@ -69,7 +69,8 @@ impl Routes<'_> {
                     faults.redirection(line, to.literal().unwrap_or_default(), *allow_fail);
                 }
                 Action::Manual { route, .. } => {
-                    let fault = route.literal().and_then(|route| self.route_fault(router, route));
+                    let route = route.literal().map(ManualRoute::written);
+                    let fault = route.and_then(|route| self.route_fault(router, &route));
                     fault.into_iter().for_each(|what| faults.add(line, what));
                 }
                 _ => {}
@@ -192,30 +193,38 @@ impl Routes<'_> {
                 if is_plain_route(value) || good.contains(value) {
                     continue;
                 }
-                match self.route_fault(router, value) {
+                match self.route_fault(router, &ManualRoute::written(value)) {
                     Some(what) => faults.add(line, what),
                     None if good.len() < ROUTES_KNOWN_MAX => drop(good.insert(value)),
                     None => {}
                 }
             }
         }
-        for (router, usage) in uses {
-            let Use::Part { template, redirects, allow_fail } = usage else { continue };
+        for (router, _) in uses.iter().filter(|(_, usage)| *usage == Use::Part) {
             for (key, _, line) in self.definitions.tables.entries(table) {
                 if faults.found.iter().any(|fault| fault.line == line) {
                     continue;
                 }
                 let facts = MadeUp::of(&self.definitions.tables, key, domain);
-                let Some(text) = template.fill(&facts).filter(|text| !text.trim().is_empty())
-                else {
-                    continue;
-                };
-                if redirects {
-                    faults.redirection(line, &text, allow_fail);
-                } else if let Some(what) = self.route_fault(router, &text) {
+                for what in self.result_faults(router, &facts) {
                     faults.add(line, what);
                 }
             }
+        }
+    }
+
+    /// Finds errors in the addresses or the route that a router makes from made-up facts.
+    fn result_faults(&self, router: &Router, facts: &MadeUp<'_>) -> Vec<String> {
+        match &router.action {
+            Action::Redirect { to: To::Text(to), allow_fail, .. } => match to.value(facts) {
+                Some(Ok(redirection)) => redirection.faults(*allow_fail),
+                _ => Vec::new(),
+            },
+            Action::Manual { route, .. } => match route.value(facts) {
+                Some(Ok(route)) => Vec::from_iter(self.route_fault(router, &route)),
+                _ => Vec::new(),
+            },
+            _ => Vec::new(),
         }
     }
 
@@ -244,39 +253,47 @@ impl Routes<'_> {
     }
 
     /// Returns the routers that take their data from a table, with the way in which they use it.
-    fn uses(&self, table: &str, domain: &str) -> Vec<(&Router, Use<'_>)> {
-        let Some((key, value, _)) =
+    fn uses(&self, table: &str, domain: &str) -> Vec<(&Router, Use)> {
+        let Some((key, ..)) =
             self.definitions.tables.entries(table).find(|(_, value, _)| !value.is_empty())
         else {
             return Vec::new();
         };
-        let entry = Entry { table, domain, key, value };
+        let entry = Entry { table, domain, key };
         let routers = self.routing.routers.iter();
         routers.filter_map(|router| Some((router, self.usage(router, &entry)?))).collect()
     }
 
     /// Finds out how a router uses the table of an entry. Returns `None` if it does not use the
     /// table.
-    fn usage<'r>(&self, router: &'r Router, entry: &Entry<'_>) -> Option<Use<'r>> {
-        let (template, redirects, allow_fail) = match &router.action {
-            Action::Redirect { to: To::Text(to), allow_fail, .. } => (to, true, *allow_fail),
-            Action::Manual { route, .. } => (route, false, false),
+    fn usage(&self, router: &Router, entry: &Entry<'_>) -> Option<Use> {
+        let facts = MadeUp::of(&self.definitions.tables, entry.key, entry.domain);
+        let (pieces, as_whole) = match &router.action {
+            Action::Redirect { to: To::Text(to), allow_fail, .. } => {
+                to.value(&facts);
+                (to.pieces(), Use::Redirects { allow_fail: *allow_fail })
+            }
+            Action::Manual { route, .. } => {
+                route.value(&facts);
+                (route.pieces(), Use::Routes)
+            }
             _ => return None,
         };
-        let facts = MadeUp::of(&self.definitions.tables, entry.key, entry.domain);
-        let filled = template.fill(&facts);
         // The router may look up something else in this table, so compare the key too.
         let asked = facts.asked.into_inner();
-        asked.iter().find(|(table, key)| table == entry.table && key == entry.key)?;
-        Some(match (filled.as_deref() == Some(entry.value), redirects) {
-            (true, true) => Use::Redirects { allow_fail },
-            (true, false) => Use::Routes,
-            (false, _) => Use::Part { template, redirects, allow_fail },
-        })
+        let at = asked.iter().position(|(table, key)| table == entry.table && key == entry.key)?;
+        // An earlier lookup only provides the key for the last one.
+        let is_whole = match pieces {
+            [Piece::Table { key, .. } | Piece::Search { key, .. }] => {
+                at + 1 == asked.len() && !key.table_names().contains(&entry.table)
+            }
+            _ => false,
+        };
+        Some(if is_whole { as_whole } else { Use::Part })
     }
 
     /// Returns the reason why a route can have no hosts, whatever the DNS answers.
-    fn route_fault(&self, router: &Router, route: &str) -> Option<String> {
+    fn route_fault(&self, router: &Router, route: &ManualRoute) -> Option<String> {
         let Action::Manual { transport, ignore_hosts, .. } = &router.action else { return None };
         let dns = FixedDns::default();
         let search = Search {
@@ -374,10 +391,6 @@ impl Facts for MadeUp<'_> {
             Placeholder::Address | Placeholder::Sender => &self.address,
             _ => "",
         })
-    }
-
-    fn variable(&self, _: &str) -> Option<&str> {
-        None
     }
 
     fn parameter(&self, _: &str) -> Option<&str> {

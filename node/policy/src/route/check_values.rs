@@ -35,7 +35,7 @@ impl Routes<'_> {
                 // Postfix marks the domains of aliases with lines like `example.org anything`.
                 let is_mark = !is_patterns && key.contains('.') && !key.contains('@');
                 let fault = match meaning {
-                    Values::Aliases if is_mark || failure(value).is_some() => None,
+                    Values::Aliases if is_mark || failure(value.into()).is_some() => None,
                     Values::Aliases => address_fault(key, value, usize::MAX),
                     Values::Replacements => address_fault(key, value, 1),
                     _ => self.route_values(meaning, value).err().map(|error| error.to_string()),
@@ -78,9 +78,9 @@ impl Routes<'_> {
         let transports = &self.routing.transports;
         match meaning {
             Values::TlsLevels => syntax::tls_policy(syntax::port_and_level(value).1).map(drop),
-            Values::NextHops => syntax::hops(value).map(drop),
+            Values::NextHops => syntax::hops(value.into()).map(drop),
             Values::RoutesOfSenders if value.eq_ignore_ascii_case("dunno") => Ok(()),
-            _ => match syntax::entry(value, transports)? {
+            _ => match syntax::entry(value.into(), transports)? {
                 (Some(Way::Transport(index)), _) if transports[index].command.is_some() => Ok(()),
                 (Some(Way::Transport(_)) | None, hops) => syntax::hops(hops).map(drop),
                 _ => Ok(()),
@@ -94,11 +94,12 @@ fn address_fault(key: &str, value: &str, most: usize) -> Option<String> {
     if is_plain(value) {
         return None;
     }
-    let targets = targets(value);
+    let targets = targets(value.into());
     let fault = targets.iter().find_map(|target| {
+        let target = target.shown();
         // `@domain` stands for the same local part in that domain.
         let whole =
-            if target.starts_with('@') { format!("user{target}") } else { (*target).to_owned() };
+            if target.starts_with('@') { format!("user{target}") } else { target.to_owned() };
         items(&whole).iter().find_map(|item| item.fault(false))
     });
     fault.or_else(|| match targets.len() {

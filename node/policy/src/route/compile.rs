@@ -20,6 +20,7 @@ use self::{
 };
 use super::{
     destination::{Protocol, Tls},
+    manual_route::ManualRoute,
     router::{
         Action, Affix, DnsLookup, NotFound, OwnHost, Precondition, Prefix, Router, Routing, Suffix,
         To, Transport,
@@ -29,6 +30,7 @@ use crate::language::{
     compiler::{Compiler, negation},
     label,
     list::{Kind as ListKind, List},
+    slots::{Meaning, Wording},
     source::{Setting, flag, number, place, text},
     template::{Scope, Template},
     text_syntax,
@@ -207,7 +209,7 @@ fn transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Transport> {
                 }
             }
             "hosts" => {
-                made.hosts = setting.text("hosts", &mut compiler.errors).map(str::to_owned);
+                made.hosts = setting.text("hosts", &mut compiler.errors).map(ManualRoute::written);
             }
             "forward-from" if protocol != Protocol::Smtp => {
                 compiler.errors.at(setting.span, "forward-from is only for smtp transports");
@@ -237,14 +239,14 @@ struct RouterOptions {
     check_ancestor: bool,
     one_time: bool,
     same_domain_copy: bool,
-    route: Option<Template>,
+    route: Option<Template<ManualRoute>>,
     randomize: bool,
     not_found: Option<NotFound>,
     mx_domains: List,
     widen: Vec<String>,
     ignore_hosts: List,
     transport: Option<usize>,
-    message: Option<Template>,
+    message: Option<Template<Wording>>,
     prefixes: Vec<Prefix>,
     suffixes: Vec<Suffix>,
     affix_optional: bool,
@@ -506,19 +508,19 @@ fn precondition(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Pr
     }
     Some(match setting.name {
         "lookup" => Precondition::Lookup { negated, text },
-        "has-table" => Precondition::HasTable { negated, name: text },
-        "has-lines" => Precondition::HasLines { negated, name: text },
-        _ => Precondition::FromParent(text),
+        "has-table" => Precondition::HasTable { negated, name: text.typed() },
+        "has-lines" => Precondition::HasLines { negated, name: text.typed() },
+        _ => Precondition::FromParent(text.typed()),
     })
 }
 
-fn template(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Template> {
+fn template<M: Meaning>(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Template<M>> {
     let source = setting.text("a text", &mut compiler.errors)?;
     let template = compiler.template(setting.span, source, Scope::Router)?;
     if matches!(setting.name, "to" | "errors-to") {
         compiler.warn(setting.span, source, text_syntax::redirection_fault(&template));
     }
-    Some(template)
+    Some(template.typed())
 }
 
 /// Compiles an option that only one kind of router has.

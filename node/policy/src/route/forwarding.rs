@@ -4,7 +4,7 @@ use ppsw_base::SenderKind;
 
 use super::{
     address::{Address, View},
-    ask::{Outcome, Product, declines},
+    ask::{Outcome, Product, declines, misfits},
     resolver::{AddressResolver, Forwards},
     router::Routes,
     target::{MessageContext, QueuedRecipient},
@@ -67,7 +67,10 @@ impl AddressResolver<'_> {
         let Some(target) = Address::new(&forwarding.address, qualify) else {
             return Outcome::Defer("5.3.5 the forwarding address of this user is invalid".into());
         };
-        let target = self.rewritten(target);
+        let target = match self.rewritten(target) {
+            Ok(target) => target,
+            Err(misfit) => return misfits(&misfit),
+        };
         // The page refuses loops, but an alias can change afterwards.
         if self.forwards == Forwards::UnlessLooping
             && Box::pin(leads_to(self.routes, self.dns, view.context, &target.text(), &account))

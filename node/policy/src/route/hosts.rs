@@ -6,6 +6,7 @@ use futures::future::join_all;
 
 use super::{
     destination::{Demands, Host},
+    manual_route::{ManualRoute, RouteTarget, Word},
     notes::{Lookups, Source},
     own,
     router::{DnsLookup, NotFound, Transport},
@@ -73,19 +74,9 @@ const OWN_ADDRESS: &str = "5.4.6 remote host address is the local host";
 const OWN_MX: &str = "5.4.6 lowest numbered MX record points to local host";
 
 impl Search<'_> {
-    /// Finds the hosts of a manual route: `host`, `host:port`, `[IPv6]:port` or `domain/mx`,
-    /// separated by blanks or commas.
-    pub(super) async fn manual(&self, route: &str, manner: RouteOptions) -> Found {
-        let words = route.split([' ', '\t', ',']).filter(|word| !word.is_empty());
-        let (sources, words): (Vec<&str>, Vec<&str>) =
-            words.partition(|word| matches!(*word, "bydns" | "byname"));
-        let source = match sources.last() {
-            Some(&"bydns") => Source::Dns,
-            Some(_) => Source::FileFirst,
-            None => Source::DnsFirst,
-        };
-        let words = words.into_iter().take(limits::MX_HOSTS_MAX);
-        let pieces = join_all(words.map(|word| self.word(word, source))).await;
+    /// Finds the hosts of a manual route.
+    pub(super) async fn manual(&self, route: &ManualRoute, manner: RouteOptions) -> Found {
+        let pieces = join_all(route.words.iter().map(|word| self.word(word, route.source))).await;
         let mut later = None;
         let mut hosts: Vec<Host> = Vec::new();
         for piece in pieces {
@@ -129,6 +120,7 @@ impl Search<'_> {
             return Found::Later(why);
         }
         if hosts.is_empty() {
+            let route = &route.text;
             return Found::Defer(format!("5.4.4 no host of the route {route:?} has an address"));
         }
         if manner.randomize || self.transport.randomize {
@@ -137,21 +129,19 @@ impl Search<'_> {
         Found::Hosts(hosts)
     }
 
-    async fn word(&self, word: &str, source: Source) -> Piece {
-        let domain = word.strip_suffix("/mx").or_else(|| word.strip_suffix("/MX"));
-        let (mut wanted, port, name) = match domain {
-            Some(domain) => match self.lookups.mx(domain).await {
-                Ok(found) => (found, self.transport.port, domain),
+    async fn word(&self, word: &Word, source: Source) -> Piece {
+        let Word { text: word, target } = word;
+        let (mut wanted, port, domain) = match target {
+            Some(RouteTarget::Domain(domain)) => match self.lookups.mx(domain).await {
+                Ok(found) => (found, self.transport.port, Some(domain)),
                 Err(DnsError::Temporary(why)) => return Piece::Later(format!("{domain}: {why}")),
-                Err(_) => return Piece::NotThere(word.to_owned()),
+                Err(_) => return Piece::NotThere(word.clone()),
             },
-            None => {
-                let Some((host, port)) = host_port(word) else {
-                    return Piece::Invalid(format!("5.3.5 {word:?} in a route is not a host"));
-                };
-                let wanted = vec![Mx { preference: 0, host }];
-                (wanted, port.unwrap_or(self.transport.port), word)
+            Some(RouteTarget::Host(host, port)) => {
+                let wanted = vec![Mx { preference: 0, host: host.clone() }];
+                (wanted, port.unwrap_or(self.transport.port), None)
             }
+            None => return Piece::Invalid(format!("5.3.5 {word:?} in a route is not a host")),
         };
         wanted.retain(|mx| !mx.host.is_empty());
         wanted.sort_by_key(|mx| mx.preference);
@@ -164,7 +154,7 @@ impl Search<'_> {
         match (resolved.hosts.is_empty(), resolved.own, resolved.later) {
             (true, Some(_), _) => Piece::Own,
             (true, None, Some(why)) => Piece::Later(why),
-            (true, None, None) => Piece::NotThere(name.to_owned()),
+            (true, None, None) => Piece::NotThere(domain.unwrap_or(word).clone()),
             (false, own, _) => Piece::Hosts(resolved.hosts, own.is_some()),
         }
     }
@@ -351,29 +341,6 @@ pub(super) fn rank(hosts: &mut [Host], first: u16) {
     }
 }
 
-/// Parses `host`, `host:port`, `192.0.2.1`, `2001:db8::1` or `[2001:db8::1]:port`.
-fn host_port(word: &str) -> Option<(String, Option<u16>)> {
-    if word.parse::<IpAddr>().is_ok() {
-        return Some((word.to_owned(), None));
-    }
-    if let Some(rest) = word.strip_prefix('[') {
-        let (address, port) = rest.split_once(']')?;
-        let address: IpAddr = address.parse().ok()?;
-        let port = match port {
-            "" => None,
-            port => Some(port.strip_prefix(':')?.parse().ok()?),
-        };
-        return Some((address.to_string(), port));
-    }
-    let (host, port) = match word.split_once(':') {
-        // Exim writes `host::port`, because its lists use `:` as separator.
-        Some((host, port)) => (host, Some(port.strip_prefix(':').unwrap_or(port).parse().ok()?)),
-        None => (word, None),
-    };
-    let good = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_');
-    (!host.is_empty() && host.bytes().all(good)).then(|| (host.to_ascii_lowercase(), port))
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -440,25 +407,6 @@ mod tests {
             shorten(&mut addresses, 4);
             let expected: Vec<IpAddr> = (0..kept.0).map(six).chain((0..kept.1).map(four)).collect();
             assert_eq!(addresses, expected);
-        }
-    }
-
-    #[test]
-    fn hosts_of_a_route_are_parsed() {
-        for (word, expected) in [
-            ("Mail.example", Some(("mail.example", None))),
-            ("mail.example:2525", Some(("mail.example", Some(2525)))),
-            ("mail.example::2525", Some(("mail.example", Some(2525)))),
-            ("127.10.0.1:2424", Some(("127.10.0.1", Some(2424)))),
-            ("2001:db8::1", Some(("2001:db8::1", None))),
-            ("[2001:db8::1]:26", Some(("2001:db8::1", Some(26)))),
-            ("mail:x", None),
-            ("a/b", None),
-            ("[x]", None),
-            (":25", None),
-        ] {
-            let expected = expected.map(|(host, port)| (host.to_owned(), port));
-            assert_eq!(host_port(word), expected, "{word}");
         }
     }
 }

@@ -14,11 +14,13 @@ pub(crate) mod destination;
 pub(crate) mod forwarding;
 mod hosts;
 pub(crate) mod mailbox;
+mod manual_route;
 mod next_hop;
 mod notes;
 mod onward;
 pub mod own;
 mod owner;
+pub(crate) mod probed;
 mod reason;
 pub mod redirect;
 mod resolver;
@@ -142,7 +144,7 @@ pub(crate) async fn verify_for(
 #[cfg(test)]
 mod golden;
 #[cfg(test)]
-mod quoting_tests;
+mod slot_tests;
 #[cfg(test)]
 mod status_tests;
 #[cfg(test)]

@@ -7,18 +7,24 @@ use ppsw_mail::message::Status;
 
 use self::syntax::{BadValue, Hop, TlsPolicy, Way};
 use super::{
-    address::View,
-    ask::{Outcome, Product, declines},
+    address::{View, as_value},
+    ask::{Outcome, Product, declines, misfits},
     destination::{Destination, Host, Protocol, Tls},
     hosts::{Found, RouteOptions, Search as HostSearch, rank},
+    manual_route::ManualRoute,
     resolver::AddressResolver,
-    router::{DnsLookup, NextHop, NotFound, Router},
+    router::{DnsLookup, NextHop, NotFound, Router, Transport},
     target::RouteResult,
 };
 use crate::{
-    language::{list::List, template::search},
+    language::{
+        filled::{Filled, Origin, Span},
+        list::List,
+        slots::{OpenName, Wording},
+        template::{Facts, entry, search},
+    },
     limits,
-    tables::{Hit, Search},
+    tables::Search,
 };
 
 /// The reason for `error:` and `retry:` without a text.
@@ -28,7 +34,7 @@ const UNDELIVERABLE: &str = "Address is undeliverable";
 struct Route {
     way: Way,
     /// Next hops, or the text for a way that is not a transport.
-    rest: String,
+    rest: Filled,
     /// Whether a table has named the way.
     is_listed: bool,
 }
@@ -41,24 +47,17 @@ impl AddressResolver<'_> {
         view: &View<'_>,
         taken: &[usize],
     ) -> Outcome {
-        let misconfigured = |error: BadValue| {
-            Outcome::Defer(format!("{} router {}: {error}", Status::CONFIGURATION, router.name))
-        };
-        let Route { way, rest, .. } = match self.route_of(options, view) {
+        let Route { way, rest, .. } = match self.route_for(options, view) {
             Ok(route) if options.tables_only && !route.is_listed => {
                 return declines("its tables name no transport");
             }
             Ok(route) => route,
-            Err(error) => return misconfigured(error),
+            Err(error) => return unusable(router, &error),
         };
-        let said = |usual: Status| {
-            let (status, text) = Status::split(if rest.is_empty() { UNDELIVERABLE } else { &rest });
-            let class = if usual.is_permanent() { 5 } else { 4 };
-            format!("{} {text}", status.unwrap_or(usual).in_class(class))
-        };
+        let rest = rest.span();
         let number = match way {
-            Way::Error => return Outcome::Fail(said(Status::UNKNOWN_USER)),
-            Way::Retry => return Outcome::Defer(said(Status::UNDEFINED.in_class(4))),
+            Way::Error => return Outcome::Fail(reason(rest, Status::UNKNOWN_USER)),
+            Way::Retry => return Outcome::Defer(reason(rest, Status::UNDEFINED.in_class(4))),
             Way::Discard => return self.discarded(router, view),
             Way::Transport(number) => number,
         };
@@ -72,15 +71,15 @@ impl AddressResolver<'_> {
             return self.found(router, Some(number), view, taken, Found::Hosts(Vec::new()));
         }
         let domain = &view.address.domain;
-        let hops = match syntax::hops(&rest) {
+        let hops = match syntax::hops(rest) {
             Ok(hops) => hops,
-            Err(error) => return misconfigured(error),
+            Err(error) => return unusable(router, &error),
         };
         let policies = match tls_policies(options, view, &hops, transport.tls) {
             Ok(policies) => policies,
-            Err(error) => return misconfigured(error),
+            Err(error) => return unusable(router, &error),
         };
-        let is_relayhost = options.relayhost.as_deref() == Some(&*rest);
+        let is_relayhost = options.relayhost.as_deref() == Some(rest.shown());
         let not_found = if is_relayhost { NotFound::Defer } else { options.not_found };
         let search = self.search(view, number, &options.usual.ignore_hosts);
         let hosts = async {
@@ -103,45 +102,96 @@ impl AddressResolver<'_> {
 
     /// Whether the tables send an address to the transport `error`.
     pub(super) fn is_refused(&self, options: &NextHop, view: &View<'_>) -> bool {
-        self.route_of(options, view).is_ok_and(|route| matches!(route.way, Way::Error))
+        self.route_for(options, view).is_ok_and(|route| matches!(route.way, Way::Error))
     }
 
     /// Whether a router with `tables-only` declines an address.
     pub(super) fn is_unlisted(&self, options: &NextHop, view: &View<'_>) -> bool {
-        options.tables_only && self.route_of(options, view).is_ok_and(|route| !route.is_listed)
+        options.tables_only && self.route_for(options, view).is_ok_and(|route| !route.is_listed)
     }
 
-    /// Applies the options from the least to the most specific.
-    fn route_of(&self, options: &NextHop, view: &View<'_>) -> Result<Route, BadValue> {
+    fn route_for(&self, options: &NextHop, view: &View<'_>) -> Result<Route, BadValue> {
+        let sender = Filled::of_address(view.context.sender, Origin::OTHER);
+        let recipient = as_value(view.address);
         let transports = &self.routes.routing.transports;
-        let by_sender = |tables: &Option<Search>| {
-            let value = search(view, tables.as_ref()?, view.context.sender)?.found.value;
-            (!value.is_empty() && !value.eq_ignore_ascii_case("dunno")).then(|| value.into_owned())
-        };
-        let rest = by_sender(&options.sender_relayhosts).or_else(|| options.relayhost.clone());
+        Route::find(options, transports, view, sender.span(), recipient.span())
+    }
+}
+
+impl Route {
+    /// Applies the options from the least to the most specific.
+    fn find(
+        options: &NextHop,
+        transports: &[Transport],
+        facts: &dyn Facts,
+        sender: Span<'_>,
+        recipient: Span<'_>,
+    ) -> Result<Self, BadValue> {
+        let relayhost = options.relayhost.as_deref().unwrap_or_default();
+        let rest = by_sender(options.sender_relayhosts.as_ref(), facts, sender);
+        let rest = rest.unwrap_or_else(|| Span::from(relayhost).into());
         let way = Way::Transport(options.usual.transport);
-        let mut route = Route { way, rest: rest.unwrap_or_default(), is_listed: false };
-        if let Some(value) = by_sender(&options.sender_transports) {
-            let (way, rest) = syntax::entry(&value, transports)?;
+        let mut route = Self { way, rest, is_listed: false };
+        if let Some(value) = by_sender(options.sender_transports.as_ref(), facts, sender) {
+            let (way, rest) = syntax::entry(value.span(), transports)?;
             route.way = way.unwrap_or(route.way);
             route.is_listed = way.is_some();
             // Unlike in the table for recipients, a transport alone keeps the relay host.
             if !rest.is_empty() || !matches!(route.way, Way::Transport(_)) {
-                rest.clone_into(&mut route.rest);
+                route.rest = rest.into();
             }
         }
-        let hit =
-            options.routes.as_ref().and_then(|routes| search(view, routes, &view.address.text()));
-        if let Some(hit) = hit {
-            let (way, rest) = syntax::entry(&hit.found.value, transports)?;
+        if let Some(value) = value_for(options.routes.as_ref(), facts, recipient) {
+            let (way, rest) = syntax::entry(value.span(), transports)?;
             route.way = way.unwrap_or(route.way);
             route.is_listed |= way.is_some();
             if !rest.is_empty() || way.is_some() {
-                rest.clone_into(&mut route.rest);
+                route.rest = rest.into();
             }
         }
         Ok(route)
     }
+}
+
+/// Returns the next hops of an envelope that contain values, and the index of its transport.
+pub(super) fn open_names(
+    options: &NextHop,
+    transports: &[Transport],
+    facts: &dyn Facts,
+    sender: Span<'_>,
+    recipient: Span<'_>,
+) -> Option<(Vec<OpenName>, usize)> {
+    let route = Route::find(options, transports, facts, sender, recipient).ok()?;
+    let Way::Transport(index) = route.way else { return None };
+    let hops = syntax::hops(route.rest.span()).unwrap_or_default();
+    let is_asked = route.is_listed || !options.tables_only;
+    is_asked.then(|| (hops.into_iter().filter_map(|hop| hop.open_name).collect(), index))
+}
+
+fn value_for(tables: Option<&Search>, facts: &dyn Facts, key: Span<'_>) -> Option<Filled> {
+    Some(entry(&search(facts, tables?, key.shown())?, key))
+}
+
+fn by_sender(tables: Option<&Search>, facts: &dyn Facts, sender: Span<'_>) -> Option<Filled> {
+    let value = value_for(tables, facts, sender)?;
+    let is_dunno = value.span().written().is_some_and(|text| text.eq_ignore_ascii_case("dunno"));
+    (!value.shown().is_empty() && !is_dunno).then_some(value)
+}
+
+/// Fails an address whose value does not fit, and defers one for which a table is wrong.
+fn unusable(router: &Router, error: &BadValue) -> Outcome {
+    match error {
+        BadValue::Misfit(misfit) => misfits(misfit),
+        _ => Outcome::Defer(format!("{} router {}: {error}", Status::CONFIGURATION, router.name)),
+    }
+}
+
+/// Returns the text after `error:` or `retry:`, with a code in the class of `usual`.
+fn reason(text: Span<'_>, usual: Status) -> String {
+    let Wording(text) = Wording::of(text);
+    let (status, text) = Status::split(if text.is_empty() { UNDELIVERABLE } else { &text });
+    let class = if usual.is_permanent() { 5 } else { 4 };
+    format!("{} {text}", status.unwrap_or(usual).in_class(class))
 }
 
 /// Returns the name and the TLS policy of each next hop, if the router has tables for that. `usual`
@@ -149,26 +199,38 @@ impl AddressResolver<'_> {
 fn tls_policies<'h>(
     options: &NextHop,
     view: &'h View<'_>,
-    hops: &'h [Hop<'_>],
+    hops: &'h [Hop],
     usual: Tls,
 ) -> Result<Vec<(&'h str, TlsPolicy)>, BadValue> {
     let Some(tables) = &options.tls_levels else { return Ok(Vec::new()) };
-    let entry = |key: &str, port: Option<&str>| {
-        let Hit { found, .. } = search(view, tables, key)?;
-        let (written, policy) = syntax::port_and_level(&found.value);
-        (written == port).then(|| syntax::tls_policy(policy))
-    };
     let domain: &str = &view.address.domain;
-    let named = hops.iter().map(|hop| (hop.text, hop.host.as_str()));
+    let named = hops.iter().map(|hop| (hop.text.as_str(), hop.host.as_str()));
     let mut policies = Vec::new();
     for (key, name) in named.chain(hops.is_empty().then_some((domain, domain))) {
         let (host, port) = syntax::split_port(key);
-        let found =
-            entry(key, None).or_else(|| port.and_then(|_| entry(host, port))).transpose()?;
+        let mut found = tls_entry(tables, view, key, None)?;
+        if found.is_none() && port.is_some() {
+            found = tls_entry(tables, view, host, port)?;
+        }
         policies
             .push((name, found.unwrap_or(TlsPolicy { level: usual, names: None, ca_file: None })));
     }
     Ok(policies)
+}
+
+/// Returns the TLS policy in the entry for a key, if that entry is for this port.
+fn tls_entry(
+    tables: &Search,
+    view: &View<'_>,
+    key: &str,
+    port: Option<&str>,
+) -> Result<Option<TlsPolicy>, BadValue> {
+    let Some(value) = value_for(Some(tables), view, Filled::of_value(key).span()) else {
+        return Ok(None);
+    };
+    // The key is a next hop, so its captures have no blanks and can add no attribute.
+    let (written, policy) = syntax::port_and_level(value.shown());
+    (written == port).then(|| syntax::tls_policy(policy)).transpose()
 }
 
 /// Gives a destination the strictest level among its next hops, and each host its names.
@@ -209,7 +271,7 @@ impl HostSearch<'_> {
     }
 
     /// Finds the hosts of next hops, in their order. Omits those that have none.
-    async fn hops(&self, hops: &[Hop<'_>], not_found: NotFound) -> Found {
+    async fn hops(&self, hops: &[Hop], not_found: NotFound) -> Found {
         let found = futures::future::join_all(hops.iter().map(|hop| self.hop(hop))).await;
         let (mut hosts, mut later): (Vec<Host>, _) = (Vec::new(), None);
         for found in found {
@@ -232,7 +294,7 @@ impl HostSearch<'_> {
         if !hosts.is_empty() {
             return Found::Hosts(hosts);
         }
-        let names: Vec<&str> = hops.iter().map(|hop| hop.text).collect();
+        let names: Vec<&str> = hops.iter().map(|hop| hop.text.as_str()).collect();
         let why =
             format!("{} the next hop {} has no address", Status::UNROUTEABLE, names.join(", "));
         match (later, not_found) {
@@ -244,7 +306,7 @@ impl HostSearch<'_> {
         }
     }
 
-    async fn hop(&self, hop: &Hop<'_>) -> Found {
+    async fn hop(&self, hop: &Hop) -> Found {
         let port = hop.port.unwrap_or(self.transport.port);
         if !hop.by_mx || self.transport.protocol != Protocol::Smtp {
             return self.host(&hop.host, port).await;
@@ -257,8 +319,7 @@ impl HostSearch<'_> {
     }
 
     async fn host(&self, host: &str, port: u16) -> Found {
-        let route =
-            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        let route = ManualRoute::to_host(host, port);
         self.manual(&route, RouteOptions { randomize: false, not_found: NotFound::Decline }).await
     }
 }

@@ -14,15 +14,15 @@ use crate::{
     limits,
 };
 
-/// The fate of a route in the local part of a recipient.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The fate of a route in the local part of a recipient, from the best to the worst.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Onward {
     /// The policy lists the address, replaces it, or delivers it to a known mailbox or list.
     Ends,
-    /// Another host or a program would get the route, or nobody takes the address.
-    Passes,
     /// The address cannot be routed at the moment.
     Unknown,
+    /// Another host or a program would get the route, or nobody takes the address.
+    Passes,
 }
 
 /// Follows a rewritten recipient for as long as its local part contains a route. `listing` has

@@ -1,17 +1,14 @@
 //! Parses the data of redirect routers. It may contain only addresses, and nothing that runs a
 //! program or writes a file.
 
-use ppsw_mail::{
-    AddrSpec,
-    local_part::{quoted, unquoted},
-    smtp::mailbox_fault,
-};
+use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
 
 use crate::{
     files,
     language::{
-        masked::{is_masked, unmasked},
-        template::{Facts, Template},
+        filled::Span,
+        mapping::failure,
+        slots::{Meaning, Misfit, NewAddress, Wording, bracketed},
     },
 };
 
@@ -28,44 +25,12 @@ pub enum Item<'a> {
 /// Splits data into its items: addresses separated by commas, or a special item that takes the rest
 /// of the text. Empty data has no items.
 pub fn items(data: &str) -> Vec<Item<'_>> {
-    let mut found = Vec::new();
-    let mut rest = data.trim();
-    while !rest.is_empty() {
-        if rest.starts_with(':') {
-            found.push(special(rest));
-            break;
-        }
-        let (item, after) = split(rest);
-        rest = after.trim_start();
-        if !item.is_empty() {
-            found.push(address(item));
-        }
-    }
-    found
-}
-
-/// Fills in a template for redirection data. Whatever the local parts in it contain, they add no items.
-/// Returns `None` if a table entry is missing, or a local part would have to be a domain.
-pub(super) fn filled(template: &Template, facts: &dyn Facts, qualify: &str) -> Option<String> {
-    let data = template.fill_masked(facts)?;
-    if !is_masked(&data) {
-        return Some(data);
-    }
-    let mut written = Vec::new();
-    for item in items(&data) {
-        written.push(match item {
-            Item::Address(text) if is_masked(text) => {
-                let (local, domain) = AddrSpec::new(text).parts_or(qualify);
-                if is_masked(domain) {
-                    return None;
-                }
-                format!("{}@{domain}", quoted(&unmasked(&unquoted(local))))
-            }
-            Item::Address(text) | Item::Forbidden(text) => text.to_owned(),
-            Item::Fail(text) => format!(":fail: {}", unmasked(text)),
-        });
-    }
-    Some(written.join(", "))
+    let items = parts(data.into()).into_iter().map(|part| match part {
+        Part::Address(text) => Item::Address(text.shown()),
+        Part::Fail(text) => Item::Fail(text.shown()),
+        Part::Forbidden(text) => Item::Forbidden(text.shown()),
+    });
+    items.collect()
 }
 
 /// Whether data throws the mail away.
@@ -73,42 +38,90 @@ pub fn is_blackhole(data: &str) -> bool {
     data.trim().eq_ignore_ascii_case(":blackhole:")
 }
 
-fn special(text: &str) -> Item<'_> {
-    let (word, rest) = text[1..].split_once(':').unwrap_or((text, ""));
-    match word.to_ascii_lowercase().as_str() {
-        "fail" => Item::Fail(rest.trim()),
-        _ => Item::Forbidden(text),
-    }
+/// The meaning of redirection data.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Redirection {
+    Addresses(Vec<NewAddress>),
+    Fail(Wording),
+    Blackhole,
+    /// This item is not allowed.
+    Forbidden(String),
 }
 
-/// Splits a text at its first comma outside of quotes.
-fn split(text: &str) -> (&str, &str) {
-    let mut quoted = false;
-    let mut escaped = false;
-    for (at, c) in text.char_indices() {
-        match c {
-            _ if escaped => escaped = false,
-            '\\' => escaped = true,
-            '"' => quoted = !quoted,
-            ',' if !quoted => return (text[..at].trim(), &text[at + 1..]),
-            _ => {}
+impl Redirection {
+    /// Reads the lines of a list table. Members put themselves there, so no line discards mail.
+    pub(super) fn of_lines(lines: &[String]) -> Result<Self, Misfit> {
+        Self::of_parts(lines.iter().flat_map(|line| parts(line.as_str().into())))
+    }
+
+    fn of_parts<'a>(parts: impl IntoIterator<Item = Part<'a>>) -> Result<Self, Misfit> {
+        let mut addresses = Vec::new();
+        for part in parts {
+            match part {
+                Part::Address(text) => addresses.push(NewAddress::read(text)?),
+                Part::Fail(text) => return Ok(Self::Fail(Wording::of(text))),
+                Part::Forbidden(text) => return Ok(Self::Forbidden(text.shown().to_owned())),
+            }
+        }
+        Ok(Self::Addresses(addresses))
+    }
+
+    /// Returns the reasons why mail for its items cannot be delivered.
+    pub(super) fn faults(&self, allow_fail: bool) -> Vec<String> {
+        match self {
+            Self::Addresses(addresses) => {
+                let texts = addresses.iter().map(NewAddress::without_default_domain);
+                texts.filter_map(|text| Item::Address(&text).fault(allow_fail)).collect()
+            }
+            Self::Fail(Wording(text)) => Vec::from_iter(Item::Fail(text).fault(allow_fail)),
+            Self::Forbidden(text) => Vec::from_iter(Item::Forbidden(text).fault(allow_fail)),
+            Self::Blackhole => Vec::new(),
         }
     }
-    (text.trim(), "")
 }
 
-fn address(item: &str) -> Item<'_> {
-    // People often paste addresses as `Name <address>`.
-    let inner = match (item.rfind('<'), item.strip_suffix('>')) {
-        (Some(at), Some(cut)) => cut[at + 1..].trim(),
-        _ => item,
-    };
-    let local_quoted = inner.starts_with('"');
-    // The pipes, files and includes of an alias file are not supported.
-    if inner.starts_with(['|', '/', ':', '.']) || (inner.contains(' ') && !local_quoted) {
-        return Item::Forbidden(item);
+impl Meaning for Redirection {
+    fn read(data: Span<'_>) -> Result<Self, Misfit> {
+        if data.has_only_empty_values() && is_blackhole(data.shown()) {
+            return Ok(Self::Blackhole);
+        }
+        Self::of_parts(parts(data))
     }
-    Item::Address(inner)
+}
+
+/// An [`Item`] that may contain values.
+enum Part<'a> {
+    Address(Span<'a>),
+    Fail(Span<'a>),
+    Forbidden(Span<'a>),
+}
+
+fn parts(data: Span<'_>) -> Vec<Part<'_>> {
+    let mut found = Vec::new();
+    let mut start = 0;
+    for item in data.split_outside_quotes(|c| c == ',') {
+        if item.trim().written_start().starts_with(':') {
+            let rest = data.slice(start..data.len()).trim();
+            found.push(failure(rest).map_or(Part::Forbidden(rest), Part::Fail));
+            break;
+        }
+        if !item.trim().is_empty() {
+            found.push(address(item.trim()));
+        }
+        start += item.len() + ",".len();
+    }
+    found
+}
+
+fn address(item: Span<'_>) -> Part<'_> {
+    let inner = bracketed(item).unwrap_or(item);
+    let start = inner.written_start();
+    let has_space = inner.written_chars().any(|(_, c)| c == ' ') && !start.starts_with('"');
+    // The pipes, files and includes of an alias file are not supported.
+    if start.starts_with(['|', '/', ':', '.']) || has_space {
+        return Part::Forbidden(item);
+    }
+    Part::Address(inner)
 }
 
 impl Item<'_> {

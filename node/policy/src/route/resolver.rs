@@ -20,7 +20,6 @@ use super::{
     hosts::Found,
     notes::Notes,
     reason::status_of,
-    redirect,
     router::{Action, Router, Routes},
     target::{
         MessageContext, QueuedRecipient, Reached, RouteResult, Target, TraceStep, TriedRouter,
@@ -154,7 +153,12 @@ impl<'a> AddressResolver<'a> {
     pub(super) async fn explain(&self, address: &str) -> (Vec<Target>, Vec<TraceStep>) {
         let mut steps = Vec::new();
         // Incoming messages are rewritten before they are routed.
-        let rewritten = self.routes.rewrite(address);
+        let rewritten = match self.routes.rewrite(address) {
+            Ok(rewritten) => rewritten,
+            Err(misfit) => {
+                return (vec![alone(address, RouteResult::Fail(misfit.reason()))], steps);
+            }
+        };
         if let Some(rewriting) = &rewritten {
             let tried = TriedRouter {
                 name: "rewrite".to_owned(),
@@ -401,7 +405,7 @@ impl<'a> AddressResolver<'a> {
             let of_router = last.and_then(|router| {
                 let whole = || self.unaltered(address, None);
                 let view = whole().without(router.affix.as_ref()).unwrap_or_else(whole);
-                router.cannot_route.as_ref()?.fill(&view)
+                Some(router.cannot_route.as_ref()?.value(&view)?.ok()?.0)
             });
             let why = of_router.unwrap_or_else(|| UNROUTEABLE.to_owned());
             let status = self.status_of_nobodys(address, &why, declined);
@@ -426,12 +430,19 @@ impl<'a> AddressResolver<'a> {
     async fn errors_to(&self, router: &Router, view: &View<'_>) -> Option<Arc<str>> {
         let before = view.address.errors_to.clone();
         let qualify = &self.routes.definitions.options.qualify_domain;
-        let Some(text) =
-            router.errors_to.as_ref().and_then(|text| redirect::filled(text, view, qualify))
-        else {
-            return before;
+        let Some(template) = &router.errors_to else { return before };
+        let text = match template.value(view) {
+            None => return before,
+            Some(Ok(new)) if new.is_empty() => return Some("".into()),
+            Some(Ok(new)) => new.text(qualify),
+            Some(Err(misfit)) => {
+                if let Some(notes) = view.notes {
+                    notes.add(format!("errors-to is left out: {misfit}"));
+                }
+                return before;
+            }
         };
-        if text.is_empty() || self.verify {
+        if self.verify {
             return Some(text.into());
         }
         // Error messages have the null sender.

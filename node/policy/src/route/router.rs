@@ -2,13 +2,21 @@
 
 use std::time::Duration;
 
-use super::destination::{ClientOptions, Protocol, Tls};
+use super::{
+    destination::{ClientOptions, Protocol, Tls},
+    manual_route::ManualRoute,
+    redirect::Redirection,
+};
 use crate::{
     language::{
-        definitions::Definitions, diagnostic::Place, list::List, mapping::Mapping,
+        definitions::Definitions,
+        diagnostic::Place,
+        list::List,
+        mapping::Mapping,
+        slots::{Argument, Misfit, NewAddress, Operand, ProgramPath, TableName, Wording},
         template::Template,
     },
-    rewrite::{AddressPlace, Rewrites, Rewriting},
+    rewrite::{Rewrites, Rewriting, RuleSet},
     tables::Search,
 };
 
@@ -32,8 +40,8 @@ impl<'a> Routes<'a> {
 
 impl Routes<'_> {
     /// Rewrites the address of a recipient before routing. `None`: it does not change.
-    pub(crate) fn rewrite(&self, address: &str) -> Option<Rewriting> {
-        self.rewrites.apply(self.definitions, address, AddressPlace::EnvelopeRecipient)
+    pub(crate) fn rewrite(&self, address: &str) -> Result<Option<Rewriting>, Misfit> {
+        self.rewrites.apply_to_recipient(&RuleSet::default(), self.definitions, address)
     }
 
     /// Whether a router has this domain in `widen`.
@@ -86,9 +94,9 @@ pub(crate) struct Router {
     /// The result if the best host is this machine.
     pub(crate) own_host: OwnHost,
     /// Envelope sender for the addresses that this router handles.
-    pub(crate) errors_to: Option<Template>,
+    pub(crate) errors_to: Option<Template<NewAddress>>,
     /// Reason of the failure if no router takes the address and this was the last one considered.
-    pub(crate) cannot_route: Option<Template>,
+    pub(crate) cannot_route: Option<Template<Wording>>,
     pub(crate) action: Action,
 }
 
@@ -161,15 +169,15 @@ pub(crate) enum Precondition {
     /// Whether the list table exists.
     HasTable {
         negated: bool,
-        name: Template,
+        name: Template<TableName>,
     },
     /// Whether the list table has lines.
     HasLines {
         negated: bool,
-        name: Template,
+        name: Template<TableName>,
     },
     /// Whether the last redirection of the address was from this one.
-    FromParent(Template),
+    FromParent(Template<NewAddress>),
     /// Whether no router has made the address, and we have not made the message.
     Original,
     /// Whether the recipient of a queued message has yet to pass a content filter.
@@ -238,7 +246,7 @@ pub(crate) enum Action {
         one_time: bool,
     },
     Manual {
-        route: Template,
+        route: Template<ManualRoute>,
         transport: usize,
         /// Try the hosts in random order.
         randomize: bool,
@@ -259,7 +267,7 @@ pub(crate) enum Action {
         transport: Option<usize>,
     },
     Fail {
-        message: Template,
+        message: Template<Wording>,
     },
 }
 
@@ -267,9 +275,9 @@ pub(crate) enum Action {
 #[derive(Debug)]
 pub(crate) enum To {
     /// Addresses separated by commas.
-    Text(Template),
+    Text(Template<Redirection>),
     /// The name of a list table.
-    Lines(Template),
+    Lines(Template<TableName>),
 }
 
 /// The result for an address if a host of its route does not exist.
@@ -330,8 +338,8 @@ pub(crate) struct Transport {
     pub(crate) client: ClientOptions,
     /// Try hosts of manual routes in random order.
     pub(crate) randomize: bool,
-    /// Hosts for `accept` routers, in the format of a manual route.
-    pub(crate) hosts: Option<String>,
+    /// Hosts for `accept` routers.
+    pub(crate) hosts: Option<ManualRoute>,
     /// The command of a `pipe` transport.
     pub(crate) command: Option<Command>,
 }
@@ -356,8 +364,11 @@ impl Transport {
 /// The command of a `pipe` transport.
 #[derive(Debug)]
 pub(crate) struct Command {
-    /// The program and its arguments. The value of a field never becomes several arguments.
-    pub(crate) words: Vec<Template>,
+    pub(crate) program: Template<ProgramPath>,
+    /// The arguments up to and including `--`.
+    pub(crate) arguments: Vec<Template<Argument>>,
+    /// The arguments after it.
+    pub(crate) operands: Vec<Template<Operand>>,
     /// The user that runs the program, as `USER` or `UID:GID`.
     pub(crate) user: Option<String>,
     /// See [`super::Program::via`].

@@ -96,7 +96,7 @@ async fn aliases_work_like_virtual_maps() {
         ("nobody@old.example", "User unknown"),
         ("dora+x@org.example", "User has moved to dora@far.example"),
         // A capture cannot add a recipient.
-        (r#""bug-1 v@far.example, x"@org.example"#, r#""help+1 v@far.example, x\""@home.example"#),
+        (r#""bug-1 v@far.example, x"@org.example"#, r#""help+1 v@far.example, x"@home.example"#),
     ] {
         let found = targets("s@x.example", address).await;
         let shown = found.iter().map(|target| match &target.result {

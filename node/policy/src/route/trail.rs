@@ -36,7 +36,7 @@ pub(super) struct Trail {
 impl Routes<'_> {
     /// Returns the trail of an address. The forwarding of users is no part of it.
     pub(super) fn trail(&self, text: &str) -> Trail {
-        let rewritten = self.rewrite(text);
+        let rewritten = self.rewrite(text).unwrap_or_default();
         let text = rewritten.as_ref().map_or(text, |it| &it.new);
         let mut next = Address::new(text, &self.definitions.options.qualify_domain);
         let mut trail = Trail { hops: Vec::new(), end: End::Unknown };
@@ -90,18 +90,17 @@ impl Routes<'_> {
             let outcome = match &router.action {
                 Action::Fail { .. } | Action::Discard => return End::Unknown,
                 Action::Forwarding => None,
-                Action::Redirect { to, .. } => {
-                    let data = resolver.redirection(router, to, &view);
-                    data.map(|data| resolver.redirect(router, &view, &[index], &data))
-                }
+                Action::Redirect { .. } => Some(resolver.redirect(router, &view, &[index])),
                 Action::Aliases(mapping) => {
                     Some(resolver.aliases(router, mapping, &view, &[index]))
                 }
-                Action::Manual { route, .. }
-                    if route.fill(&view).is_none_or(|route| route.trim().is_empty()) =>
-                {
-                    None
-                }
+                Action::Manual { route, .. } => match route.value(&view) {
+                    Some(Ok(route)) if !route.is_blank() => {
+                        return End::Delivered(mailboxes.found());
+                    }
+                    Some(Err(_)) => return End::Unknown,
+                    _ => None,
+                },
                 Action::NextHop(options) if resolver.is_unlisted(options, &view) => None,
                 Action::NextHop(options) if resolver.is_refused(options, &view) => {
                     return End::Unknown;

@@ -14,7 +14,7 @@ mod search;
 mod shards;
 mod tidy;
 
-use std::{borrow::Cow, collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, net::IpAddr, ops::Range, sync::Arc};
 
 use ppsw_mail::{AddrSpec, canonical_address, canonical_path};
 
@@ -80,15 +80,29 @@ pub struct Found<'a> {
     pub how: &'static str,
     /// The key or the pattern of the entry.
     pub key: &'a str,
-    /// Owned if the captures of a pattern were filled in.
+    /// With the captures of a pattern filled in, for people. Captures must not be parsed with the rest.
     pub value: Cow<'a, str>,
     /// Line number, or 0 if it is unknown.
     pub line: u32,
+    /// The parts of the value that come from the key, in their order.
+    pub(crate) captures: Vec<Capture>,
+}
+
+/// A part of a key that a pattern has captured.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Capture {
+    /// Its position in the value.
+    pub(crate) start: usize,
+    pub(crate) in_key: Range<usize>,
 }
 
 impl<'a> Found<'a> {
     fn new(how: &'static str, entry: map::Read<'a>) -> Self {
-        Self { how, key: entry.key, value: entry.value.into(), line: entry.line }
+        Self::plain(how, entry.key, entry.value, entry.line)
+    }
+
+    fn plain(how: &'static str, key: &'a str, value: &'a str, line: u32) -> Self {
+        Self { how, key, value: value.into(), line, captures: Vec::new() }
     }
 
     /// Whether the entry is a rule of a pattern table.
@@ -141,8 +155,7 @@ impl Tables {
                         || has_other_form && AddrSpec::new(line).is_same(&key)
                 };
                 let found = list.entries().find(same);
-                let found =
-                    found.map(|(key, line)| Found { how: "line", key, value: "".into(), line });
+                let found = found.map(|(key, line)| Found::plain("line", key, "", line));
                 return Some(found.into_iter().collect());
             }
         };

@@ -3,12 +3,12 @@
 
 mod networks;
 
-use std::{borrow::Cow, net::IpAddr};
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 
 use super::{
-    Found,
+    Capture, Found,
     expression::{BadExpression, Expression, Flags, Syntax},
     line::{looks_like_net, net},
 };
@@ -77,6 +77,7 @@ pub(crate) struct PatternRule<'a> {
     pub(crate) line: usize,
     /// Its regular expressions and those of the `if` lines around it, and whether each must match.
     pub(crate) expressions: Vec<(&'a Expression, bool)>,
+    rule: &'a Rule,
 }
 
 /// The reason why a line is invalid.
@@ -196,13 +197,7 @@ impl Patterns {
             next += 1;
             match (&rule.then, rule.tests.iter().all(|test| test.holds(key, address))) {
                 (Then::Block { end }, false) => next = *end,
-                (Then::Value { text, pieces }, true) => {
-                    let value = match pieces.is_empty() {
-                        true => Cow::Borrowed(&**text),
-                        false => Cow::Owned(rule.filled(pieces, key)),
-                    };
-                    return Some(Found { how: HOW, key: &rule.text, value, line: rule.line });
-                }
+                (Then::Value { .. }, true) => return rule.found(key),
                 _ => {}
             }
         }
@@ -241,6 +236,7 @@ impl Patterns {
                 value,
                 line: rule.line as usize,
                 expressions,
+                rule,
             });
         }
         found
@@ -260,24 +256,49 @@ impl Patterns {
 }
 
 impl Rule {
-    fn filled(&self, pieces: &[Piece], key: &str) -> String {
+    /// Returns the result for a key that matches. `None`: the rule has no value.
+    fn found(&self, key: &str) -> Option<Found<'_>> {
+        let Then::Value { text, pieces } = &self.then else { return None };
+        let mut found = Found::plain(HOW, &self.text, text, self.line);
+        if pieces.is_empty() {
+            return Some(found);
+        }
         let groups = self.tests.first().and_then(|test| match &test.pattern {
             Pattern::Expression(expression) => expression.captures(key),
             Pattern::Net(_) => None,
         });
-        let mut out = Vec::new();
+        let mut value = String::new();
         for piece in pieces {
-            let bytes = match piece {
-                Piece::Text(text) => text.as_bytes(),
+            match piece {
+                Piece::Text(text) => value.push_str(text),
                 Piece::Group(number) => {
                     let group = groups.as_ref().and_then(|groups| groups.get(*number));
-                    group.map_or(&[][..], |group| group.as_bytes())
+                    let bytes = group.map_or(0..0, |group| group.range());
+                    // An expression matches bytes, so a group may begin or end within a character.
+                    let start = key.ceil_char_boundary(bytes.start);
+                    let room = limits::TABLE_LINE_BYTES_MAX.saturating_sub(value.len());
+                    let end = key.ceil_char_boundary(bytes.end.min(start + room));
+                    found.captures.push(Capture { start: value.len(), in_key: start..end });
+                    value.push_str(&key[start..end]);
                 }
-            };
-            let room = limits::TABLE_LINE_BYTES_MAX - out.len();
-            out.extend_from_slice(&bytes[..bytes.len().min(room)]);
+            }
         }
-        String::from_utf8_lossy(&out).into_owned()
+        found.value = value.into();
+        Some(found)
+    }
+}
+
+impl<'a> PatternRule<'a> {
+    /// Whether the value contains a part of the key.
+    pub(crate) fn has_captures(&self) -> bool {
+        matches!(&self.rule.then, Then::Value { pieces, .. }
+            if pieces.iter().any(|piece| matches!(piece, Piece::Group(_))))
+    }
+
+    /// Returns the result for a key that the rule's first expression matches, whatever the others say.
+    pub(crate) fn apply(&self, key: &str) -> Option<Found<'a>> {
+        let (expression, _) = self.expressions.first()?;
+        if expression.is_match(key) { self.rule.found(key) } else { None }
     }
 }
 

@@ -80,6 +80,8 @@ impl Search {
 pub struct Hit<'a> {
     pub table: &'a str,
     pub found: Found<'a>,
+    /// The key with which it was found.
+    pub(crate) key: String,
     /// The suffix of the address with its delimiter, if the key of the entry lacks it.
     pub suffix: Option<String>,
 }
@@ -128,7 +130,7 @@ impl Tables {
                 let found = self.lookup(table, &key.text);
                 tried(table, &key.text, found.as_ref());
                 if let Some(found) = found {
-                    return Some(Hit { table, found, suffix: key.suffix });
+                    return Some(Hit { table, found, key: key.text, suffix: key.suffix });
                 }
             }
         }
@@ -167,7 +169,7 @@ impl Tables {
             std::iter::once(Key::part([&*plain, end].concat())).chain(short)
         };
         let at_domain = format!("@{domain}");
-        // Patterns never see special characters without their quotes, so captures cannot either.
+        // As in Postfix, patterns see the quotes that a local part needs.
         let written = quoted(&plain);
         let mut keys = vec![Key::whole([&*written, &*at_domain].concat())];
         keys.extend(both(&at_domain).skip(usize::from(written == plain)));

@@ -1,16 +1,15 @@
 //! The actions in access tables and in the answers of policy services (Postfix's access(5)).
 
-use std::borrow::Cow;
-
 use ppsw_mail::{
     AddrSpec,
     smtp::codes::{Class, Codes, Enhanced},
 };
 
 use super::restriction::{Restriction, dns_list};
-use crate::{
-    language::label::{self, BadLabel},
-    tables::Found,
+use crate::language::{
+    filled::Span,
+    label::{self, BadLabel},
+    slots::Misfit,
 };
 
 /// An action, which borrows from its text.
@@ -36,8 +35,8 @@ pub(crate) enum Action<'a> {
 pub(crate) enum Effect<'a> {
     Discard(&'a str),
     Hold(&'a str),
-    Redirect(&'a str),
-    Bcc(&'a str),
+    Redirect(Span<'a>),
+    Bcc(Span<'a>),
     Label(&'a str),
     Log(&'a str),
 }
@@ -89,6 +88,8 @@ pub(crate) enum BadAction {
     NotForBodies,
     #[error("expected a DNS list like bl.example or bl.example=127.0.0.[2..4], but found {0:?}")]
     DnsList(String),
+    #[error(transparent)]
+    Misfit(Misfit),
 }
 
 /// A complete reply that refuses.
@@ -121,8 +122,8 @@ impl Refusal {
 }
 
 impl<'a> Action<'a> {
-    pub(crate) fn parse(text: &'a str) -> Result<Self, BadAction> {
-        let text = text.trim();
+    pub(crate) fn parse(text: impl Into<Span<'a>>) -> Result<Self, BadAction> {
+        let text = whole_action(text.into());
         let (word, rest) = first_word(text);
         let keyword = word.to_ascii_uppercase();
         if let Some(effect) = Effect::parse(&keyword, rest)? {
@@ -138,13 +139,17 @@ impl<'a> Action<'a> {
             ("DEFER", _) => Self::Defer(RefusalText::parse(rest)),
             ("DEFER_IF_PERMIT", _) => Self::DeferIfPermit(RefusalText::parse(rest)),
             ("DEFER_IF_REJECT", _) => Self::DeferIfReject(RefusalText::parse(rest)),
-            ("PREPEND", _) => Self::Prepend(Field::parse(rest)?),
+            ("PREPEND", _) => Self::Prepend(Field::parse(rest.shown().trim())?),
             ("FILTER", _) => return Err(BadAction::Filter),
             ("HANGUP", _) => return Err(BadAction::Hangup),
             // Programs for POP before SMTP write the time of the login.
             _ if is_number && rest.is_empty() => Self::Permit,
             (_, Some(code)) => Self::Reply(code, RefusalText::parse(rest)),
             _ => {
+                if let Some(value) = text.values().find(|it| it.text.contains(LIST_SEPARATORS)) {
+                    return Err(BadAction::Misfit(Misfit::new(value.text, "the name of an acl")));
+                }
+                let text = text.shown();
                 for (name, argument) in list_items(text) {
                     if asks_dns_list(name) && dns_list(argument).is_none() {
                         return Err(BadAction::DnsList(argument.to_owned()));
@@ -166,25 +171,31 @@ impl<'a> Action<'a> {
 
 impl<'a> Effect<'a> {
     /// Returns `None` if the keyword, which is in upper case, is that of another action.
-    pub(super) fn parse(keyword: &str, rest: &'a str) -> Result<Option<Self>, BadAction> {
+    pub(super) fn parse(keyword: &str, rest: Span<'a>) -> Result<Option<Self>, BadAction> {
+        let text = rest.shown().trim();
         Ok(Some(match keyword {
-            "DISCARD" => Self::Discard(rest),
-            "HOLD" => Self::Hold(rest),
+            "DISCARD" => Self::Discard(text),
+            "HOLD" => Self::Hold(text),
             "REDIRECT" => Self::Redirect(qualified_address(rest)?),
             "BCC" => Self::Bcc(qualified_address(rest)?),
             // Without an argument, the word is the name of an ACL, as it was before labels existed.
-            "LABEL" if !rest.is_empty() => Self::Label(label::name(rest)?),
-            "WARN" | "INFO" => Self::Log(rest),
+            "LABEL" if !rest.is_empty() => {
+                // The client would choose a label that has a capture in it.
+                let name = rest.written().ok_or_else(|| BadLabel(text.to_owned()))?;
+                Self::Label(label::name(name)?)
+            }
+            "WARN" | "INFO" => Self::Log(text),
             _ => return Ok(None),
         }))
     }
 }
 
 impl<'a> RefusalText<'a> {
-    pub(super) fn parse(text: &'a str) -> Self {
+    pub(super) fn parse(text: Span<'a>) -> Self {
         let (word, rest) = first_word(text);
-        let status = Enhanced::parse(word);
-        Self { status, text: if status.is_some() { rest } else { text } }
+        // A value must not choose the status.
+        let status = Enhanced::parse(word).filter(|_| !text.written_start().is_empty());
+        Self { status, text: if status.is_some() { rest } else { text }.shown().trim() }
     }
 
     /// Returns the text, or `default` if there is none.
@@ -207,18 +218,8 @@ impl<'a> Field<'a> {
 
 /// Returns the label that an action sets.
 pub(crate) fn label_of(action: &str) -> Option<&str> {
-    let (word, rest) = first_word(action.trim());
-    if word.eq_ignore_ascii_case("LABEL") { label::name(rest).ok() } else { None }
-}
-
-/// Refuses an entry that sets a label only after its captures were filled in, because the client
-/// has chosen those.
-pub(crate) fn refuse_captured_label(found: &Found<'_>) -> Result<(), BadAction> {
-    let has_captures = matches!(found.value, Cow::Owned(_));
-    match label_of(&found.value) {
-        Some(label) if has_captures => Err(BadLabel(label.to_owned()).into()),
-        _ => Ok(()),
-    }
+    let (word, rest) = first_word(action.trim().into());
+    if word.eq_ignore_ascii_case("LABEL") { label::name(rest.shown()).ok() } else { None }
 }
 
 /// Whether the restriction or the ACL with this name may accept.
@@ -227,23 +228,34 @@ fn item_may_accept(name: &str) -> bool {
     matches!(Restriction::named(name), None | Some(Permit | PermitAuthenticated))
 }
 
-fn qualified_address(text: &str) -> Result<&str, BadAction> {
-    match AddrSpec::new(text).parts() {
+fn qualified_address(text: Span<'_>) -> Result<Span<'_>, BadAction> {
+    match AddrSpec::new(text.shown()).parts() {
         Some(_) => Ok(text),
-        None => Err(BadAction::Address(text.to_owned())),
+        None => Err(BadAction::Address(text.shown().to_owned())),
     }
 }
 
-/// Splits off the first word, and the blanks after it.
-pub(super) fn first_word(text: &str) -> (&str, &str) {
-    let (word, rest) = text.split_once([' ', '\t']).unwrap_or((text, ""));
-    (word, rest.trim_start())
+/// Trims an action. A capture that stands alone fills the slot of the whole action, unless it
+/// would choose a label.
+pub(super) fn whole_action(text: Span<'_>) -> Span<'_> {
+    let text = text.trim();
+    let whole = Span::from(text.shown().trim());
+    let is_label = first_word(whole).0.eq_ignore_ascii_case("LABEL");
+    if text.has_only_values() && !is_label { whole } else { text }
 }
+
+/// Splits off the first word, and the blanks after it.
+pub(super) fn first_word(text: Span<'_>) -> (&str, Span<'_>) {
+    let (word, rest) = text.split_once(&[' ', '\t']).unwrap_or_else(|| (text, Span::default()));
+    (word.shown(), rest.trim())
+}
+
+pub(crate) const LIST_SEPARATORS: [char; 3] = [',', ' ', '\t'];
 
 /// Splits a list whose items are separated by commas or blanks. Each name comes with its argument,
 /// which is empty unless it is a restriction that takes one.
 pub(crate) fn list_items(list: &str) -> impl Iterator<Item = (&str, &str)> {
-    let mut words = list.split([',', ' ', '\t']).filter(|name| !name.is_empty());
+    let mut words = list.split(LIST_SEPARATORS).filter(|name| !name.is_empty());
     std::iter::from_fn(move || {
         let name = words.next()?;
         let argument = if asks_dns_list(name) { words.next() } else { None };

@@ -2,7 +2,8 @@
 
 use ppsw_mail::message::{name_and_value, verbatim_field};
 
-use super::action::{BadAction, Effect, Field, RefusalText, first_word};
+use super::action::{BadAction, Effect, Field, RefusalText, first_word, whole_action};
+use crate::language::filled::Span;
 
 /// The fields that belong to the class `mime` in every header.
 const MIME_FIELDS: [&str; 6] = [
@@ -36,8 +37,8 @@ pub(crate) enum HeaderAction<'a> {
 }
 
 impl<'a> HeaderAction<'a> {
-    pub(crate) fn parse(text: &'a str) -> Result<Self, BadAction> {
-        let (word, rest) = first_word(text.trim());
+    pub(crate) fn parse(text: impl Into<Span<'a>>) -> Result<Self, BadAction> {
+        let (word, rest) = first_word(whole_action(text.into()));
         let keyword = word.to_ascii_uppercase();
         if let Some(effect) = Effect::parse(&keyword, rest)? {
             return Ok(Self::Effect(effect));
@@ -47,9 +48,9 @@ impl<'a> HeaderAction<'a> {
             "PASS" => Self::Pass,
             "REJECT" => Self::Reject(RefusalText::parse(rest)),
             "IGNORE" => Self::Ignore,
-            "STRIP" => Self::Strip(rest),
-            "REPLACE" => Self::Replace(Field::parse(rest)?),
-            "PREPEND" => Self::Prepend(Field::parse(rest)?),
+            "STRIP" => Self::Strip(rest.shown().trim()),
+            "REPLACE" => Self::Replace(Field::parse(rest.shown().trim())?),
+            "PREPEND" => Self::Prepend(Field::parse(rest.shown().trim())?),
             "FILTER" => return Err(BadAction::Filter),
             _ => return Err(BadAction::NotForHeaders(word.to_owned())),
         })
@@ -66,7 +67,7 @@ impl<'a> HeaderAction<'a> {
     }
 
     /// Parses an action for a line of the body, which is stored before the rules run.
-    pub(crate) fn parse_for_body(text: &'a str) -> Result<Self, BadAction> {
+    pub(crate) fn parse_for_body(text: impl Into<Span<'a>>) -> Result<Self, BadAction> {
         match Self::parse(text) {
             Ok(Self::Ignore | Self::Strip(_) | Self::Replace(_) | Self::Prepend(_))
             | Err(BadAction::Field(_)) => Err(BadAction::NotForBodies),

@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher, RandomState};
 
 use super::action::Refusal;
-use crate::acl::decision::{Edit, Stage};
+use crate::acl::decision::{Decision, Edit, Stage};
 
 /// Maximum number of changes that actions may order for one message: one for each recipient.
 const EDITS_MAX: usize = 1_000;
@@ -21,9 +21,29 @@ pub struct Pending {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Actions {
     pub(crate) edits: Vec<Edit>,
+    /// See [`Decision::unchecked_routes`].
+    pub(crate) unchecked_routes: Vec<String>,
     pub(crate) discards: bool,
     /// The reply to recipients that the rules accept (`DEFER_IF_PERMIT`).
     pub(crate) deferral: Option<Refusal>,
+}
+
+impl Actions {
+    /// Notes the route in a new recipient, and forgets those whose edits have been replaced.
+    pub(crate) fn note_route(&mut self, address: &str) {
+        let edits = &self.edits;
+        self.unchecked_routes
+            .retain(|known| known != address && edits.iter().any(|it| it.adds(known)));
+        self.unchecked_routes.push(address.to_owned());
+    }
+}
+
+impl Decision {
+    /// Takes over the changes that earlier stages have ordered.
+    pub(crate) fn resume(&mut self, actions: &Actions) {
+        self.edits.clone_from(&actions.edits);
+        self.unchecked_routes.clone_from(&actions.unchecked_routes);
+    }
 }
 
 impl Pending {

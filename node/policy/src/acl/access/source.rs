@@ -46,7 +46,7 @@ impl Check {
         match &self.source {
             Source::Table(key, _) => key.may_permit(),
             Source::Service(_) => true,
-            Source::Action(action) => Action::parse(action).is_ok_and(Action::may_accept),
+            Source::Action(action) => Action::parse(&**action).is_ok_and(Action::may_accept),
             Source::SenderLogins(..) | Source::Content(_) | Source::MilterFields(_) => false,
         }
     }

@@ -8,7 +8,7 @@ use super::Evaluation;
 use crate::{
     acl::{
         access::{
-            action::{Action, Refusal, item_names, refuse_captured_label},
+            action::{Action, LIST_SEPARATORS, Refusal},
             restriction::EnvelopeRole,
             source::{Key, SenderLoginCheck, Source},
         },
@@ -16,7 +16,12 @@ use crate::{
         rule::Rule,
     },
     dns::DnsError,
-    language::{list::domain_literal, listing::has_route},
+    language::{
+        filled::{Filled, Origin, Span},
+        list::domain_literal,
+        listing::has_route,
+        template::entry,
+    },
     limits,
     tables::{Hit, Search, Tables, line::folded},
 };
@@ -37,13 +42,29 @@ fn find_entry<'t>(
         // An entry for clients without a name must not admit one whose name was not checked.
         if lacks_client_name
             && key == UNKNOWN
-            && matches!(Action::parse(&hit.found.value), Ok(Action::Permit))
+            && matches!(Action::parse(value_of(&hit, Key::Client).span()), Ok(Action::Permit))
         {
             continue;
         }
         return Some(hit);
     }
     None
+}
+
+/// Whether a user is in a list of logins. A capture is one login, whatever it contains.
+fn is_among(user: &str, owners: Span<'_>) -> bool {
+    owners.split(&LIST_SEPARATORS).any(|owner| folded(owner.shown()) == folded(user))
+}
+
+/// Returns the value of an entry that was found for a key of this kind.
+fn value_of(hit: &Hit<'_>, key: Key) -> Filled {
+    let as_value = match key {
+        _ if hit.found.captures.is_empty() => Filled::default(),
+        // The recipient is checked for routes, but not what a rule makes of it.
+        Key::Address(_) | Key::Login => Filled::of_address(&hit.key, Origin::OTHER),
+        Key::Client | Key::ReverseClient | Key::Helo | Key::Mx(_) => Filled::of_value(&hit.key),
+    };
+    entry(hit, as_value.span())
 }
 
 impl Evaluation<'_> {
@@ -61,10 +82,14 @@ impl Evaluation<'_> {
             Source::Content(tables) => self.content_checks(rule, tables).await,
             Source::MilterFields(search) => self.milter_header_checks(rule, search).await,
             Source::Service(service) => match self.ask_service(service).await {
-                Some(action) => self.apply_action(rule, &action, self.latest_fact()).await,
+                Some(action) => {
+                    self.apply_action(rule, action.as_str().into(), self.latest_fact()).await
+                }
                 None => None,
             },
-            Source::Action(action) => self.apply_action(rule, action, self.latest_fact()).await,
+            Source::Action(action) => {
+                self.apply_action(rule, Span::from(&**action), self.latest_fact()).await
+            }
         };
         self.check_state.warns_only = outer_warns_only;
         verdict
@@ -87,7 +112,7 @@ impl Evaluation<'_> {
         search: &Search,
     ) -> Option<Verdict> {
         if let Some(action) = self.guessed_action(rule, key, search) {
-            return self.apply_action(rule, &action, key).await;
+            return self.apply_action(rule, action.as_str().into(), key).await;
         }
         let keys = self.lookup_keys(key).await;
         let tables = &self.acls.definitions.tables;
@@ -105,10 +130,8 @@ impl Evaluation<'_> {
         self.explain_effect(|| {
             format!("{table}, line {}: {} {}", found.line, found.key, found.value)
         });
-        if let Err(bad) = refuse_captured_label(found) {
-            return Some(self.defer_as_misconfigured(&bad.to_string()));
-        }
-        match self.apply_action(rule, &found.value, key).await {
+        let action = value_of(&hit, key);
+        match self.apply_action(rule, action.span(), key).await {
             Some(Verdict::Accept) if !key.may_permit() => {
                 let why = format!("{table}, line {} must not accept", found.line);
                 Some(self.defer_as_misconfigured(&why))
@@ -198,18 +221,15 @@ impl Evaluation<'_> {
     ) -> Option<Verdict> {
         let sender =
             self.envelope_address(EnvelopeRole::Sender).filter(|sender| !sender.is_empty())?;
-        let owners = self.acls.definitions.tables.search(search, sender).map(|hit| hit.found.value);
+        let hit = self.acls.definitions.tables.search(search, sender);
+        let owners = hit.map(|hit| value_of(&hit, Key::Address(EnvelopeRole::Sender)));
         let why = match (self.connection.authenticated.as_deref(), owners, which) {
             (None, None, _)
             | (None, _, SenderLoginCheck::Authenticated)
             | (Some(_), _, SenderLoginCheck::Unauthenticated)
             | (Some(_), None, SenderLoginCheck::Known) => return None,
             (None, Some(_), _) => "not logged in".to_owned(),
-            (Some(user), Some(owners), _)
-                if item_names(&owners).any(|owner| folded(owner) == folded(user)) =>
-            {
-                return None;
-            }
+            (Some(user), Some(owners), _) if is_among(user, owners.span()) => return None,
             (Some(user), ..) => format!("not owned by user {user}"),
         };
         let text = self.postfix_rejection_text(Key::Address(EnvelopeRole::Sender), &why);

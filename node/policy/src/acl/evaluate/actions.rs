@@ -14,7 +14,11 @@ use crate::{
         decision::{Edit, EnvelopeAddress, Stage, Verdict},
         rule::Rule,
     },
-    language::template::bounded,
+    language::{
+        filled::Span,
+        slots::{Meaning as _, Misfit, NewAddress, OneAddress},
+        template::bounded,
+    },
 };
 
 /// Appends the optional text of an action to its cause, for the log.
@@ -22,12 +26,35 @@ fn cause_with_text(cause: &str, text: &str) -> String {
     if text.is_empty() { cause.to_owned() } else { format!("{cause}: {text}") }
 }
 
+/// The reason why a rule has no address for a new recipient.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UnusableAddress {
+    #[error(transparent)]
+    Misfit(#[from] Misfit),
+    #[error("expected one address with its domain, but the rule or its table gives {0:?}")]
+    Invalid(String),
+}
+
+pub(super) fn usable_address(
+    address: Result<OneAddress, Misfit>,
+) -> Result<NewAddress, UnusableAddress> {
+    match address? {
+        OneAddress::Valid(new) => Ok(new),
+        OneAddress::Invalid(text) => Err(UnusableAddress::Invalid(text)),
+    }
+}
+
+fn blind_copy(address: String) -> Edit {
+    // The sender must not learn of the copy.
+    Edit::AddRecipient(EnvelopeAddress { address, parameters: vec!["NOTIFY=NEVER".to_owned()] })
+}
+
 impl Evaluation<'_> {
     /// Carries out an action. `about` is the fact that has led to it. `None`: the next rule runs.
     pub(super) async fn apply_action(
         &mut self,
         rule: &Rule,
-        action: &str,
+        action: Span<'_>,
         about: Key,
     ) -> Option<Verdict> {
         match Action::parse(action) {
@@ -120,13 +147,12 @@ impl Evaluation<'_> {
             }
             Effect::Redirect(address) => {
                 self.log(&format!("redirecting to {address} because of {cause}"));
-                self.schedule_edit(&Edit::Redirect(address.to_owned()));
+                let edit = self.new_recipient(OneAddress::read(address), Edit::Redirect);
+                self.schedule_edit(&edit);
             }
             Effect::Bcc(address) => {
-                // The sender must not learn of the copy.
-                let address = address.to_owned();
-                let parameters = vec!["NOTIFY=NEVER".to_owned()];
-                self.schedule_edit(&Edit::AddRecipient(EnvelopeAddress { address, parameters }));
+                let edit = self.new_recipient(OneAddress::read(address), blind_copy);
+                self.schedule_edit(&edit);
             }
             Effect::Discard(text) => {
                 self.log(&format!("discarding because of {}", cause_with_text(cause, text)));
@@ -140,6 +166,32 @@ impl Evaluation<'_> {
             }
         }
         None
+    }
+
+    /// Returns the edit that gives the message a new recipient. If the address cannot be used, people
+    /// must decide, so the edit holds the message.
+    pub(super) fn new_recipient(
+        &mut self,
+        address: Result<OneAddress, Misfit>,
+        edit: fn(String) -> Edit,
+    ) -> Edit {
+        match usable_address(address) {
+            Ok(new) => {
+                let address = new.text("");
+                if new.adds_route && self.stage == Stage::Data {
+                    self.decision.unchecked_routes.push(address.clone());
+                } else if new.adds_route {
+                    self.connection
+                        .pending_actions
+                        .record(self.stage, |it| it.note_route(&address));
+                }
+                edit(address)
+            }
+            Err(unusable) => {
+                let reason = format!("a rule cannot add its recipient: {unusable}");
+                Edit::Hold { reason, score: None, recheck: None, is_spam: false }
+            }
+        }
     }
 
     /// Orders a change of the message, which may not have arrived yet.

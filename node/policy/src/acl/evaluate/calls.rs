@@ -65,11 +65,11 @@ pub(super) fn without_rules(
     if has_rules || stage == Stage::Rcpt {
         return None;
     }
-    let edits = match actions {
-        Some(actions) if stage == Stage::Data => actions.edits.clone(),
-        _ => Vec::new(),
-    };
-    Some(Decision { edits, ..Decision::default() })
+    let mut decision = Decision::default();
+    if let Some(actions) = actions.filter(|_| stage == Stage::Data) {
+        decision.resume(actions);
+    }
+    Some(decision)
 }
 
 impl Evaluation<'_> {
@@ -83,7 +83,7 @@ impl Evaluation<'_> {
             Stage::Rcpt => {
                 self.check_state.defer_if_permit = actions.deferral.clone().map(Box::new)
             }
-            Stage::Data => self.decision.edits.clone_from(&actions.edits),
+            Stage::Data => self.decision.resume(actions),
             _ => {}
         }
     }

@@ -14,6 +14,7 @@ use crate::{
     clients::ClientEvent,
     language::{
         list::{List, Matcher, Subject},
+        slots::TableName,
         template::{Placeholder, found},
     },
 };
@@ -145,7 +146,7 @@ impl Evaluation<'_> {
                 self.acls.definitions.look_up(template, self).is_some_and(|text| found(&text))
             }
             Condition::HasLines(name) => {
-                let Some(name) = name.fill(self) else { return false };
+                let Some(TableName(name)) = name.value_as(self) else { return false };
                 self.acls.definitions.tables.lines(&name).is_some_and(|lines| !lines.is_empty())
             }
             Condition::Variable { name, value, .. } => {

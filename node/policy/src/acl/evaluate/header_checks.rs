@@ -12,13 +12,17 @@ use super::Evaluation;
 use crate::{
     acl::{
         access::{
-            action::{Effect, Refusal, refuse_captured_label},
+            action::{Effect, Refusal},
             content_tables::ContentTables,
             header_action::{HeaderAction, as_key, key_for_log},
         },
         decision::{Edit, Verdict},
         field_change::FieldChange,
         rule::Rule,
+    },
+    language::{
+        filled::{Filled, Span},
+        template::entry,
     },
     tables::Search,
 };
@@ -147,17 +151,14 @@ impl Evaluation<'_> {
         self.explain_effect(|| {
             format!("{}, line {}: {} {}", hit.table, found.line, found.key, found.value)
         });
-        if let Err(bad) = refuse_captured_label(found) {
-            self.log(&format!("invalid action for {}: {bad}", key_for_log(&key)));
-            return FieldOutcome::Keep;
-        }
-        self.act_on_item(rule, &found.value, item, &key)
+        let action = entry(&hit, Filled::of_value(&key).span());
+        self.act_on_item(rule, action.span(), item, &key)
     }
 
     fn act_on_item(
         &mut self,
         rule: &Rule,
-        action: &str,
+        action: Span<'_>,
         item: LookupItem<'_>,
         key: &str,
     ) -> FieldOutcome {

@@ -15,7 +15,11 @@ use super::{
     },
     Evaluation, Truth,
 };
-use crate::{dns::DnsError, language::list::domain_literal, limits};
+use crate::{
+    dns::DnsError,
+    language::{list::domain_literal, slots::Domain},
+    limits,
+};
 
 impl Evaluation<'_> {
     /// Verifies the given subject. The second value is true if a host refused the address in a
@@ -195,7 +199,7 @@ impl Evaluation<'_> {
             Subject::Client => Some(format!("{}.{zone}", reversed_ip_for_dnsbl(client))),
             Subject::ReverseName => reverse_name.map(|name| format!("{name}.{zone}")),
             Subject::Text(template) => {
-                let subject = template.fill(self)?;
+                let Domain(subject) = template.value_as(self)?;
                 if subject.is_empty() || subject.starts_with('[') {
                     return None;
                 }

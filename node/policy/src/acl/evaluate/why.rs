@@ -6,6 +6,7 @@ use super::{
         rule::{Control, Rule, Step, Test},
     },
     Evaluation, Truth,
+    actions::usable_address,
 };
 use crate::{acl::decision::Verdict, language::template::bounded};
 
@@ -67,8 +68,13 @@ impl Evaluation<'_> {
             Step::PrefixSubject(tag) => format!("prefix the subject with {}", tag.fill_reply(self)),
             Step::Label(label) => format!("label {label:?}"),
             Step::Hold(reason) => format!("hold {:?}", reason.fill_reply(self)),
-            Step::Settings(text) => format!("settings {:?}", text.fill_reply(self)),
-            Step::Redirect(address) => format!("redirect to {}", address.fill_reply(self)),
+            Step::Settings(text) => {
+                format!("settings \"{}\"", text.lenient_value(self).unwrap_or_default())
+            }
+            Step::Redirect(address) => match usable_address(address.lenient_value(self)) {
+                Ok(new) => format!("redirect to {}", new.text("")),
+                Err(unusable) => format!("hold, because {unusable}"),
+            },
             Step::Control(Control::AuthenticationResults) => {
                 "control authentication-results".to_owned()
             }

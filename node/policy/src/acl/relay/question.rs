@@ -133,7 +133,7 @@ impl UntrustedClient<'_> {
         }
         for (name, template) in &question.variables {
             let evaluation = self.evaluation(question.stage, &mut connection, &transaction);
-            let value = template.fill_reply(&evaluation);
+            let value = template.fill_variable(&evaluation);
             connection.variables.insert((*name).to_owned(), value);
         }
         let evaluation = self.evaluation(question.stage, &mut connection, &transaction);

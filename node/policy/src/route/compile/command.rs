@@ -9,7 +9,7 @@ use crate::{
     language::{
         compiler::Compiler,
         source::{Setting, duration, size},
-        template::{Scope, Template},
+        template::{Piece, Scope, Template},
     },
     route::router::Command,
 };
@@ -41,7 +41,9 @@ const TEMP_ERRORS: [i32; 2] = [73, 75];
 
 pub(super) fn compile(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Command> {
     let mut made = Command {
-        words: Vec::new(),
+        program: Template::of_pieces(Vec::new()).typed(),
+        arguments: Vec::new(),
+        operands: Vec::new(),
         user: None,
         via: None,
         timeout: PIPE_TIMEOUT,
@@ -51,6 +53,7 @@ pub(super) fn compile(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Com
         prefix: String::new(),
         suffix: String::new(),
     };
+    let mut command = Vec::new();
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
         let text = |compiler: &mut Compiler<'_>, expected: &str| {
@@ -59,7 +62,12 @@ pub(super) fn compile(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Com
         match setting.name {
             "command" => {
                 let source = text(compiler, "a program and its arguments")?;
-                made.words = words(&source, setting.span, compiler);
+                command = words(&source, setting.span, compiler);
+                compiler.warn(
+                    setting.span,
+                    &source,
+                    interpreted_value(&command).map(str::to_owned),
+                );
             }
             "user" => made.user = text(compiler, "a user, or UID:GID"),
             "via" => made.via = text(compiler, "the name of a node"),
@@ -83,10 +91,16 @@ pub(super) fn compile(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Com
             other => compiler.errors.unknown(setting.span, "option of pipe", other, WORDS),
         }
     }
-    if made.words.is_empty() {
+    let end_of_options = command.iter().position(|word| word.literal() == Some("--"));
+    let operands = command.split_off(end_of_options.map_or(command.len(), |at| at + 1));
+    let mut words = command.into_iter();
+    let Some(program) = words.next() else {
         compiler.errors.at(node.name().span(), "pipe needs command=");
         return None;
-    }
+    };
+    made.program = program.typed();
+    made.arguments = words.map(Template::typed).collect();
+    made.operands = operands.into_iter().map(Template::typed).collect();
     Some(made)
 }
 
@@ -111,6 +125,37 @@ fn words(source: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Vec<Tem
     }
     let templates = words.iter().map(|word| compiler.template(span, word, Scope::Router));
     templates.collect::<Option<Vec<_>>>().unwrap_or_default()
+}
+
+/// Describes a value that the program itself would run, where no slot can protect it.
+fn interpreted_value(command: &[Template]) -> Option<&'static str> {
+    let (_, program) = command.first()?.literal()?.rsplit_once('/')?;
+    let mut arguments = command.iter().skip(1);
+    let (run, fault) = match program {
+        "sh" | "bash" | "dash" | "ksh" | "zsh" => (
+            arguments.skip_while(|word| !word.literal().is_some_and(is_script_option)).nth(1)?,
+            "the shell parses this placeholder, so a client can run commands; use the variables of \
+             the environment in the script, as in \"$LOCAL_PART\"",
+        ),
+        "env" | "nice" | "nohup" => (
+            arguments.find(|word| !is_setting(word))?,
+            "a client can choose the program that this one runs; take it from a table",
+        ),
+        _ => return None,
+    };
+    let mut pieces = run.pieces().iter();
+    let has_value =
+        pieces.any(|piece| matches!(piece, Piece::Placeholder(it) if !it.facts().is_empty()));
+    has_value.then_some(fault)
+}
+
+fn is_script_option(word: &str) -> bool {
+    word.starts_with('-') && !word.starts_with("--") && word.contains('c')
+}
+
+/// Whether a word is an option, or sets a variable.
+fn is_setting(word: &Template) -> bool {
+    matches!(word.pieces().first(), Some(Piece::Text(text)) if text.starts_with('-') || text.contains('='))
 }
 
 /// Returns `None` if a quote is not closed.
@@ -143,6 +188,23 @@ fn split(source: &str) -> Option<Vec<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn value_that_the_program_would_run_is_noticed() {
+        for (source, is_noticed) in [
+            ("/bin/sh -c 'ticket {local_part}'", true),
+            ("/bin/bash -ec 'ticket {sender}'", true),
+            ("/usr/bin/env LANG=C {local_part}", true),
+            ("/bin/sh -c 'ticket \"$1\"' sh {local_part}", false),
+            ("/bin/sh /opt/ticket {local_part}", false),
+            ("/usr/bin/env QUEUE={local_part} /opt/ticket {sender}", false),
+        ] {
+            let words = split(source).unwrap();
+            let words: Vec<_> =
+                words.iter().map(|word| Template::parse(word, Scope::Router).unwrap()).collect();
+            assert_eq!(interpreted_value(&words).is_some(), is_noticed, "{source}");
+        }
+    }
 
     #[test]
     fn commands_are_split_without_a_shell() {

@@ -9,6 +9,7 @@ use crate::{
         compiler::Compiler,
         diagnostic::Place,
         list::{Kind, List},
+        slots::Meaning,
         source::{Setting, place},
         template::{Scope, Template},
     },
@@ -135,8 +136,8 @@ impl Builder<'_, '_> {
         Router { conditions: vec![(Precondition::Domains(list), text)], ..router }
     }
 
-    fn template(&mut self, text: &str) -> Option<Template> {
-        self.compiler.template(self.span, text, Scope::Router)
+    fn template<M: Meaning>(&mut self, text: &str) -> Option<Template<M>> {
+        self.compiler.template(self.span, text, Scope::Router).map(Template::typed)
     }
 }
 

@@ -100,7 +100,10 @@ impl Written<'_> {
                 let text = format!(
                     ":fail: 5.1.6 User has moved to {{search:address:{tables}:{{address}}}}"
                 );
-                redirect(To::Text(compiler.template(self.span, &text, Scope::Router)?), true)
+                redirect(
+                    To::Text(compiler.template(self.span, &text, Scope::Router)?.typed()),
+                    true,
+                )
             }
             "bcc" => {
                 router.names_envelope =
@@ -138,7 +141,7 @@ impl Written<'_> {
         let relayhost = self.get("relayhost").and_then(|setting| {
             let text =
                 setting.text("a next hop like \"[smtp.example.org]:587\"", &mut compiler.errors)?;
-            if let Err(error) = hops(text) {
+            if let Err(error) = hops(text.into()) {
                 compiler.errors.at(setting.span, error.to_string());
             }
             Some(text.trim().to_owned())

@@ -5,6 +5,10 @@ use std::{net::IpAddr, path::PathBuf};
 use ppsw_mail::canonical;
 
 use crate::{
+    language::{
+        filled::Span,
+        slots::{Misfit, OpenName, check_host},
+    },
     limits,
     route::{
         certificate_names::{BadNames, NamePatterns},
@@ -34,6 +38,9 @@ pub(crate) enum BadValue {
     Attribute(String),
     #[error(transparent)]
     Names(#[from] BadNames),
+    /// The table is right, but cannot be used for this address.
+    #[error(transparent)]
+    Misfit(#[from] Misfit),
 }
 
 /// The way in which an entry disposes of an address.
@@ -47,10 +54,11 @@ pub(crate) enum Way {
 
 /// Splits `TRANSPORT:NEXTHOP`. Either part may be empty.
 pub(crate) fn entry<'v>(
-    value: &'v str,
+    value: Span<'v>,
     transports: &[Transport],
-) -> Result<(Option<Way>, &'v str), BadValue> {
-    let (name, rest) = value.split_once(':').unwrap_or((value, ""));
+) -> Result<(Option<Way>, Span<'v>), BadValue> {
+    let (first, rest) = value.split_once(&[':']).unwrap_or_else(|| (value, Span::default()));
+    let name = first.shown();
     let way = match (transports.iter().position(|transport| transport.name == name), name) {
         (Some(index), _) => Some(Way::Transport(index)),
         (None, "") => None,
@@ -59,6 +67,9 @@ pub(crate) fn entry<'v>(
         (None, "discard") => Some(Way::Discard),
         // In a map, the colon of `KEY :NEXTHOP` separates the value from the key, and is lost.
         (None, _) if name.contains(['[', '.']) => return Ok((None, value)),
+        (None, _) if first.written().is_none() => {
+            return Err(Misfit::new(name, "the name of a transport").into());
+        }
         (None, _) => return Err(BadValue::Transport(name.to_owned())),
     };
     Ok((way, rest.trim()))
@@ -66,30 +77,45 @@ pub(crate) fn entry<'v>(
 
 /// A next hop.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Hop<'t> {
+pub(crate) struct Hop {
     /// As it is written, which is also its key in tables of TLS levels.
-    pub(crate) text: &'t str,
+    pub(crate) text: String,
     pub(crate) host: String,
     pub(crate) port: Option<u16>,
     /// The host is a domain whose MX records count.
     pub(crate) by_mx: bool,
+    pub(crate) open_name: Option<OpenName>,
 }
 
 /// Parses next hops that are separated by commas or blanks.
-pub(crate) fn hops(text: &str) -> Result<Vec<Hop<'_>>, BadValue> {
-    let words = text.split([',', ' ', '\t']).filter(|word| !word.is_empty());
-    if words.clone().count() > limits::MX_HOSTS_MAX {
-        return Err(BadValue::TooMany);
+pub(crate) fn hops(text: Span<'_>) -> Result<Vec<Hop>, BadValue> {
+    let mut hops = Vec::new();
+    for word in text.split(&[',', ' ', '\t']).filter(|word| !word.is_empty()) {
+        if hops.len() == limits::MX_HOSTS_MAX {
+            return Err(BadValue::TooMany);
+        }
+        check_host(word)?;
+        let text = word.meaning();
+        let Some(hop) = hop(&text) else { return Err(no_hop(word)) };
+        hops.push(Hop { open_name: OpenName::of_host(word), ..hop });
     }
-    let parse = |word| match hop(word) {
-        Some(hop) => Ok(hop),
-        None if word.starts_with("unix:") => Err(BadValue::Socket(word.to_owned())),
-        None => Err(BadValue::Hop(word.to_owned())),
-    };
-    words.map(parse).collect()
+    Ok(hops)
 }
 
-fn hop(text: &str) -> Option<Hop<'_>> {
+/// Explains a word that is no next hop.
+fn no_hop(word: Span<'_>) -> BadValue {
+    // If a plain label in each slot makes it one, a value is at fault and not the table.
+    let plain: String = word.runs().map(|run| run.origin.map_or(run.text, |_| "1")).collect();
+    if hop(&plain).is_some() {
+        Misfit::new(word.shown(), "a next hop").into()
+    } else if word.written_start().starts_with("unix:") {
+        BadValue::Socket(word.shown().to_owned())
+    } else {
+        BadValue::Hop(word.shown().to_owned())
+    }
+}
+
+fn hop(text: &str) -> Option<Hop> {
     let (host, port) = split_port(text.strip_prefix("inet:").unwrap_or(text));
     let port = match port {
         None => None,
@@ -100,13 +126,27 @@ fn hop(text: &str) -> Option<Hop<'_>> {
     if let Ok(address) = name.strip_prefix("ipv6:").unwrap_or(&name).parse::<IpAddr>() {
         // Without brackets, the end of an IPv6 address could be a port.
         let is_clear = inner.is_some() || address.is_ipv4();
-        return is_clear.then(|| Hop { text, host: address.to_string(), port, by_mx: false });
+        let host = address.to_string();
+        return is_clear.then(|| Hop {
+            text: text.to_owned(),
+            host,
+            port,
+            by_mx: false,
+            open_name: None,
+        });
     }
     let is_label = |label: &str| {
         !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
     };
     let is_name = name.split('.').all(is_label);
-    is_name.then(|| Hop { text, host: name.into_owned(), port, by_mx: inner.is_none() })
+    let by_mx = inner.is_none();
+    is_name.then(|| Hop {
+        text: text.to_owned(),
+        host: name.into_owned(),
+        port,
+        by_mx,
+        open_name: None,
+    })
 }
 
 /// Splits off the port of a next hop.
@@ -200,7 +240,7 @@ mod tests {
                 "{text}"
             );
         }
-        assert!(matches!(hops("unix:private/lmtp"), Err(BadValue::Socket(_))));
-        assert_eq!(hops(&"a ".repeat(26)), Err(BadValue::TooMany));
+        assert!(matches!(hops("unix:private/lmtp".into()), Err(BadValue::Socket(_))));
+        assert_eq!(hops("a ".repeat(26).as_str().into()), Err(BadValue::TooMany));
     }
 }

@@ -1,0 +1,256 @@
+//! Tries the rules that add or replace recipients, to find the domains that a stranger can choose.
+
+use std::{borrow::Cow, collections::BTreeMap};
+
+use super::{
+    access::{
+        action::{Action, Effect},
+        restriction::EnvelopeRole,
+        source::{Key, Source},
+    },
+    condition::{Condition, ListSubject},
+    connection::{Connection, Transaction},
+    context::Context,
+    evaluate::{self, Acls},
+    rule::{Acl, Rule, Step},
+    settings::Settings,
+};
+use crate::{
+    language::{
+        example::Example,
+        fact::Fact,
+        filled::{Filled, Origin, Span},
+        probe::{Choice, Chosen, DOMAIN, Probe, Probed, Trial, examples_of, matching_keys},
+        slots::{Meaning as _, OneAddress},
+        template::{Facts, Placeholder, Template, entry},
+    },
+    tables::{PatternRule, Search, Tables},
+};
+
+/// The number of times that the variables are set, so that one can pass a value to another.
+const ASSIGNMENT_ROUNDS: usize = 3;
+
+/// A rule, with the other rules that may set its variables.
+pub(crate) struct ProbedRule<'a> {
+    pub(crate) acls: Acls<'a>,
+    pub(crate) rule: &'a Rule,
+    pub(crate) connection: &'a Connection,
+    pub(crate) context: Context<'a>,
+}
+
+impl Probed for ProbedRule<'_> {
+    fn examples(&self) -> Vec<Example> {
+        if self.redirects() || self.address_tables().is_some() {
+            envelope_examples(self.acls, &[self.rule])
+        } else {
+            Vec::new()
+        }
+    }
+
+    fn try_probe(&self, probe: &Probe) -> Trial {
+        let mut trial = Trial::default();
+        if !self.redirects() && self.address_tables().is_none() || self.excludes(Some(probe)) {
+            return trial;
+        }
+        if let Some((role, search)) = self.address_tables() {
+            let key = if role == EnvelopeRole::Sender { &probe.sender } else { &probe.recipient };
+            let hit = self.acls.definitions.tables.search(search, key.shown());
+            let choice = hit.and_then(|hit| choice_of_action(entry(&hit, key.span()).span()));
+            trial.choices.extend(choice.map(|choice| (choice, probe.clone())));
+            let patterns = search.tables.iter().filter(|table| self.may_add_recipients(table));
+            trial.tables.extend(patterns.map(ToString::to_string));
+        }
+        for step in &self.rule.steps {
+            let Step::Redirect(template) = step else { continue };
+            let facts = self.facts_for(probe, &mut trial.tables);
+            trial.tables.extend(names_of_tables(template));
+            let choice = template.lenient_value(&facts).ok().and_then(chosen_domain);
+            trial.choices.extend(choice.map(|choice| (choice, probe.clone())));
+        }
+        trial
+    }
+}
+
+/// Returns texts that the conditions of rules on senders and recipients name.
+pub(crate) fn envelope_examples(acls: Acls<'_>, rules: &[&Rule]) -> Vec<Example> {
+    use ListSubject::{Domain, LocalPart, Sender, SenderDomain};
+    let mut examples = Vec::new();
+    for test in rules.iter().flat_map(|rule| rule.all_tests()) {
+        if let Condition::InList(Domain | LocalPart | Sender | SenderDomain, list) = &test.condition
+        {
+            examples.extend(examples_of(list, &acls.definitions.lists, &acls.definitions.tables));
+        }
+    }
+    examples
+}
+
+impl<'a> ProbedRule<'a> {
+    fn redirects(&self) -> bool {
+        self.rule.steps.iter().any(|step| matches!(step, Step::Redirect(_)))
+    }
+
+    /// Returns the tables in which the rule looks up an address, if their captures may become recipients.
+    fn address_tables(&self) -> Option<(EnvelopeRole, &'a Search)> {
+        let Source::Table(Key::Address(role), search) = &self.rule.check.as_ref()?.source else {
+            return None;
+        };
+        search.tables.iter().any(|table| self.may_add_recipients(table)).then_some((*role, search))
+    }
+
+    fn may_add_recipients(&self, table: &str) -> bool {
+        let tables = &self.acls.definitions.tables;
+        tables.is_patterns(table) && tables.values(table).any(|(_, value, _)| may_add(value))
+    }
+
+    fn excludes(&self, probe: Option<&Probe>) -> bool {
+        let envelope = probe.map(|probe| Transaction {
+            sender: probe.sender.shown().to_owned(),
+            recipient: Some(probe.recipient.shown().to_owned()),
+            ..Transaction::default()
+        });
+        evaluate::excludes(self.acls, self.rule, self.connection, envelope.as_ref(), self.context)
+    }
+
+    /// Returns a session in which each variable and setting is chosen if any rule makes it so.
+    fn facts_for(&self, probe: &'a Probe, tables: &mut Vec<String>) -> ProbeFacts<'a> {
+        let variables = BTreeMap::new();
+        let mut facts = ProbeFacts { acls: self.acls, probe, variables, settings: Vec::new() };
+        let rules: Vec<&Rule> = self.acls.list.iter().flat_map(Acl::rules).collect();
+        for step in (0..ASSIGNMENT_ROUNDS).flat_map(|_| &rules).flat_map(|rule| &rule.steps) {
+            match step {
+                Step::Set(name, template) => {
+                    tables.extend(names_of_tables(template));
+                    let value = template.fill_variable(&facts);
+                    if !value.span().has_only_empty_values() || facts.variable(name).is_none() {
+                        facts.variables.insert(name, value);
+                    }
+                }
+                Step::Settings(template) => {
+                    tables.extend(names_of_tables(template));
+                    let settings = template.lenient_value(&facts);
+                    facts.settings.extend(settings);
+                }
+                _ => {}
+            }
+        }
+        facts
+    }
+
+    /// Returns the name of a table and the line of an entry whose `REDIRECT` or `BCC` takes its domain
+    /// from a text other than the envelope, such as a header field.
+    pub(crate) fn open_entry(&self) -> Option<(&'a str, usize, Choice)> {
+        let searches: Vec<&Search> = match &self.rule.check.as_ref()?.source {
+            _ if self.excludes(None) => return None,
+            Source::Table(Key::Login | Key::Address(_), _) => return None,
+            Source::Table(_, search) => vec![search],
+            Source::Content(tables) => {
+                let all = [&tables.primary, &tables.mime, &tables.nested, &tables.body];
+                all.into_iter().flatten().collect()
+            }
+            _ => return None,
+        };
+        for table in searches.into_iter().flat_map(|search| &search.tables) {
+            let entries = self.acls.definitions.tables.pattern_rules(table);
+            for entry in entries.iter().filter(|entry| may_add(entry.value)) {
+                let keys = matching_keys(entry);
+                let mut keys = keys.iter().flat_map(spellings);
+                if let Some(choice) = keys.find_map(|key| choice_of_entry(entry, key.span())) {
+                    return Some((table, entry.line, choice));
+                }
+            }
+        }
+        None
+    }
+}
+
+fn names_of_tables<M>(template: &Template<M>) -> impl Iterator<Item = String> {
+    template.table_names().into_iter().map(str::to_owned)
+}
+
+fn chosen_domain(address: OneAddress) -> Option<Choice> {
+    Choice::first_of(Chosen::Domain, &address.valid()?.open_names)
+}
+
+/// Whether an action may make a recipient from a capture. This spares most entries the search for keys.
+fn may_add(action: &str) -> bool {
+    let keyword = action.split_whitespace().next().unwrap_or_default().to_ascii_uppercase();
+    keyword.contains('$') || ["REDIRECT", "BCC"].contains(&&*keyword) && action.contains('$')
+}
+
+/// Returns a key with its chosen parts as values, which may be a domain, an address or an action.
+fn spellings(key: &Example) -> Vec<Filled> {
+    let mut spellings = Vec::new();
+    for filler in [DOMAIN.to_owned(), format!("x@{DOMAIN}"), format!("REDIRECT x@{DOMAIN}")] {
+        let mut spelling = Filled::default();
+        for (_, text, is_chosen) in key.runs() {
+            spelling.push(&text.replacen(DOMAIN, &filler, 1), is_chosen.then_some(Origin::OTHER));
+        }
+        spellings.push(spelling);
+    }
+    spellings
+}
+
+fn choice_of_entry(entry: &PatternRule<'_>, key: Span<'_>) -> Option<Choice> {
+    let mut action = Filled::default();
+    action.push_entry(&entry.apply(key.shown())?, key);
+    choice_of_action(action.span())
+}
+
+fn choice_of_action(action: Span<'_>) -> Option<Choice> {
+    let Ok(Action::Effect(Effect::Redirect(address) | Effect::Bcc(address))) =
+        Action::parse(action)
+    else {
+        return None;
+    };
+    if action.has_only_values() {
+        return Some(Choice {
+            kind: Chosen::Domain,
+            name: DOMAIN.to_owned(),
+            is_at_provider: false,
+        });
+    }
+    chosen_domain(OneAddress::read(address).ok()?)
+}
+
+/// A session in which a stranger has chosen everything that a client can.
+struct ProbeFacts<'a> {
+    acls: Acls<'a>,
+    probe: &'a Probe,
+    variables: BTreeMap<&'a str, Filled>,
+    settings: Vec<Settings>,
+}
+
+impl Facts for ProbeFacts<'_> {
+    fn placeholder(&self, placeholder: Placeholder) -> Cow<'_, str> {
+        match self.probe.part(placeholder) {
+            Some(part) => part.shown().into(),
+            None if placeholder.facts().iter().any(Fact::is_chosen) => DOMAIN.into(),
+            None => self.acls.definitions.options.qualify_domain.as_str().into(),
+        }
+    }
+
+    fn fill_slot(&self, placeholder: Placeholder, out: &mut Filled) {
+        let is_chosen = placeholder.facts().iter().any(Fact::is_chosen);
+        match self.probe.part(placeholder) {
+            Some(part) => out.push_span(part),
+            None => out.push(&self.placeholder(placeholder), is_chosen.then_some(Origin::OTHER)),
+        }
+    }
+
+    fn variable(&self, name: &str) -> Option<&Filled> {
+        self.variables.get(name)
+    }
+
+    fn setting(&self, name: &str) -> Option<&str> {
+        // Settings do not know their values from their written parts, but no policy writes this name.
+        self.settings.iter().filter_map(|it| it.get(name)).find(|value| value.ends_with(DOMAIN))
+    }
+
+    fn parameter(&self, _: &str) -> Option<&str> {
+        Some(&self.acls.definitions.options.qualify_domain)
+    }
+
+    fn tables(&self) -> &Tables {
+        &self.acls.definitions.tables
+    }
+}

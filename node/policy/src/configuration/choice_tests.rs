@@ -1,0 +1,251 @@
+//! Tests that the check reports the domains, hosts and programs that a stranger can choose.
+
+use std::collections::BTreeMap;
+
+use crate::{Configuration, files::POLICY};
+
+/// The parts of a policy for `corp.example` and `books.example` that a test changes.
+#[derive(Debug, Default)]
+struct Site<'a> {
+    top: &'a str,
+    rule: &'a str,
+    data: &'a str,
+    routers: &'a str,
+    pattern: &'a str,
+}
+
+impl Site<'_> {
+    /// Returns the open relays and the warnings about choices.
+    async fn report(&self) -> String {
+        let Self { top, rule, data, routers, pattern } = self;
+        let policy = format!(
+            r#"qualify_domain "corp.example"
+            domains "local" "corp.example" "books.example" "*.books.example"
+            hosts "inside" "10.0.0.0/8"
+            {top}
+            personality "smart" name="mx.corp.example" hosts="+inside"
+            personality "mx" name="mx.corp.example"
+            acl "smart" {{ rcpt {{ accept }} }}
+            acl "mx" {{
+                rcpt {{ {rule}
+                    require domains="+local"; require verify="recipient"; accept }}
+                data {{ {data}
+                    accept }}
+            }}
+            routers {{ {routers}
+                manualroute "store" domains="+local" route="{{table:users:{{local_part}}}}" transport="smtp"
+                fail "unknown" domains="+local" message="No such user"
+                dnslookup "internet" transport="smtp" }}
+            transports {{ smtp "smtp"; pipe "queues" command="/opt/queues/{{local_part}}" }}"#
+        );
+        let files = [
+            (POLICY, policy.as_str()),
+            ("patterns/p", pattern),
+            ("tables/users", "anna store.corp.example\n"),
+        ];
+        let files = BTreeMap::from(files.map(|(path, text)| (path.to_owned(), text.into())));
+        let configuration = Configuration::from_files(&files).unwrap_or_else(|it| panic!("{it:?}"));
+        let mut report = String::new();
+        for relay in configuration.open_relays().await {
+            report += &format!("{relay}\n");
+        }
+        for warning in configuration.choice_warnings().await {
+            report += &format!("{warning}\n");
+        }
+        report
+    }
+
+    async fn expect(&self, expected: &str) {
+        let report = self.report().await;
+        let is_right = report.contains(expected) && report.lines().count() == 1;
+        assert!(is_right, "expected {expected:?} for {self:?}, but found {report:?}");
+    }
+
+    async fn expect_nothing(&self) {
+        assert_eq!(self.report().await, "", "{self:?}");
+    }
+}
+
+const ALIASES: &str = r#"aliases "a" tables="patterns/p""#;
+const NEXT_HOP: &str = r#"nexthop "n" domains="+local" tables="patterns/p" transport="smtp""#;
+
+#[tokio::test]
+async fn domain_from_rewriting_is_an_open_relay() {
+    for rule in [
+        r#"address "*=*@books.example" to="{1}@{2}""#,
+        r#"address "*@*.books.example" to="{1}@{2}""#,
+        r#"address "*@+local" to="sales@{1}""#,
+        r#"address "^([a-z]+)-([a-z]+)@books[.]example$" to="{1}@{2}.com""#,
+        r#"map "patterns/p""#,
+    ] {
+        let top = &format!("rewrite {{ {rule} }}");
+        let pattern = "/^(.+)=(.+)@books\\.example$/ $1@$2";
+        Site { top, pattern, ..Site::default() }.expect("OPEN RELAY").await;
+    }
+}
+
+#[tokio::test]
+async fn domain_from_a_router_is_an_open_relay() {
+    for routers in [
+        ALIASES,
+        r#"redirect "r" to="{table:patterns/p:{address}}""#,
+        r#"redirect "r" domains="books.example" to="info@{local_part}""#,
+        r#"redirect "r" domains="books.example" to="{sender}""#,
+        r#"redirect "r" domains="+local" local-part-prefix="*-" to="{prefix}x@{local_part}""#,
+    ] {
+        let pattern = "/^(.+)_at_(.+)@books\\.example$/ $1@$2";
+        Site { routers, pattern, ..Site::default() }.expect("OPEN RELAY").await;
+    }
+}
+
+#[tokio::test]
+async fn check_follows_a_stranger_into_an_inner_domain() {
+    let routers = r#"redirect "in" domains="books.example" to="{local_part}@inner.invalid"
+        aliases "a" tables="patterns/p""#;
+    let pattern = "/^(.+)=(.+)@inner\\.invalid$/ $1@$2";
+    Site { routers, pattern, ..Site::default() }.expect("OPEN RELAY").await;
+}
+
+#[tokio::test]
+async fn further_conditions_hide_no_open_relay() {
+    let plain = "/^(.+)=(.+)@books\\.example$/ $1@$2";
+    for site in [
+        Site {
+            routers: ALIASES,
+            pattern: &format!("if /^ext\\./\n{plain}\nendif"),
+            ..Site::default()
+        },
+        Site {
+            routers: &format!("{ALIASES} local-parts=\"ext.*\""),
+            pattern: plain,
+            ..Site::default()
+        },
+        Site { rule: r#"require senders="""#, routers: ALIASES, pattern: plain, ..Site::default() },
+        Site {
+            rule: r#"require local-parts="*.*""#,
+            routers: r#"redirect "r" domains="books.example" to="x@{local_part}""#,
+            ..Site::default()
+        },
+        Site {
+            routers: r#"redirect "in" domains="+local" local-part-suffix="+*" to="{local_part}@in.invalid"
+                aliases "a" tables="patterns/p""#,
+            pattern: "/^(.+)=(.+)@in\\.invalid$/ $1@$2",
+            ..Site::default()
+        },
+    ] {
+        site.expect("OPEN RELAY").await;
+    }
+}
+
+#[tokio::test]
+async fn name_below_the_domain_of_a_provider_gets_a_warning() {
+    let pattern = "/^(.+)@([a-z]+)\\.books\\.example$/ $1@$2.eu.org";
+    Site { routers: ALIASES, pattern, ..Site::default() }.expect("can choose the domain").await;
+}
+
+#[tokio::test]
+async fn domains_that_a_rule_restricts_are_not_reported() {
+    let pattern = "/^(.+)@(.+)$/ BCC archive@$2";
+    for site in [
+        Site {
+            data: r#"warn sender-domains="+local" redirect="review@{sender_domain}""#,
+            ..Site::default()
+        },
+        Site {
+            rule: r#"check sender-domains="+local" sender-access="patterns/p""#,
+            pattern,
+            ..Site::default()
+        },
+        Site {
+            rule: r#"require domains="+local"; check recipient-access="patterns/p""#,
+            pattern,
+            ..Site::default()
+        },
+    ] {
+        site.expect_nothing().await;
+    }
+}
+
+#[tokio::test]
+async fn relay_for_a_wide_network_is_not_said_to_ignore_the_address() {
+    let site = Site { rule: r#"accept hosts="192.0.0.0/8""#, ..Site::default() };
+    site.expect("look for a prefix that is too short").await;
+}
+
+#[tokio::test]
+async fn domain_of_a_copy_is_reported() {
+    let routers = r#"bcc "copy" to="archive@{sender_domain}""#;
+    Site { routers, ..Site::default() }.expect("the domain").await;
+}
+
+#[tokio::test]
+async fn route_that_the_policy_writes_into_a_local_part_is_reported() {
+    let pattern = "/^(.+)=(.+)@books\\.example$/ $1%$2@gateway.corp.example";
+    Site { routers: ALIASES, pattern, ..Site::default() }.expect("can choose the domain").await;
+}
+
+#[tokio::test]
+async fn domain_from_a_rule_is_reported() {
+    for (rule, data, pattern) in [
+        ("", r#"warn redirect="{author}""#, ""),
+        ("", r#"warn redirect="postmaster@{helo}""#, ""),
+        (r#"warn { set "d" "{local_part}" }"#, r#"warn redirect="info@{var:d}""#, ""),
+        (r#"warn settings="to=a@{sender_domain}""#, r#"warn redirect="{setting:to}""#, ""),
+        (r#"check sender-access="patterns/p""#, "", "/^(.*)$/ BCC $1"),
+        ("", r#"check header-checks="patterns/p""#, "/^X-Forward: (.*)/ REDIRECT $1"),
+        ("", r#"check header-checks="patterns/p""#, "/^X-Action: (.*)/ $1"),
+    ] {
+        Site { rule, data, pattern, ..Site::default() }.expect("can choose the domain").await;
+    }
+}
+
+#[tokio::test]
+async fn chosen_host_is_reported() {
+    for (routers, pattern) in [
+        (r#"manualroute "r" domains="+local" route="{local_part}" transport="smtp""#, ""),
+        (r#"manualroute "r" domains="+local" route="mail.{sender_domain}" transport="smtp""#, ""),
+        (NEXT_HOP, "/\\+(.*)\\.app/ smtp:[$1]"),
+        (NEXT_HOP, "/^port-([0-9]+)@/ smtp:[apps.corp.example]:$1"),
+    ] {
+        Site { routers, pattern, ..Site::default() }.expect("can choose a host").await;
+    }
+}
+
+#[tokio::test]
+async fn chosen_program_is_reported() {
+    let routers = r#"accept "q" domains="books.example" transport="queues""#;
+    Site { routers, ..Site::default() }.expect("can choose the program").await;
+}
+
+#[tokio::test]
+async fn names_that_the_policy_spells_out_are_not_reported() {
+    for (routers, pattern) in [
+        (r#"redirect "r" domains="books.example" to="{local_part}@corp.example""#, ""),
+        (r#"redirect "r" domains="*.books.example" to="{local_part}@{domain}.corp.example""#, ""),
+        (r#"redirect "r" domains="+local" local-parts="old" to="new@{domain}""#, ""),
+        (r#"bcc "copy" senders="*@corp.example" to="{sender}""#, ""),
+        (r#"manualroute "r" route="{domain}/mx mail.{domain}" transport="smtp""#, ""),
+        (
+            r#"manualroute "r" domains="+local" route="{local_part}.apps.corp.example" transport="smtp""#,
+            "",
+        ),
+        (r#"accept "q" domains="+local" local-parts="sales help" transport="queues""#, ""),
+        (r#"accept "q" lookup="{table:users:{local_part}}" transport="queues""#, ""),
+        (ALIASES, "/^(.+)@old\\.(corp|books)\\.example$/ $1@$2.example"),
+        (ALIASES, "/^(.+)-old@(.+)$/ $1@$2"),
+        (NEXT_HOP, "/^store([1-3])@/ smtp:[store$1]"),
+    ] {
+        Site { routers, pattern, ..Site::default() }.expect_nothing().await;
+    }
+}
+
+#[tokio::test]
+async fn choices_that_only_our_own_clients_have_are_not_reported() {
+    for site in [
+        Site { top: r#"rewrite { address "*=*@gate.invalid" to="{1}@{2}" }"#, ..Site::default() },
+        Site { routers: r#"bcc "copy" personality="smart" to="{sender}""#, ..Site::default() },
+        Site { data: r#"warn authenticated="*" redirect="{author}""#, ..Site::default() },
+    ] {
+        site.expect_nothing().await;
+    }
+}

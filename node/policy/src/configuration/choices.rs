@@ -1,0 +1,364 @@
+//! Finds the domains, hosts and programs that a stranger can choose after the rules have accepted a
+//! recipient: through routers, rewriting, the captures of tables, and copies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ppsw_base::SenderKind;
+use ppsw_mail::AddrSpec;
+
+use super::{
+    Configuration,
+    simulated::{CIPHER, Good, NAME, everybody_is_good},
+    verifier::RouteVerifier,
+};
+use crate::{
+    acl::{
+        connection::{Connection, STRANGERS, Transaction, address_outside_network_of},
+        context::Context,
+        decision::{Stage, Verdict},
+        evaluate::{self, reachable_rules},
+        probed::{ProbedRule, envelope_examples},
+        rule::Rule,
+    },
+    files::POLICY,
+    language::{
+        diagnostic::Place,
+        probe::{Choice, Chosen, Probe, Probed, Prober},
+        stage::STAGES,
+    },
+    rewrite::RuleSet,
+    route::{
+        self, MessageContext, RouteResult, Routes, Target,
+        probed::ProbedRouter,
+        router::{Action, Router, Routing},
+    },
+    tables::TableError,
+};
+
+/// Maximum number of our own domains with which each statement is tried. The others are reached through
+/// the examples of its patterns.
+const DOMAINS_MAX: usize = 4;
+
+/// Maximum number of further envelopes that are tried if the rules refuse the plain ones.
+const ENVELOPES_MAX: usize = 48;
+
+/// A local part whose way through the routers is followed.
+const CARRIED: &str = "carried-part";
+
+/// Maximum number of envelopes with which a session is simulated for one statement.
+const SESSIONS_MAX: usize = 100;
+
+/// A statement through which a stranger can choose where mail goes.
+pub(super) struct StrangersChoice {
+    pub(super) connection: Connection,
+    pub(super) place: Place,
+    /// The table and the line of the entry, if the statement only refers to it.
+    entry: Option<(String, usize)>,
+    choice: Choice,
+    /// The sender and the recipient, if they make the choice.
+    pub(super) envelope: Option<(String, String)>,
+    /// In a simulation, such mail was accepted and reached a transport in the chosen domain.
+    pub(super) is_relayed: bool,
+}
+
+impl StrangersChoice {
+    fn warning(&self) -> TableError {
+        let (noun, remedy) = match self.choice.kind {
+            Chosen::Domain => ("the domain of a recipient", "end it with a domain of yours"),
+            Chosen::Host => ("a host or its port", "write out its domain and its port"),
+            Chosen::Program => ("the program", "let the router take only known names"),
+        };
+        let example = match &self.envelope {
+            Some((sender, to)) => {
+                format!(": mail from <{sender}> to <{to}> leads to {}", self.choice.name)
+            }
+            None => String::new(),
+        };
+        let what = format!(
+            "a stranger can choose {noun} here{example}; {remedy}, or take it from a table"
+        );
+        let (file, line) = self.entry.clone().unwrap_or_else(|| (POLICY.to_owned(), self.line()));
+        TableError { file, line, what }
+    }
+
+    const fn line(&self) -> usize {
+        self.place.line as usize
+    }
+}
+
+/// A stranger's connection to a personality, and the domains that its mail can have.
+struct Entrance<'a> {
+    personality: &'a str,
+    connection: Connection,
+    /// Envelopes for our domains that the rules accept.
+    accepted: Vec<Probe>,
+    /// The domains to which local parts are passed on from there, each with a recipient that leads to it.
+    /// [`CARRIED`] stands for the local part.
+    inner: BTreeMap<String, String>,
+}
+
+impl Configuration {
+    /// Warns of the choices that [`Self::open_relays`] does not report, because they are those of a host or a
+    /// program, or because no simulation has confirmed them.
+    pub async fn choice_warnings(&self) -> Vec<TableError> {
+        let mut choices = Vec::new();
+        for personality in &self.personality_names() {
+            choices.extend(self.strangers_choices(personality).await);
+        }
+        let mut seen = BTreeSet::new();
+        choices.sort_by_key(|it| (it.line(), !it.is_relayed));
+        choices.retain(|it| seen.insert((it.line(), it.entry.clone())) && !it.is_relayed);
+        choices.iter().map(StrangersChoice::warning).collect()
+    }
+
+    /// Returns one choice for each statement that offers any to the strangers of a personality.
+    pub(super) async fn strangers_choices(&self, personality: &str) -> Vec<StrangersChoice> {
+        let Some(entrance) = self.entrance(personality).await else { return Vec::new() };
+        let mut prober = Prober::new(self.tables());
+        let mut tried = Vec::new();
+        for rule in self.rewrites.for_probes(&self.rule_sets_for_recipients(), &self.definitions) {
+            tried.push((rule.place().clone(), entrance.choices(&mut prober, &rule)));
+        }
+        for router in &self.routing.routers {
+            let probed = ProbedRouter { routes: self.routes(), router, personality };
+            if probed.has_slots() {
+                tried.push((router.place.clone(), entrance.choices(&mut prober, &probed)));
+            }
+        }
+        let mut found = Vec::new();
+        let eval_context = everybody_is_good(entrance.connection.client.ip());
+        let verifier = self.simulated_verifier();
+        let context = eval_context.context(&verifier, None);
+        for rule in self.rules_of(personality) {
+            let probed =
+                ProbedRule { acls: self.acls(), rule, connection: &entrance.connection, context };
+            tried.push((rule.place.clone(), entrance.choices(&mut prober, &probed)));
+            if let Some((table, line, choice)) = probed.open_entry() {
+                let entry = Some((table.to_owned(), line));
+                found.push(StrangersChoice { entry, ..entrance.found(&rule.place, choice) });
+            }
+        }
+        for (place, choices) in tried {
+            found.extend(self.reachable_choice(&entrance, &place, choices).await);
+        }
+        found
+    }
+
+    fn rule_sets_for_recipients(&self) -> Vec<&RuleSet> {
+        let changes = self.routing.transports.iter().filter_map(|it| it.client.changes.as_ref());
+        changes.filter_map(|changes| changes.rewriting.as_ref()).chain([&RuleSet(None)]).collect()
+    }
+
+    fn rules_of(&self, personality: &str) -> Vec<&Rule> {
+        STAGES
+            .iter()
+            .flat_map(|(_, stage)| reachable_rules(self.acls(), personality, *stage))
+            .collect()
+    }
+
+    /// Returns `None` if the personality accepts no mail from strangers.
+    async fn entrance<'a>(&self, personality: &'a str) -> Option<Entrance<'a>> {
+        let plain: Vec<Probe> =
+            self.named_domains().iter().flat_map(|it| Probe::for_domain(it)).collect();
+        let mut special: Vec<Probe> = plain.iter().take(2).map(Probe::with_null_sender).collect();
+        let examples = envelope_examples(self.acls(), &self.rules_of(personality));
+        let varied = examples
+            .iter()
+            .flat_map(|it| plain.iter().take(2).flat_map(|probe| probe.variations(it)));
+        special.extend(varied.take(ENVELOPES_MAX));
+        for probes in [plain, special] {
+            for connection in self.strangers_connections(personality) {
+                let mut entrance = Entrance {
+                    personality,
+                    connection,
+                    accepted: Vec::new(),
+                    inner: BTreeMap::new(),
+                };
+                for probe in &probes {
+                    if self
+                        .rules_accept(&entrance, probe.sender.shown(), probe.recipient.shown())
+                        .await
+                    {
+                        entrance.accepted.push(probe.clone());
+                    }
+                }
+                if !entrance.accepted.is_empty() {
+                    entrance.inner = self.inner_domains(&entrance).await;
+                    return Some(entrance);
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns the connections that clients in two unrelated networks can make to a personality.
+    fn strangers_connections(&self, personality: &str) -> Vec<Connection> {
+        let mut connections = Vec::new();
+        for client in STRANGERS {
+            if !self.connections_to(personality, address_outside_network_of(client)).is_empty() {
+                connections.extend(self.connections_to(personality, client));
+            }
+        }
+        for connection in &mut connections {
+            connection.client_name = Some(NAME.to_owned());
+            connection.helo = Some(NAME.to_owned());
+            connection.tls = Some(CIPHER.to_owned());
+        }
+        connections
+    }
+
+    /// Whether the rules accept an envelope, from two unrelated networks, if its addresses exist. A probe
+    /// cannot know the names of real users.
+    async fn rules_accept(&self, entrance: &Entrance<'_>, sender: &str, recipient: &str) -> bool {
+        let action = Action::Accept { transport: None };
+        let routers = vec![Router::new(String::new(), Place::default(), action)];
+        let routing = Routing { routers, transports: Vec::new() };
+        let routes = Routes { routing: &routing, ..self.routes() };
+        let verifier = RouteVerifier { routes, ..self.simulated_verifier() };
+        let first = entrance.connection.client.ip();
+        let eval_context = everybody_is_good(first);
+        let context = Context { is_simulation: true, ..eval_context.context(&verifier, None) };
+        for client in [first, address_outside_network_of(first)] {
+            let mut connection = entrance.connection.clone();
+            connection.client.set_ip(client);
+            let mut transaction = Transaction::default();
+            for stage in [Stage::Connect, Stage::Helo, Stage::Mail, Stage::Rcpt] {
+                if stage == Stage::Mail {
+                    sender.clone_into(&mut transaction.sender);
+                }
+                transaction.recipient = (stage == Stage::Rcpt).then(|| recipient.to_owned());
+                let run = evaluate::run(self.acls(), stage, &mut connection, &transaction, context);
+                if run.await.verdict != Verdict::Accept {
+                    return false;
+                }
+            }
+        }
+        true
+    }
+
+    /// Finds the domains to which rewriting and routers pass on the local part of an accepted recipient.
+    async fn inner_domains(&self, entrance: &Entrance<'_>) -> BTreeMap<String, String> {
+        let personality = entrance.personality;
+        let mut probes = Vec::new();
+        for router in &self.routing.routers {
+            let affixes = ProbedRouter { routes: self.routes(), router, personality }.affixes();
+            for probe in entrance.accepted.iter().map(|probe| probe.with_local_part(CARRIED)) {
+                probes.extend(
+                    affixes.iter().map(|(prefix, suffix)| probe.with_affixes(prefix, suffix)),
+                );
+            }
+        }
+        let mut seen = BTreeSet::new();
+        probes.retain(|probe| seen.insert(probe.recipient.shown().to_owned()));
+        let mut inner = BTreeMap::new();
+        for probe in probes.iter().take(SESSIONS_MAX) {
+            let context = context_of(personality, probe.sender.shown());
+            let recipient = probe.recipient.shown();
+            let (_, steps) = route::explain(self.routes(), &Good, &context, recipient, false).await;
+            for address in steps.iter().skip(1).map(|step| AddrSpec::new(&step.address)) {
+                if address.local().contains(CARRIED) {
+                    inner
+                        .entry(address.domain().to_owned())
+                        .or_insert_with(|| recipient.to_owned());
+                }
+            }
+        }
+        inner
+    }
+
+    /// Returns a choice whose envelope can reach its statement, preferably one that is relayed.
+    async fn reachable_choice(
+        &self,
+        entrance: &Entrance<'_>,
+        place: &Place,
+        choices: Vec<(Choice, Probe)>,
+    ) -> Option<StrangersChoice> {
+        let mut best = None;
+        for (choice, probe) in choices.into_iter().take(SESSIONS_MAX) {
+            let sender = probe.sender.shown();
+            let recipient = probe.recipient.shown();
+            let (local, domain) = AddrSpec::new(recipient).parts_or("");
+            let mut ways = Vec::new();
+            if self.rules_accept(entrance, sender, recipient).await {
+                ways.push(recipient.to_owned());
+            }
+            ways.extend(entrance.inner.get(domain).map(|outer| outer.replace(CARRIED, local)));
+            for recipient in ways {
+                let is_relayed = self.relays(entrance, sender, &recipient, &choice).await;
+                let envelope = Some((sender.to_owned(), recipient));
+                let found = StrangersChoice {
+                    envelope,
+                    is_relayed,
+                    ..entrance.found(place, choice.clone())
+                };
+                if is_relayed {
+                    return Some(found);
+                }
+                best.get_or_insert(found);
+            }
+        }
+        best
+    }
+
+    /// Whether a whole session accepts an envelope, and a transport gets an address in the chosen domain.
+    async fn relays(
+        &self,
+        entrance: &Entrance<'_>,
+        sender: &str,
+        to: &str,
+        choice: &Choice,
+    ) -> bool {
+        if choice.kind != Chosen::Domain || choice.is_at_provider {
+            return false;
+        }
+        let context = context_of(entrance.personality, sender);
+        let (targets, _) = route::explain(self.routes(), &Good, &context, to, false).await;
+        targets.iter().any(|target| leaves_for(target, &choice.name))
+            && self.admits(entrance.connection.clone(), NAME, sender, to).await
+    }
+}
+
+impl Entrance<'_> {
+    fn choices(&self, prober: &mut Prober<'_>, statement: &dyn Probed) -> Vec<(Choice, Probe)> {
+        let inner =
+            self.inner.keys().take(DOMAINS_MAX).flat_map(|domain| Probe::for_domain(domain));
+        let probes = self.accepted.iter().take(2 * DOMAINS_MAX).cloned().chain(inner);
+        let mut choices: Vec<_> = probes.flat_map(|it| prober.choices(statement, &it)).collect();
+        // Only some can be simulated, and those in domains that are known to be open come first.
+        choices.sort_by_key(|(_, probe)| !self.is_open(domain_of(probe)));
+        choices
+    }
+
+    fn is_open(&self, domain: &str) -> bool {
+        self.inner.contains_key(domain) || self.accepted.iter().any(|it| domain_of(it) == domain)
+    }
+
+    fn found(&self, place: &Place, choice: Choice) -> StrangersChoice {
+        StrangersChoice {
+            connection: self.connection.clone(),
+            place: place.clone(),
+            entry: None,
+            choice,
+            envelope: None,
+            is_relayed: false,
+        }
+    }
+}
+
+fn domain_of(probe: &Probe) -> &str {
+    AddrSpec::new(probe.recipient.shown()).domain()
+}
+
+fn context_of<'a>(personality: &'a str, sender: &'a str) -> MessageContext<'a> {
+    MessageContext { sender, personality, kind: Some(SenderKind::Stranger), ..<_>::default() }
+}
+
+/// Whether a target is sent to another host, and has an address in this domain.
+fn leaves_for(target: &Target, domain: &str) -> bool {
+    matches!(&target.result, RouteResult::Deliver(to) if to.protocol == route::Protocol::Smtp)
+        && AddrSpec::new(&target.address).domain().eq_ignore_ascii_case(domain)
+}
+
+#[cfg(test)]
+#[path = "choice_tests.rs"]
+mod tests;

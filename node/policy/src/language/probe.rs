@@ -1,0 +1,337 @@
+//! Made-up envelopes that show what a stranger can choose.
+//!
+//! In a probe, only the characters that a pattern leaves to the client are values, and the others count
+//! as written. A template that is filled in from a probe therefore shows whether such a character ends
+//! up in a domain, a host or the path of a program.
+
+use std::collections::{HashSet, VecDeque};
+
+use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
+
+use super::{
+    example::{Example, Suffixes},
+    filled::{Filled, Origin, Role, Span},
+    list::{List, Matcher},
+    slots::OpenName,
+    template::Placeholder,
+};
+use crate::tables::{PatternRule, Tables};
+
+/// A label and a domain that no policy names.
+pub(crate) const LABEL: &str = "relay-test";
+pub(crate) const DOMAIN: &str = "relay-test.example";
+
+/// Maximum number of probes for one statement and one first probe.
+const PROBES_MAX: usize = 2_000;
+
+/// Maximum number of examples from the captures of one table. The most suspicious come first.
+const EXAMPLES_MAX: usize = 200;
+
+/// The number of entries of a table that stand for all those without captures.
+const ENTRIES_MAX: usize = 3;
+
+/// The kind of thing that a stranger may be able to choose.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Chosen {
+    Domain,
+    Host,
+    Program,
+}
+
+/// A name that a probe has chosen.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Choice {
+    pub(crate) kind: Chosen,
+    pub(crate) name: String,
+    /// It stays below the domain of a provider, where names may or may not be open to anybody.
+    pub(crate) is_at_provider: bool,
+}
+
+impl Choice {
+    /// Returns `None` if the written end of the name keeps it in a domain that the policy spells out.
+    pub(crate) fn of(kind: Chosen, name: &OpenName) -> Option<Self> {
+        let is_free = kind == Chosen::Program || is_free(name);
+        let is_at_provider = !name.is_whole && !example_of(name).is_foreign();
+        is_free.then(|| Self { kind, name: name.text(), is_at_provider })
+    }
+
+    pub(crate) fn first_of(kind: Chosen, names: &[OpenName]) -> Option<Self> {
+        names.iter().find_map(|name| Self::of(kind, name))
+    }
+}
+
+fn is_free(name: &OpenName) -> bool {
+    name.is_whole || example_of(name).is_foreign_below(Suffixes::All)
+}
+
+fn example_of(name: &OpenName) -> Example {
+    Example::chosen(&name.start).then(&Example::fixed(&name.end))
+}
+
+/// An envelope of a stranger.
+#[derive(Clone, Debug)]
+pub(crate) struct Probe {
+    pub(crate) sender: Filled,
+    pub(crate) recipient: Filled,
+}
+
+impl Probe {
+    /// Returns the first probes for a domain, in which everything else is chosen.
+    pub(crate) fn for_domain(domain: &str) -> [Self; 2] {
+        [LABEL, DOMAIN].map(|local| {
+            let local = Example::chosen(local).then(&Example::fixed("@"));
+            let sender = as_address(&local.then(&Example::chosen(DOMAIN)));
+            Self { sender, recipient: as_address(&local.then(&Example::fixed(domain))) }
+        })
+    }
+
+    pub(crate) fn with_null_sender(&self) -> Self {
+        Self { sender: Filled::default(), recipient: self.recipient.clone() }
+    }
+
+    /// Returns a copy whose recipient has another local part.
+    pub(crate) fn with_local_part(&self, local: &str) -> Self {
+        let recipient = joined(local.into(), halves(self.recipient.span()).1);
+        Self { sender: self.sender.clone(), recipient }
+    }
+
+    /// Returns the value of a placeholder that stands for a part of the envelope.
+    pub(crate) fn part(&self, placeholder: Placeholder) -> Option<Span<'_>> {
+        let sender = self.sender.span();
+        let recipient = self.recipient.span();
+        Some(match placeholder {
+            Placeholder::Address => recipient,
+            Placeholder::LocalPart => halves(recipient).0,
+            Placeholder::Domain => halves(recipient).1,
+            Placeholder::Sender | Placeholder::Author => sender,
+            Placeholder::SenderLocalPart => halves(sender).0,
+            Placeholder::SenderDomain | Placeholder::AuthorDomain => halves(sender).1,
+            _ => return None,
+        })
+    }
+
+    /// Returns a copy whose recipient has these texts around its local part.
+    pub(crate) fn with_affixes(&self, prefix: &Example, suffix: &Example) -> Self {
+        let (local, domain) = halves(self.recipient.span());
+        let mut whole = as_address(prefix);
+        whole.push_span(local);
+        whole.push_span(as_address(suffix).span());
+        Self { sender: self.sender.clone(), recipient: joined(whole.span(), domain) }
+    }
+
+    /// Whether a name only repeats the domain of the recipient, about which the rules decide.
+    fn is_own_domain(&self, name: &str) -> bool {
+        let domain = AddrSpec::new(self.recipient.shown()).domain();
+        let is_chosen = halves(self.recipient.span()).1.written().is_none();
+        is_chosen && name.strip_suffix(domain).is_some_and(|it| it.is_empty() || it.ends_with('.'))
+    }
+
+    /// Returns the probes that have an example in the place of an address, or of one of its parts.
+    pub(crate) fn variations(&self, example: &Example) -> Vec<Self> {
+        let mut probes = Vec::new();
+        for recipient in variations(self.recipient.span(), example) {
+            probes.push(Self { sender: self.sender.clone(), recipient });
+        }
+        for sender in variations(self.sender.span(), example) {
+            probes.push(Self { sender, recipient: self.recipient.clone() });
+        }
+        probes
+    }
+}
+
+/// What a statement has done with a probe.
+#[derive(Debug, Default)]
+pub(crate) struct Trial {
+    /// The choices, each with the exact envelope that has made it.
+    pub(crate) choices: Vec<(Choice, Probe)>,
+    /// The tables in which it has looked. Their keys lead to further probes.
+    pub(crate) tables: Vec<String>,
+}
+
+/// A statement of the policy that makes addresses, hosts or commands.
+pub(crate) trait Probed {
+    /// Returns texts that its own patterns match.
+    fn examples(&self) -> Vec<Example>;
+
+    fn try_probe(&self, probe: &Probe) -> Trial;
+}
+
+/// Finds envelopes with which a statement lets the client choose.
+pub(crate) struct Prober<'a> {
+    tables: &'a Tables,
+    /// The examples for the keys of each table so far.
+    known: Vec<(String, Vec<Example>)>,
+}
+
+impl<'a> Prober<'a> {
+    pub(crate) const fn new(tables: &'a Tables) -> Self {
+        Self { tables, known: Vec::new() }
+    }
+
+    /// Tries `first`, and its variations with the examples of the statement and of its tables.
+    pub(crate) fn choices(
+        &mut self,
+        statement: &dyn Probed,
+        first: &Probe,
+    ) -> Vec<(Choice, Probe)> {
+        let mut waiting = VecDeque::from([first.clone()]);
+        waiting.extend(statement.examples().iter().flat_map(|it| first.variations(it)));
+        let mut visited = HashSet::new();
+        let mut choices = Vec::new();
+        for _ in 0..PROBES_MAX {
+            let Some(probe) = waiting.pop_front() else { break };
+            let trial = statement.try_probe(&probe);
+            let found = trial.choices.into_iter();
+            choices.extend(found.filter(|(choice, probe)| !probe.is_own_domain(&choice.name)));
+            for table in trial.tables {
+                if visited.insert(table.clone()) {
+                    waiting.extend(self.keys_of(table).iter().flat_map(|it| probe.variations(it)));
+                }
+            }
+        }
+        choices
+    }
+
+    fn keys_of(&mut self, table: String) -> &[Example] {
+        let at = self.known.iter().position(|(name, _)| *name == table).unwrap_or_else(|| {
+            let keys = keys_of(self.tables, &table);
+            self.known.push((table, keys));
+            self.known.len() - 1
+        });
+        &self.known[at].1
+    }
+}
+
+/// Returns texts that the items of a list match.
+pub(crate) fn examples_of(list: &List, named: &[List], tables: &Tables) -> Vec<Example> {
+    let mut examples = Vec::new();
+    for item in list.all_items(named).into_iter().take(EXAMPLES_MAX) {
+        match &item.matcher {
+            Matcher::Glob(glob) => examples.extend(Example::of_glob(&glob.example("*"))),
+            Matcher::Address(local, domain) => {
+                let pattern = format!("{}@{}", local.example("*"), domain.example("*"));
+                examples.extend(Example::of_glob(&pattern));
+            }
+            Matcher::Expression(expression) => {
+                examples.extend(expression.sources().flat_map(|it| Example::of_regex(it).0));
+            }
+            other => examples.extend(other.tables().iter().flat_map(|it| keys_of(tables, it))),
+        }
+    }
+    examples.truncate(EXAMPLES_MAX);
+    examples
+}
+
+/// Returns keys that have entries in a table: a few of any kind, and those whose captures are chosen.
+fn keys_of(tables: &Tables, table: &str) -> Vec<Example> {
+    let entries = tables.entries(table).take(ENTRIES_MAX);
+    let mut keys: Vec<Example> = entries.map(|(key, ..)| Example::fixed(key)).collect();
+    let mut harmless = Vec::new();
+    for (index, rule) in tables.pattern_rules(table).iter().enumerate() {
+        if index >= ENTRIES_MAX && !rule.has_captures() || keys.len() >= EXAMPLES_MAX {
+            continue;
+        }
+        let examples = matching_keys(rule);
+        let mut suspicious = examples.iter().filter(|key| may_name_a_place(rule, key)).peekable();
+        if suspicious.peek().is_some() {
+            keys.extend(suspicious.take(EXAMPLES_MAX / 10).cloned());
+        } else if harmless.len() < EXAMPLES_MAX {
+            // The value may be only a part of a longer name.
+            let mut open = examples.iter().filter(|key| key.text().contains(DOMAIN));
+            harmless.extend(open.next().or_else(|| examples.first()).cloned());
+        }
+    }
+    keys.extend(harmless);
+    keys.truncate(EXAMPLES_MAX);
+    keys
+}
+
+/// Returns keys that the expression of a rule matches, if possible also those of the `if` lines around it.
+pub(crate) fn matching_keys(rule: &PatternRule<'_>) -> Vec<Example> {
+    let Some((expression, true)) = rule.expressions.first() else { return Vec::new() };
+    let mut keys: Vec<_> = expression.sources().flat_map(|it| Example::of_regex(it).0).collect();
+    keys.retain(|key| expression.is_match(key.text()));
+    // The caller may use only the first ones, and a name with a dot is the most telling.
+    keys.sort_by_key(|key| std::cmp::Reverse(key.text().matches(DOMAIN).count().min(2)));
+    for (guard, _) in rule.expressions.iter().skip(1).filter(|(_, must_match)| *must_match) {
+        let ends: Vec<_> = guard.sources().flat_map(|it| Example::of_regex(it).0).collect();
+        keys.truncate(EXAMPLES_MAX);
+        for key in keys.iter_mut().filter(|key| !guard.is_match(key.text())) {
+            let mut longer =
+                ends.iter().take(ENTRIES_MAX * 4).flat_map(|it| [it.then(key), key.then(it)]);
+            let both =
+                longer.find(|it| guard.is_match(it.text()) && expression.is_match(it.text()));
+            // Otherwise the guard may still hold in another domain.
+            *key = both.unwrap_or_else(|| key.clone());
+        }
+    }
+    keys
+}
+
+/// Whether the value of a rule has a word that may be a name which the key has chosen.
+fn may_name_a_place(rule: &PatternRule<'_>, key: &Example) -> bool {
+    let Some(found) = rule.apply(key.text()) else { return false };
+    let mut value = Filled::default();
+    value.push_entry(&found, as_address(key).span());
+    let words = value.span().split(&[' ', '\t', ',', '[', ']', ':', '<', '>']);
+    let mut names = words.flat_map(|word| [halves(word).1, after_route(word)]);
+    names.any(|name| OpenName::of(name).is_some_and(|name| is_free(&name)))
+}
+
+/// Returns the part of a word that may name a domain if it has no `@`, or a route before it.
+fn after_route(word: Span<'_>) -> Span<'_> {
+    let (local, _) = halves(word);
+    match local.rsplit_once('%') {
+        Some((_, domain)) => domain,
+        None if local.len() == word.len() => word,
+        None => local.split_once(&['!']).unwrap_or_default().0,
+    }
+}
+
+/// Marks the chosen characters of an example as the values of an address.
+fn as_address(example: &Example) -> Filled {
+    let end_of_local = AddrSpec::new(example.text()).local().len();
+    let mut filled = Filled::default();
+    for (start, text, is_chosen) in example.runs() {
+        let role = if start <= end_of_local { Role::Local } else { Role::Domain };
+        filled.push(text, is_chosen.then_some(Origin::of_recipient(role)));
+    }
+    filled
+}
+
+/// Returns the local part and the domain, which is empty if there is none.
+fn halves(address: Span<'_>) -> (Span<'_>, Span<'_>) {
+    match AddrSpec::new(address.shown()).parts() {
+        Some((local, _)) => address.around(local.len(), '@'),
+        None => (address, Span::default()),
+    }
+}
+
+fn joined(local: Span<'_>, domain: Span<'_>) -> Filled {
+    let mut address = Filled::from(local);
+    address.push("@", None);
+    address.push_span(domain);
+    address
+}
+
+/// Returns the valid addresses that have an example in the place of the whole or of a part.
+fn variations(address: Span<'_>, example: &Example) -> Vec<Filled> {
+    let (local, domain) = halves(address);
+    let whole = as_address(example);
+    let (new_local, new_domain) = halves(whole.span());
+    let mut found = vec![joined(new_local, domain)];
+    // The written parts of the old local part may be what an earlier pattern has asked for.
+    if local.written().is_none() && !local.has_only_values() {
+        let mut inserted = Filled::from(Span::from(local.written_start()));
+        inserted.push_span(new_local);
+        inserted.push(local.written_end(), None);
+        found.push(joined(inserted.span(), domain));
+    }
+    if new_local.len() == whole.span().len() {
+        found.push(joined(local, new_local));
+    } else {
+        found.push(joined(if new_local.is_empty() { local } else { new_local }, new_domain));
+    }
+    found.retain(|it| mailbox_fault(it.shown()).is_none() && !it.shown().starts_with('"'));
+    found
+}

@@ -1,0 +1,182 @@
+//! Addresses that are made from values.
+
+use ppsw_mail::{
+    AddrSpec,
+    local_part::{has_specials, quoted, unquoted},
+    smtp::mailbox_fault,
+};
+
+use super::{Domain, Meaning, Misfit, OpenName};
+use crate::language::{
+    filled::{Role, Span},
+    listing::{ROUTE_MARKS, has_route},
+};
+
+/// An address that a policy or a table makes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct NewAddress {
+    /// With the quotation marks that it needs. If it has no values, it is as it was written, and may
+    /// be invalid.
+    pub(crate) local: String,
+    pub(crate) domain: Option<String>,
+    /// A value that is not from the recipient has put a route into the local part.
+    pub(crate) adds_route: bool,
+    /// The domain and the route in the local part, as far as they contain values.
+    pub(crate) open_names: Vec<OpenName>,
+}
+
+impl NewAddress {
+    /// Returns the address. If it has no domain, it gets `qualify`.
+    pub(crate) fn text(&self, qualify: &str) -> String {
+        [&self.local, "@", self.domain.as_deref().unwrap_or(qualify)].concat()
+    }
+
+    /// Returns the address as it is, perhaps without a domain.
+    pub(crate) fn without_default_domain(&self) -> String {
+        if self.domain.is_some() { self.text("") } else { self.local.clone() }
+    }
+
+    /// Whether this is the null sender.
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.local.is_empty() && self.domain.is_none()
+    }
+
+    /// Reads an address whose local part may be empty.
+    pub(crate) fn of_parts(text: Span<'_>) -> Result<Self, Misfit> {
+        if let Some(written) = text.written() {
+            return Ok(Self::of_text(written));
+        }
+        let (local, domain) = match separator(text) {
+            Some(at) => {
+                let (local, domain) = text.around(at, '@');
+                (local, Some(domain))
+            }
+            None if holds_whole_address(text) => return Self::of_whole_value(text),
+            None => (text, None),
+        };
+        let mut new = Self { local: local_part(local)?, ..Self::default() };
+        new.adds_route = local.values().any(|value| {
+            value.text.contains(ROUTE_MARKS) && value.origin.is_some_and(|it| !it.is_recipient)
+        });
+        new.open_names.extend(written_route(local).and_then(OpenName::of));
+        if let Some(domain) = domain {
+            new.domain = Some(Domain::read(domain)?.0);
+            new.open_names.extend(OpenName::of(domain));
+        }
+        Ok(new)
+    }
+
+    fn of_text(text: &str) -> Self {
+        let parts = AddrSpec::new(text).parts();
+        let local = parts.map_or(text, |(local, _)| local).to_owned();
+        Self { local, domain: parts.map(|(_, domain)| domain.to_owned()), ..Self::default() }
+    }
+
+    /// Reads a text whose only `@` is in a value that has no known parts, such as a header field.
+    fn of_whole_value(text: Span<'_>) -> Result<Self, Misfit> {
+        let address = text.shown().trim();
+        if mailbox_fault(address).is_some() {
+            return Err(Misfit::new(address, "an address"));
+        }
+        let new = Self::of_text(address);
+        let name = OpenName::ending_with(AddrSpec::new(address).domain(), text.written_end());
+        Ok(Self { adds_route: has_route(address), open_names: vec![name], ..new })
+    }
+}
+
+impl Meaning for NewAddress {
+    fn read(text: Span<'_>) -> Result<Self, Misfit> {
+        let new = Self::of_parts(text)?;
+        if new.local.is_empty() && !text.is_empty() && text.written().is_none() {
+            return Err(Misfit::new(text.shown(), "an address, because it has no local part"));
+        }
+        Ok(new)
+    }
+}
+
+/// One address with its domain.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum OneAddress {
+    Valid(NewAddress),
+    /// The written text gives no address, whatever the values are.
+    Invalid(String),
+}
+
+impl OneAddress {
+    pub(crate) fn valid(self) -> Option<NewAddress> {
+        match self {
+            Self::Valid(new) => Some(new),
+            Self::Invalid(_) => None,
+        }
+    }
+}
+
+impl Meaning for OneAddress {
+    fn read(text: Span<'_>) -> Result<Self, Misfit> {
+        let end_of_local = separator(text).unwrap_or(text.len());
+        let mut unquoted = text.unquoted_chars().take_while(|(at, _)| *at < end_of_local);
+        if text.is_empty() || unquoted.any(|(_, c)| has_specials(c.encode_utf8(&mut [0; 4]))) {
+            return Ok(Self::Invalid(text.shown().to_owned()));
+        }
+        let new = NewAddress::read(text)?;
+        if new.domain.is_none() {
+            return Ok(Self::Invalid(text.shown().to_owned()));
+        }
+        let address = new.text("");
+        let written_domain = text.slice(end_of_local..text.len()).written();
+        let is_wrong_anyway =
+            written_domain.is_some_and(|domain| mailbox_fault(&format!("x{domain}")).is_some());
+        match mailbox_fault(&address) {
+            None => Ok(Self::Valid(new)),
+            Some(_) if is_wrong_anyway || text.written().is_some() => {
+                Ok(Self::Invalid(text.shown().to_owned()))
+            }
+            Some(_) => Err(Misfit::new(&address, "an address, because it is too long")),
+        }
+    }
+}
+
+/// Returns the address in `Name <address>`, as people often paste it.
+pub(crate) fn bracketed(text: Span<'_>) -> Option<Span<'_>> {
+    let (_, address) = text.strip_suffix(">")?.rsplit_once('<')?;
+    Some(address.trim())
+}
+
+/// Finds the `@` before the domain.
+fn separator(text: Span<'_>) -> Option<usize> {
+    let (at, _) = text.unquoted_chars().filter(|(_, c)| *c == '@').last()?;
+    Some(at)
+}
+
+fn holds_whole_address(text: Span<'_>) -> bool {
+    text.values().any(|value| value.is(Role::Other) && value.text.contains('@'))
+}
+
+/// Returns a local part as it is sent.
+fn local_part(text: Span<'_>) -> Result<String, Misfit> {
+    if let Some(written) = text.written() {
+        return Ok(written.to_owned());
+    }
+    let inner = text.strip_prefix("\"").and_then(|rest| rest.strip_suffix("\""));
+    let mut meaning = String::new();
+    for run in inner.unwrap_or(text).runs().filter(|run| !run.is(Role::Quoting)) {
+        if run.origin.is_none() && inner.is_some() {
+            meaning.push_str(&unquoted(&format!("\"{}\"", run.text)));
+        } else {
+            meaning.push_str(run.text);
+        }
+    }
+    if meaning.contains(char::is_control) {
+        return Err(Misfit::new(&meaning, "a local part"));
+    }
+    // An address like `a..b@docomo.ne.jp` keeps its spelling, although the standard would quote it.
+    let had_quotes = inner.is_some() || text.values().any(|value| value.is(Role::Quoting));
+    let is_bare = !had_quotes && !has_specials(&meaning);
+    Ok(if is_bare || meaning.is_empty() { meaning } else { quoted(&meaning).into_owned() })
+}
+
+/// Returns the domain to which a written `%` or `!` in a local part leads.
+fn written_route(local: Span<'_>) -> Option<Span<'_>> {
+    let after_percent = local.rsplit_once('%').map(|(_, domain)| domain);
+    after_percent.or_else(|| local.split_once(&['!']).map(|(domain, _)| domain))
+}

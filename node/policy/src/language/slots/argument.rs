@@ -1,0 +1,64 @@
+//! The words of a command that are made from values.
+
+use super::{Meaning, Misfit, OpenName};
+use crate::language::filled::Span;
+
+/// The path of a program. A value fills one name in it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ProgramPath {
+    pub(crate) path: String,
+    pub(crate) open_name: Option<OpenName>,
+}
+
+impl Meaning for ProgramPath {
+    fn read(text: Span<'_>) -> Result<Self, Misfit> {
+        for name in names_with_values(text) {
+            if name.contains('/') || matches!(name, "" | "." | "..") {
+                return Err(Misfit::new(name, "one name in the path of a program"));
+            }
+        }
+        Ok(Self { path: text.shown().to_owned(), open_name: OpenName::of(text) })
+    }
+}
+
+/// An argument after a written `--`, which no program takes for an option.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Operand(pub(crate) String);
+
+impl Meaning for Operand {
+    fn read(text: Span<'_>) -> Result<Self, Misfit> {
+        // An argument with a written slash is a path, which a value must not leave.
+        if let Some((before, _)) = text.split_once(&['/']) {
+            let is_absolute = before.written() == Some("") || before.written_end().ends_with('=');
+            if before.shown().starts_with('/') || before.is_empty() && !is_absolute {
+                return Err(Misfit::new(before.shown(), "the start of a relative path"));
+            }
+            for name in names_with_values(text) {
+                // A relative path may be that of a mail folder, whose parents the value can name too.
+                if name.split('/').any(|name| name == "..") || is_absolute && name.contains('/') {
+                    return Err(Misfit::new(name, "one name in a path"));
+                }
+            }
+        }
+        Ok(Self(text.shown().to_owned()))
+    }
+}
+
+/// An argument that no value can turn into an option.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Argument(pub(crate) String);
+
+impl Meaning for Argument {
+    fn read(text: Span<'_>) -> Result<Self, Misfit> {
+        let hyphens = text.len() - text.shown().trim_start_matches('-').len();
+        if text.values().any(|value| value.start < hyphens && !value.text.is_empty()) {
+            return Err(Misfit::new(text.shown(), "an argument, because it would be an option"));
+        }
+        Ok(Self(Operand::read(text)?.0))
+    }
+}
+
+/// Returns the names between the written slashes of a path that contain a value.
+fn names_with_values(path: Span<'_>) -> impl Iterator<Item = &str> {
+    path.split(&['/']).filter(|name| name.written().is_none()).map(Span::shown)
+}

@@ -1,0 +1,45 @@
+//! The things that a template can stand for, and the values that fit their slots.
+//!
+//! Each type reads a [`Span`]. The written text decides how many addresses, hosts or arguments there
+//! are, and what each of them is. A value only ever fills the slot in which it stands.
+
+mod address;
+mod argument;
+mod name;
+mod table_name;
+mod wording;
+
+pub(crate) use address::{NewAddress, OneAddress, bracketed};
+pub(crate) use argument::{Argument, Operand, ProgramPath};
+pub(crate) use name::{Domain, OpenName, check_host};
+use ppsw_mail::message::Status;
+pub(crate) use table_name::TableName;
+pub(crate) use wording::Wording;
+
+use super::filled::Span;
+use crate::limits;
+
+/// Something that a template can stand for.
+pub(crate) trait Meaning: Sized {
+    fn read(text: Span<'_>) -> Result<Self, Misfit>;
+}
+
+/// A value that its slot cannot hold.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{value:?} cannot be used as {slot}")]
+pub(crate) struct Misfit {
+    value: String,
+    slot: &'static str,
+}
+
+impl Misfit {
+    /// `slot` describes what was expected, such as "a domain".
+    pub(crate) fn new(value: &str, slot: &'static str) -> Self {
+        Self { value: value.chars().take(limits::DOMAIN_TEXT_SHOWN).collect(), slot }
+    }
+
+    /// Returns the reason why an address fails, with its status code.
+    pub(crate) fn reason(&self) -> String {
+        format!("{} {self}", Status::BAD_SYNTAX)
+    }
+}

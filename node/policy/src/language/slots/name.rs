@@ -1,0 +1,83 @@
+//! Domains and host names that are made from values.
+
+use std::net::IpAddr;
+
+use ppsw_mail::{
+    canonical,
+    smtp::address::{is_domain, is_literal},
+};
+
+use super::{Meaning, Misfit};
+use crate::language::filled::{Role, Span};
+
+/// A domain, or an address literal. If it has no values, it is as it was written, and may be invalid.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Domain(pub(crate) String);
+
+impl Meaning for Domain {
+    fn read(text: Span<'_>) -> Result<Self, Misfit> {
+        let domain = text.meaning();
+        let name = domain.strip_suffix('.').unwrap_or(&domain);
+        // The canonical form counts too, because it turns some other characters into ASCII.
+        let is_valid = is_domain(name) && is_domain(&canonical(name)) || is_literal(&domain);
+        if is_valid || text.written().is_some() {
+            Ok(Self(domain))
+        } else {
+            Err(Misfit::new(&domain, "a domain"))
+        }
+    }
+}
+
+/// Checks that the values in the word for one host add nothing but labels, or the digits of a port.
+pub(crate) fn check_host(word: Span<'_>) -> Result<(), Misfit> {
+    for value in word.values().filter(|value| !value.is(Role::Quoting)) {
+        let is_ip = is_literal(value.text) || value.text.parse::<IpAddr>().is_ok();
+        let fits = value.text.chars().all(is_of_name) || is_ip && value.is(Role::Domain);
+        let has_empty_label =
+            value.text.contains("..") || value.start == 0 && value.text.starts_with('.');
+        if !fits || has_empty_label {
+            return Err(Misfit::new(value.text, "a part of a host name"));
+        }
+    }
+    Ok(())
+}
+
+fn is_of_name(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.') || !c.is_ascii()
+}
+
+/// The name of a domain, a host or a program that contains a value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct OpenName {
+    /// The name up to the end of its last value.
+    pub(crate) start: String,
+    /// The written rest, which no value can change.
+    pub(crate) end: String,
+    /// Nothing but dots is written in the name.
+    pub(crate) is_whole: bool,
+}
+
+impl OpenName {
+    /// Returns `None` if the name contains no value.
+    pub(crate) fn of(name: Span<'_>) -> Option<Self> {
+        name.values().find(|value| !value.text.is_empty())?;
+        let open = Self::ending_with(&name.meaning(), name.written_end());
+        Some(Self { is_whole: name.written_chars().all(|(_, c)| c == '.'), ..open })
+    }
+
+    /// Returns the name or the port of a host that may have brackets, if it contains a value.
+    pub(crate) fn of_host(word: Span<'_>) -> Option<Self> {
+        let mut parts = word.split(&['[', ']', ':']).filter_map(Self::of);
+        let first = parts.next()?;
+        Some(parts.find(|part| part.is_whole).unwrap_or(first))
+    }
+
+    pub(super) fn ending_with(name: &str, written: &str) -> Self {
+        let start = name.strip_suffix(written).unwrap_or(name);
+        Self { start: start.to_owned(), end: name[start.len()..].to_owned(), is_whole: false }
+    }
+
+    pub(crate) fn text(&self) -> String {
+        [&*self.start, &self.end].concat()
+    }
+}

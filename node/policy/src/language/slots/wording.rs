@@ -1,0 +1,34 @@
+//! The texts of refusals, which may begin with their codes.
+
+use ppsw_mail::{message::Status, smtp::codes::Codes};
+
+use super::{Meaning, Misfit};
+use crate::language::filled::{Role, Span};
+
+/// The text of a refusal. Only written text can choose its codes: a value that looks like a code in
+/// that place is in quotation marks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Wording(pub(crate) String);
+
+impl Wording {
+    pub(crate) fn of(text: Span<'_>) -> Self {
+        let whole = text.shown();
+        let mut rest = whole.trim_start();
+        while Codes::split(rest).is_some() || Status::split(rest).0.is_some() {
+            let start = whole.len() - rest.len();
+            let (code, after) = rest.split_at(rest.find(char::is_whitespace).unwrap_or(rest.len()));
+            let mut values = text.slice(start..start + 1).values();
+            if values.any(|value| !value.text.is_empty() && !value.is(Role::Answer)) {
+                return Self(format!("{}\"{code}\"{after}", &whole[..start]));
+            }
+            rest = after.trim_start();
+        }
+        Self(whole.to_owned())
+    }
+}
+
+impl Meaning for Wording {
+    fn read(text: Span<'_>) -> Result<Self, Misfit> {
+        Ok(Self::of(text))
+    }
+}

@@ -1,0 +1,73 @@
+//! Tries rewriting rules with the recipients of strangers, to find the domains that they can choose.
+
+use super::{AddressPlace, DomainPattern, Pattern, Replacer, Rewrites, Rule, RuleSet};
+use crate::language::{
+    definitions::Definitions,
+    diagnostic::Place,
+    example::Example,
+    probe::{Choice, Chosen, Probe, Probed, Trial, examples_of},
+};
+
+/// A rule for recipients.
+pub(crate) struct ProbedRewriting<'a> {
+    rule: &'a Rule,
+    definitions: &'a Definitions,
+}
+
+impl Rewrites {
+    /// Returns the rules of these blocks that apply to recipients.
+    pub(crate) fn for_probes<'a>(
+        &'a self,
+        sets: &[&RuleSet],
+        definitions: &'a Definitions,
+    ) -> Vec<ProbedRewriting<'a>> {
+        let bit = AddressPlace::EnvelopeRecipient.bit();
+        let rules = self.rules.iter().filter(|it| it.flags.places & bit != 0);
+        let rules = rules.filter(|rule| sets.contains(&&rule.set));
+        rules.map(|rule| ProbedRewriting { rule, definitions }).collect()
+    }
+}
+
+impl ProbedRewriting<'_> {
+    pub(crate) const fn place(&self) -> &Place {
+        &self.rule.place
+    }
+}
+
+impl Probed for ProbedRewriting<'_> {
+    fn examples(&self) -> Vec<Example> {
+        match &self.rule.pattern {
+            Pattern::Parts { local, domain: DomainPattern::Wild(domain) } => Example::of_glob(
+                &format!("{}@{}", local.parts().join("*"), domain.parts().join("*")),
+            ),
+            Pattern::Parts { local, domain: DomainPattern::Listed(list) } => {
+                let mut examples = Example::of_glob(&local.parts().join("*"));
+                examples.extend(examples_of(
+                    list,
+                    &self.definitions.lists,
+                    &self.definitions.tables,
+                ));
+                examples
+            }
+            Pattern::Whole(regex) => Example::of_regex(regex.as_str()).0,
+            Pattern::Replacer(_) => Vec::new(),
+        }
+    }
+
+    fn try_probe(&self, probe: &Probe) -> Trial {
+        let mut trial = Trial::default();
+        let replaced = self.rule.apply_to(probe.recipient.span(), self.definitions);
+        if let Pattern::Replacer(Replacer::Map(mapping)) = &self.rule.pattern {
+            trial.tables.extend(mapping.search.tables.iter().map(ToString::to_string));
+        }
+        if let Some(to) = self.rule.to.as_ref().filter(|_| replaced.is_some()) {
+            trial.tables.extend(to.table_names().into_iter().map(str::to_owned));
+        }
+        if let Some(Ok(Some(new))) = replaced
+            && let Some(choice) = Choice::first_of(Chosen::Domain, &new.open_names)
+        {
+            trial.choices.push((choice, probe.clone()));
+        }
+        trial
+    }
+}

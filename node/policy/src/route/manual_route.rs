@@ -1,0 +1,150 @@
+//! Parses the hosts of a manual route: `host`, `host:port`, `[IPv6]:port` or `domain/mx`, separated by
+//! blanks or commas.
+
+use std::net::IpAddr;
+
+use super::notes::Source;
+use crate::{
+    language::{
+        filled::Span,
+        slots::{Meaning, Misfit, OpenName, check_host},
+    },
+    limits,
+};
+
+/// The hosts that a policy or a table names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ManualRoute {
+    /// The whole route, for people and as a key.
+    pub(super) text: String,
+    pub(super) source: Source,
+    pub(super) words: Vec<Word>,
+    pub(crate) open_names: Vec<OpenName>,
+}
+
+/// One word of a route.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Word {
+    pub(super) text: String,
+    /// `None` if the word is invalid.
+    pub(super) target: Option<RouteTarget>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum RouteTarget {
+    Host(String, Option<u16>),
+    /// The MX hosts of this domain.
+    Domain(String),
+}
+
+impl ManualRoute {
+    /// Reads a route without values.
+    pub(super) fn written(text: &str) -> Self {
+        let mut route = Self::empty(text);
+        for word in text.split(SEPARATORS) {
+            route.add(word.into());
+        }
+        route
+    }
+
+    /// Creates a route to one host.
+    pub(super) fn to_host(host: &str, port: u16) -> Self {
+        let text =
+            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        let mut route = Self::empty(&text);
+        let target = Some(RouteTarget::Host(host.to_ascii_lowercase(), Some(port)));
+        route.words.push(Word { text, target });
+        route
+    }
+
+    pub(super) fn is_blank(&self) -> bool {
+        self.text.trim().is_empty()
+    }
+
+    fn empty(text: &str) -> Self {
+        let text = text.to_owned();
+        Self { text, source: Source::DnsFirst, words: Vec::new(), open_names: Vec::new() }
+    }
+
+    fn add(&mut self, word: Span<'_>) {
+        match word.written() {
+            _ if word.is_empty() => {}
+            Some("bydns") => self.source = Source::Dns,
+            Some("byname") => self.source = Source::FileFirst,
+            _ if self.words.len() >= limits::MX_HOSTS_MAX => {}
+            _ => {
+                let domain = word.strip_suffix("/mx").or_else(|| word.strip_suffix("/MX"));
+                let text = word.meaning();
+                let target = match domain {
+                    Some(domain) => Some(RouteTarget::Domain(domain.meaning())),
+                    None => host_port(&text).map(|(host, port)| RouteTarget::Host(host, port)),
+                };
+                self.open_names.extend(OpenName::of_host(domain.unwrap_or(word)));
+                self.words.push(Word { text, target });
+            }
+        }
+    }
+}
+
+const SEPARATORS: [char; 3] = [' ', '\t', ','];
+
+impl Meaning for ManualRoute {
+    fn read(text: Span<'_>) -> Result<Self, Misfit> {
+        let mut route = Self::empty(text.shown());
+        for word in text.split(&SEPARATORS) {
+            check_host(word)?;
+            if word.values().any(|value| !value.text.is_ascii()) {
+                return Err(Misfit::new(word.shown(), "a host name, because it is not in ASCII"));
+            }
+            route.add(word);
+        }
+        Ok(route)
+    }
+}
+
+/// Parses `host`, `host:port`, `192.0.2.1`, `2001:db8::1` or `[2001:db8::1]:port`.
+fn host_port(word: &str) -> Option<(String, Option<u16>)> {
+    if word.parse::<IpAddr>().is_ok() {
+        return Some((word.to_owned(), None));
+    }
+    if let Some(rest) = word.strip_prefix('[') {
+        let (address, port) = rest.split_once(']')?;
+        let address: IpAddr = address.parse().ok()?;
+        let port = match port {
+            "" => None,
+            port => Some(port.strip_prefix(':')?.parse().ok()?),
+        };
+        return Some((address.to_string(), port));
+    }
+    let (host, port) = match word.split_once(':') {
+        // Exim writes `host::port`, because its lists use `:` as separator.
+        Some((host, port)) => (host, Some(port.strip_prefix(':').unwrap_or(port).parse().ok()?)),
+        None => (word, None),
+    };
+    let good = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_');
+    (!host.is_empty() && host.bytes().all(good)).then(|| (host.to_ascii_lowercase(), port))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_of_a_route_are_parsed() {
+        for (word, expected) in [
+            ("Mail.example", Some(("mail.example", None))),
+            ("mail.example:2525", Some(("mail.example", Some(2525)))),
+            ("mail.example::2525", Some(("mail.example", Some(2525)))),
+            ("127.10.0.1:2424", Some(("127.10.0.1", Some(2424)))),
+            ("2001:db8::1", Some(("2001:db8::1", None))),
+            ("[2001:db8::1]:26", Some(("2001:db8::1", Some(26)))),
+            ("mail:x", None),
+            ("a/b", None),
+            ("[x]", None),
+            (":25", None),
+        ] {
+            let expected = expected.map(|(host, port)| (host.to_owned(), port));
+            assert_eq!(host_port(word), expected, "{word}");
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Tries routers with the envelopes of strangers, to find the names that they can choose.
+
+use std::borrow::Cow;
+
+use ppsw_base::SenderKind;
+
+use super::{
+    address::{Address, View},
+    next_hop,
+    notes::Keys,
+    redirect::Redirection,
+    resolver::AddressResolver,
+    router::{Action, Precondition, Prefix, Router, Routes, Suffix, To},
+    target::MessageContext,
+};
+use crate::{
+    dns::FixedDns,
+    language::{
+        example::Example,
+        filled::Filled,
+        mapping::Mapped,
+        probe::{Choice, Chosen, DOMAIN, LABEL, Probe, Probed, Trial, examples_of},
+        slots::NewAddress,
+        template::{Facts, Placeholder},
+    },
+    tables::Tables,
+};
+
+/// A router, for mail that has come through one personality.
+pub(crate) struct ProbedRouter<'a> {
+    pub(crate) routes: Routes<'a>,
+    pub(crate) router: &'a Router,
+    pub(crate) personality: &'a str,
+}
+
+impl Probed for ProbedRouter<'_> {
+    fn examples(&self) -> Vec<Example> {
+        let definitions = self.routes.definitions;
+        let mut examples = Vec::new();
+        for (condition, _) in &self.router.conditions {
+            if let Precondition::Domains(list)
+            | Precondition::LocalParts(list)
+            | Precondition::Senders(list) = condition
+            {
+                examples.extend(examples_of(list, &definitions.lists, &definitions.tables));
+            }
+        }
+        examples
+    }
+
+    fn try_probe(&self, probe: &Probe) -> Trial {
+        let keys = Keys::with_tables();
+        let mut choices = Vec::new();
+        for (prefix, suffix) in self.affixes() {
+            let probe = probe.with_affixes(&prefix, &suffix);
+            choices.extend(self.choice(&probe, &keys).map(|choice| (choice, probe)));
+        }
+        Trial { choices, tables: keys.tables() }
+    }
+}
+
+impl ProbedRouter<'_> {
+    /// Whether the router can pass on a value at all. Most routers cannot, and need no probes.
+    pub(crate) fn has_slots(&self) -> bool {
+        let transports = &self.routes.routing.transports;
+        let mut programs = transports.iter().filter_map(|it| it.command.as_ref());
+        let has_open_program = programs.any(|command| command.program.literal().is_none());
+        let has_slots = match &self.router.action {
+            Action::Redirect { to: To::Text(to), .. } => to.literal().is_none(),
+            Action::Manual { route, .. } => route.literal().is_none() || has_open_program,
+            Action::Aliases(_) | Action::NextHop(_) => true,
+            Action::Dns(_) | Action::Accept { .. } => has_open_program,
+            _ => false,
+        };
+        has_slots && !self.router.verify_only
+    }
+
+    /// Returns examples of the prefixes and suffixes that the router removes.
+    pub(crate) fn affixes(&self) -> Vec<(Example, Example)> {
+        let mut prefixes = vec![Example::default()];
+        let mut suffixes = vec![Example::default()];
+        for filler in [LABEL, DOMAIN].map(Example::chosen) {
+            let Some(affix) = &self.router.affix else { break };
+            prefixes.extend(affix.prefixes.iter().map(|prefix| match prefix {
+                Prefix::Exact(text) => Example::fixed(text),
+                Prefix::UpTo(end) => filler.then(&Example::fixed(end)),
+            }));
+            suffixes.extend(affix.suffixes.iter().map(|suffix| match suffix {
+                Suffix::Exact(text) => Example::fixed(text),
+                Suffix::From(start) => Example::fixed(start).then(&filler),
+                Suffix::Delimited(delimiters) => {
+                    Example::fixed(&delimiters[..delimiters.ceil_char_boundary(1)]).then(&filler)
+                }
+            }));
+        }
+        let mut pairs = Vec::new();
+        for prefix in &prefixes {
+            pairs.extend(suffixes.iter().map(|suffix| (prefix.clone(), suffix.clone())));
+        }
+        pairs
+    }
+
+    fn choice(&self, probe: &Probe, keys: &Keys) -> Option<Choice> {
+        let context = MessageContext {
+            sender: probe.sender.shown(),
+            personality: self.personality,
+            kind: Some(SenderKind::Stranger),
+            ..MessageContext::default()
+        };
+        let address = Address::new(probe.recipient.shown(), "")?;
+        let whole = View::whole(self.routes.definitions, &context, &address, None);
+        let view = View { keys: Some(keys), ..whole }.without(self.router.affix.as_ref())?;
+        let no_dns = FixedDns::default();
+        let resolver = AddressResolver::new(self.routes, &no_dns, &context);
+        let mut conditions = self.router.conditions.iter().map(|(condition, _)| condition);
+        if conditions.any(|it| follows_from_envelope(it) && !resolver.holds(it, &view)) {
+            return None;
+        }
+        self.choice_of_action(&ProbeFacts { view, probe })
+    }
+
+    fn choice_of_action(&self, facts: &ProbeFacts<'_>) -> Option<Choice> {
+        let transports = &self.routes.routing.transports;
+        let Probe { sender, recipient } = facts.probe;
+        let (hosts, transport) = match &self.router.action {
+            Action::Redirect { to: To::Text(to), .. } => {
+                let Ok(Redirection::Addresses(new)) = to.value(facts)? else { return None };
+                return chosen_domain(&new);
+            }
+            Action::Aliases(mapping) => {
+                let Ok(Mapped::Addresses(new)) = mapping.apply(facts, recipient.span())? else {
+                    return None;
+                };
+                return chosen_domain(&new);
+            }
+            Action::Manual { route, transport, .. } => {
+                (route.value(facts)?.ok()?.open_names, *transport)
+            }
+            Action::NextHop(options) => {
+                next_hop::open_names(options, transports, facts, sender.span(), recipient.span())?
+            }
+            Action::Dns(options) => (Vec::new(), options.transport),
+            Action::Accept { transport } => (Vec::new(), (*transport)?),
+            _ => return None,
+        };
+        match &transports[transport].command {
+            Some(command) => {
+                Choice::of(Chosen::Program, &command.program.value(facts)?.ok()?.open_name?)
+            }
+            None => Choice::first_of(Chosen::Host, &hosts),
+        }
+    }
+}
+
+fn chosen_domain(addresses: &[NewAddress]) -> Option<Choice> {
+    addresses.iter().find_map(|new| Choice::first_of(Chosen::Domain, &new.open_names))
+}
+
+/// Whether a probe decides a condition. A stranger is assumed to be able to meet all others.
+const fn follows_from_envelope(condition: &Precondition) -> bool {
+    matches!(
+        condition,
+        Precondition::Domains(_)
+            | Precondition::LocalParts(_)
+            | Precondition::Senders(_)
+            | Precondition::Personality { .. }
+            | Precondition::ListApproved(_)
+            | Precondition::Lookup { .. }
+            | Precondition::HasTable { .. }
+            | Precondition::HasLines { .. }
+    )
+}
+
+/// The view of a router, in which only the chosen characters are values.
+struct ProbeFacts<'a> {
+    view: View<'a>,
+    probe: &'a Probe,
+}
+
+impl Facts for ProbeFacts<'_> {
+    fn placeholder(&self, placeholder: Placeholder) -> Cow<'_, str> {
+        self.view.placeholder(placeholder)
+    }
+
+    fn fill_slot(&self, placeholder: Placeholder, out: &mut Filled) {
+        let recipient = self.probe.recipient.span();
+        let start = self.view.prefix.len();
+        let end = start + self.view.local.len();
+        let value = match placeholder {
+            Placeholder::Prefix => Some(recipient.slice(0..start)),
+            Placeholder::LocalPart => Some(recipient.slice(start..end)),
+            Placeholder::Suffix => Some(recipient.slice(end..end + self.view.suffix.len())),
+            _ => self.probe.part(placeholder),
+        };
+        match value {
+            Some(value) => out.push_span(value),
+            None => self.view.fill_slot(placeholder, out),
+        }
+    }
+
+    fn parameter(&self, _: &str) -> Option<&str> {
+        None
+    }
+
+    fn tables(&self) -> &Tables {
+        self.view.tables()
+    }
+
+    fn looked_up(&self, table: &str, key: &str, found: Option<&str>) {
+        self.view.looked_up(table, key, found);
+    }
+}

@@ -1,0 +1,249 @@
+//! The values from an envelope that fit the slots of routers, and those that do not.
+
+use std::collections::BTreeMap;
+
+use ppsw_base::SenderKind;
+
+use super::*;
+use crate::{
+    configuration::{Configuration, simulated::Good},
+    files::POLICY,
+};
+
+const SENDER: &str = "eve@home.example";
+
+/// A policy for `old.example`. `top` has further statements, and `pattern` the table `patterns/p`.
+#[derive(Default)]
+struct Site<'a> {
+    top: &'a str,
+    router: &'a str,
+    command: &'a str,
+    pattern: &'a str,
+}
+
+impl Site<'_> {
+    /// Describes the targets of a stranger's message.
+    async fn routed(&self, sender: &str, recipient: &str) -> Vec<String> {
+        self.routed_for(SenderKind::Stranger, sender, recipient).await
+    }
+
+    async fn routed_for(&self, kind: SenderKind, sender: &str, recipient: &str) -> Vec<String> {
+        let Self { top, router, command, pattern } = self;
+        let command = if command.is_empty() { "/bin/true" } else { command };
+        let router = if router.is_empty() {
+            String::new()
+        } else {
+            format!("{router} domains=\"old.example\"")
+        };
+        let policy = format!(
+            "qualify_domain \"new.example\"\n{top}\nrouters {{\n{router}\n\
+             manualroute \"store\" domains=\"store.example\" route=\"store\" transport=\"lmtp\"\n\
+             manualroute \"m\" route=\"hop\" transport=\"smtp\"\n}}\n\
+             transports {{ smtp \"smtp\"; lmtp \"lmtp\"; pipe \"p\" command=\"{command}\" }}"
+        );
+        let files = [
+            (POLICY, policy.as_str()),
+            ("patterns/p", pattern),
+            ("tables/lists", "all anna@new.example, ben@new.example\n"),
+            ("users/passwd", "anna secret\n"),
+            ("users/sales", "anna anna@sales.example\n"),
+        ];
+        let files = BTreeMap::from(files.map(|(name, text)| (name.to_owned(), text.into())));
+        let configuration = Configuration::from_files(&files).unwrap_or_else(|it| panic!("{it:?}"));
+        let context = MessageContext { sender, kind: Some(kind), ..MessageContext::default() };
+        let (targets, _) = explain(configuration.routes(), &Good, &context, recipient, false).await;
+        targets.iter().map(shown).collect()
+    }
+}
+
+fn shown(target: &Target) -> String {
+    let RouteResult::Deliver(to) = &target.result else { return target.result.to_string() };
+    if let Some(program) = &to.program {
+        return program.words.join("|");
+    }
+    let hosts: Vec<_> =
+        to.hosts.iter().map(|host| format!("{}:{}", host.name, host.port)).collect();
+    format!("{} at {}", target.address, hosts.join(" "))
+}
+
+fn assert_misfits(found: &[String], slot: &str) {
+    let [one] = found else { panic!("{found:?}") };
+    assert!(
+        one.starts_with("fails it:") && one.contains(&format!("cannot be used as {slot}")),
+        "{one}"
+    );
+}
+
+const ALIAS_DOMAIN: &str = r#"redirect "r" to="{local_part}@new.example""#;
+const PIPE: &str =
+    r#"accept "r" transport="p" local-part-suffix="-request +*" affix-optional=#true"#;
+
+#[tokio::test]
+async fn private_use_character_stays_what_it_is() {
+    let site = Site { router: ALIAS_DOMAIN, ..Site::default() };
+    let found = site.routed(SENDER, "victim\u{f0040}far.example@old.example").await;
+    assert_eq!(found, ["victim\u{f0040}far.example@new.example at hop:25"]);
+}
+
+#[tokio::test]
+async fn local_part_is_no_file_and_no_pipe() {
+    let site = Site { router: ALIAS_DOMAIN, ..Site::default() };
+    for local in ["/g=anna/s=smith/", "|anna", "\".anna\"", "\"a..b\"", "a..b"] {
+        let found = site.routed(SENDER, &format!("{local}@old.example")).await;
+        assert_eq!(found, [format!("{local}@new.example at hop:25")]);
+    }
+}
+
+#[tokio::test]
+async fn list_in_a_table_stays_a_list() {
+    let site =
+        Site { router: r#"redirect "r" to="{table:lists:{local_part}}""#, ..Site::default() };
+    let found = site.routed(SENDER, "all@old.example").await;
+    assert_eq!(found, ["anna@new.example at hop:25", "ben@new.example at hop:25"]);
+}
+
+#[tokio::test]
+async fn quoted_capture_keeps_the_other_targets() {
+    let router = r#"aliases "r" tables="patterns/p""#;
+    let pattern = "/^(.*)@old\\.example$/ $1@new.example, archive@vault.example";
+    let found =
+        Site { router, pattern, ..Site::default() }.routed(SENDER, "\"a b\"@old.example").await;
+    assert_eq!(found, ["\"a b\"@new.example at hop:25", "archive@vault.example at hop:25"]);
+}
+
+#[tokio::test]
+async fn capture_of_a_local_part_names_no_domain() {
+    let router = r#"aliases "r" tables="patterns/p""#;
+    let site = Site { router, pattern: "/^[^.]*\\.(.+)\\.[^.]*@old/ $1", ..Site::default() };
+    let found = site.routed(SENDER, "\"shop.victim@far.example.2026\"@old.example").await;
+    assert_eq!(found, ["\"victim@far.example\"@new.example at hop:25"]);
+}
+
+#[tokio::test]
+async fn capture_of_a_whole_address_is_that_address() {
+    let router = r#"aliases "r" tables="patterns/p""#;
+    let site = Site { router, pattern: "/^copy-(.*)$/ $1, b@new.example", ..Site::default() };
+    let found = site.routed(SENDER, "copy-anna@old.example").await;
+    assert_eq!(found, ["anna@old.example at hop:25", "b@new.example at hop:25"]);
+}
+
+#[tokio::test]
+async fn local_part_adds_no_host() {
+    let router = r#"manualroute "r" route="{local_part}.apps.example" transport="smtp""#;
+    let site = Site { router, ..Site::default() };
+    assert_eq!(
+        site.routed(SENDER, "shop@old.example").await,
+        ["shop@old.example at shop.apps.example:25"]
+    );
+    let found = site.routed(SENDER, "\"far.example:2525 shop\"@old.example").await;
+    assert_misfits(&found, "a part of a host name");
+}
+
+#[tokio::test]
+async fn capture_adds_no_next_hop() {
+    let router = r#"nexthop "r" tables="patterns/p" transport="smtp""#;
+    let site =
+        Site { router, pattern: "/\\+(.*)\\.app/ smtp:[$1.apps.example]", ..Site::default() };
+    let found = site.routed(SENDER, "a+shop.app@old.example").await;
+    assert_eq!(found, ["a+shop.app@old.example at shop.apps.example:25"]);
+    let found = site.routed(SENDER, "\"a+far.example]:2525,[shop.app\"@old.example").await;
+    assert_misfits(&found, "a part of a host name");
+}
+
+#[tokio::test]
+async fn local_part_chooses_no_program_elsewhere() {
+    let site = Site { router: PIPE, command: "/opt/queues/{local_part}", ..Site::default() };
+    assert_eq!(site.routed(SENDER, "sales@old.example").await, ["/opt/queues/sales"]);
+    for local in ["\"../tools/other\"", "\"..\"", "sub/other"] {
+        assert_misfits(&site.routed(SENDER, &format!("{local}@old.example")).await, "one name");
+    }
+}
+
+#[tokio::test]
+async fn local_part_becomes_no_option() {
+    let site = Site { router: PIPE, command: "/opt/ticket {local_part}", ..Site::default() };
+    assert_misfits(&site.routed(SENDER, "--config=x@old.example").await, "an argument");
+}
+
+#[tokio::test]
+async fn hyphen_is_harmless_where_the_policy_has_written_it() {
+    for (command, local, expected) in [
+        ("/opt/ticket -- {local_part}", "-x", "/opt/ticket|--|-x"),
+        ("/opt/ticket --queue={local_part}", "-x", "/opt/ticket|--queue=-x"),
+        ("/opt/list {local_part} {suffix}", "choir-request", "/opt/list|choir|-request"),
+    ] {
+        let site = Site { router: PIPE, command, ..Site::default() };
+        assert_eq!(site.routed(SENDER, &format!("{local}@old.example")).await, [expected]);
+    }
+}
+
+#[tokio::test]
+async fn value_stays_below_the_path_in_an_argument() {
+    let site = Site { router: PIPE, command: "/opt/lda -m INBOX/{local_part}", ..Site::default() };
+    assert_eq!(
+        site.routed(SENDER, "lists/rust@old.example").await,
+        ["/opt/lda|-m|INBOX/lists/rust"]
+    );
+    assert_misfits(&site.routed(SENDER, "\"../ben\"@old.example").await, "one name in a path");
+}
+
+#[tokio::test]
+async fn local_part_chooses_no_status() {
+    let site = Site { router: r#"fail "r" message="{local_part} is unknown""#, ..Site::default() };
+    assert_eq!(site.routed(SENDER, "5.2.2@old.example").await, ["fails it: \"5.2.2\" is unknown"]);
+}
+
+#[tokio::test]
+async fn name_of_a_table_never_selects_the_passwords() {
+    let site =
+        Site { router: r#"redirect "r" to="{table:users/{local_part}:anna}""#, ..Site::default() };
+    assert_eq!(site.routed(SENDER, "sales@old.example").await, ["anna@sales.example at hop:25"]);
+    for recipient in ["passwd@old.example", "PASSWD@old.example"] {
+        assert_eq!(site.routed(SENDER, recipient).await, [format!("{recipient} at hop:25")]);
+    }
+}
+
+#[tokio::test]
+async fn stranger_sends_no_route_to_the_next_hop_through_the_sender() {
+    let router = r#"redirect "r" to="archive+{sender_local_part}@new.example""#;
+    let site = Site { router, ..Site::default() };
+    let sender = "victim%far.example@home.example";
+    assert_misfits(&site.routed(sender, "anna@old.example").await, "a local part");
+    let found = site.routed_for(SenderKind::RelayHost, sender, "anna@old.example").await;
+    assert_eq!(found, ["archive+victim%far.example@new.example at hop:25"]);
+}
+
+#[tokio::test]
+async fn route_from_the_sender_is_harmless_for_a_store() {
+    let router = r#"redirect "r" to="archive+{sender_local_part}@store.example""#;
+    let found =
+        Site { router, ..Site::default() }.routed("a%b@home.example", "anna@old.example").await;
+    assert_eq!(found, ["archive+a%b@store.example at store:24"]);
+}
+
+#[tokio::test]
+async fn quotes_take_no_recipient_past_a_rewriting_rule() {
+    let site =
+        Site { top: r#"rewrite { address "an*@*" to="test+{1}@new.example" }"#, ..Site::default() };
+    for (local, expected) in [("\"anna\"", "test+na"), ("\"anna smith\"", "\"test+na smith\"")] {
+        let found = site.routed(SENDER, &format!("{local}@customer.example")).await;
+        assert_eq!(found, [format!("{expected}@new.example at hop:25")]);
+    }
+}
+
+#[tokio::test]
+async fn recipient_that_a_rule_cannot_rewrite_fails() {
+    let site =
+        Site { top: r#"rewrite { address "*@*" to="test+{1}@new.example" }"#, ..Site::default() };
+    let long = format!("{}@c.example", "a".repeat(310));
+    assert_misfits(&site.routed(SENDER, &long).await, "an address, because it is too long");
+}
+
+#[tokio::test]
+async fn needless_quotes_take_no_sender_past_a_lookup() {
+    let router =
+        r#"fail "r" lookup="{table:lists:{sender_local_part}}" message="Not from this sender""#;
+    let found =
+        Site { router, ..Site::default() }.routed("\"all\"@home.example", "anna@old.example").await;
+    assert_eq!(found, ["fails it: Not from this sender"]);
+}
