@@ -1,4 +1,4 @@
-//! Finds recipients that a rule closes, but that a router also takes with a suffix or prefix.
+//! Finds recipients that a rule or a `fail` router closes, but that a router also takes with a suffix or prefix.
 
 use futures::FutureExt as _;
 use ppsw_mail::AddrSpec;
@@ -15,8 +15,8 @@ use crate::{
         template::Piece,
     },
     route::{
-        self, MessageContext, RouteResult,
-        router::{Precondition, Prefix, Router, Suffix},
+        self, MessageContext, RouteResult, Target,
+        router::{Action, Precondition, Prefix, Router, Suffix},
     },
     tables::TableError,
 };
@@ -61,6 +61,11 @@ impl Configuration {
                 let line = barrier.rule.place.line as usize;
                 warnings.push(TableError { file: POLICY.to_owned(), line, what });
             }
+            for router in self.routing.routers.iter().take(BARRIERS_MAX) {
+                let Some(what) = self.bypass_of_router(&acl, router, &disguises) else { continue };
+                let line = router.place.line as usize;
+                warnings.push(TableError { file: POLICY.to_owned(), line, what });
+            }
         }
         warnings
     }
@@ -75,7 +80,7 @@ impl Configuration {
         known: &[String],
     ) -> Option<String> {
         let definitions = &self.definitions;
-        let named = self.names_of(barrier);
+        let named = self.names_of(barrier.selector);
         let tries = disguises.iter().flat_map(|disguise| {
             let domains = self.domains_for(barrier, disguise.router);
             let share = TRIES_MAX / disguises.len() + 1;
@@ -93,15 +98,54 @@ impl Configuration {
             let is_closed = barrier.closes(&other, definitions)
                 || all.iter().any(|it| it.refuses && it.closes(&other, definitions));
             if !is_closed && self.is_taken_by(disguise.router, &other, acl) {
-                return Some(self.describe_bypass(barrier, &address, &other, disguise));
+                let is_access = matches!(barrier.selector, Selector::Access(_));
+                let what = self.describe_bypass(is_access, &address, &other, disguise);
+                return Some(format!("this rule {what}"));
             }
         }
         None
     }
 
+    /// Describes an address that gets past a `fail` router for particular local parts.
+    fn bypass_of_router(
+        &self,
+        acl: &str,
+        router: &Router,
+        disguises: &[Disguise<'_>],
+    ) -> Option<String> {
+        let Action::Fail { .. } = router.action else { return None };
+        let mut names = Vec::new();
+        for (condition, _) in &router.conditions {
+            match condition {
+                Precondition::LocalParts(list) => {
+                    names.extend(self.names_of(Selector::LocalParts(list)))
+                }
+                Precondition::Lookup { negated: false, text } => {
+                    names.extend(self.names_of(Selector::Lookup(text)));
+                }
+                _ => {}
+            }
+        }
+        for address in addresses(&names, self.domains_of(router)).take(NAMES_MAX) {
+            let (local, domain) = AddrSpec::new(&address).parts_or("");
+            if self.result_of(router, &address, acl).is_none() {
+                continue;
+            }
+            for disguise in disguises.iter().filter(|it| !local.contains(it.mark)) {
+                let other = format!("{}{local}{}@{domain}", disguise.prefix, disguise.suffix);
+                if self.is_taken_by(disguise.router, &other, acl) {
+                    let what = self.describe_bypass(false, &address, &other, disguise);
+                    return Some(format!("this router {what}"));
+                }
+            }
+        }
+        None
+    }
+
+    /// `is_access`: an access table closes the address.
     fn describe_bypass(
         &self,
-        barrier: &Barrier<'_>,
+        is_access: bool,
         address: &str,
         other: &str,
         disguise: &Disguise<'_>,
@@ -110,35 +154,39 @@ impl Configuration {
         let delimiters = options.recipient_delimiter.as_str();
         let is_known = delimiters.contains(disguise.mark);
         // The delimiter makes no difference to a pattern table.
-        let is_applied = is_known
-            && (options.is_delimiter_everywhere || matches!(barrier.selector, Selector::Access(_)));
+        let is_applied = is_known && (options.is_delimiter_everywhere || is_access);
         let advice = if disguise.is_subaddress && !is_applied {
             let wanted = [delimiters, if is_known { "" } else { disguise.mark }].concat();
             format!("write `recipient_delimiter {wanted:?} everywhere=#true`")
         } else {
-            "make the rule match such addresses too".to_owned()
+            "make it match such addresses too".to_owned()
         };
         format!(
-            "this rule closes {address}, but not {other}, which the router {:?} also takes; {advice}",
+            "closes {address}, but not {other}, which the router {:?} also takes; {advice}",
             disguise.router.name
         )
     }
 
     /// Whether a router takes an address, or one that it leads to, and the mail is then delivered.
     fn is_taken_by(&self, router: &Router, address: &str, acl: &str) -> bool {
+        let targets = self.result_of(router, address, acl).unwrap_or_default();
+        let mut originals = targets.iter().filter(|target| target.copy.is_none());
+        originals.any(|target| matches!(target.result, RouteResult::Deliver(_)))
+    }
+
+    /// Returns the targets of an address, if a router decides about it or about one that it leads to.
+    fn result_of(&self, router: &Router, address: &str, acl: &str) -> Option<Vec<Target>> {
         let context = MessageContext { sender: SENDER, personality: acl, ..<_>::default() };
         // The simulated DNS answers at once.
-        let routed = route::explain(self.routes(), &Good, &context, address, false).now_or_never();
-        let Some((targets, steps)) = routed else { return false };
+        let routed = route::explain(self.routes(), &Good, &context, address, false);
+        let (targets, steps) = routed.now_or_never()?;
         let mut tried = steps.iter().flat_map(|step| &step.routers);
-        let mut originals = targets.iter().filter(|target| target.copy.is_none());
-        tried.any(|it| it.decides && it.name == router.name)
-            && originals.any(|target| matches!(target.result, RouteResult::Deliver(_)))
+        tried.any(|it| it.decides && it.name == router.name).then_some(targets)
     }
 
     /// Returns the local parts and addresses that a barrier names.
-    fn names_of(&self, barrier: &Barrier<'_>) -> Vec<String> {
-        match barrier.selector {
+    fn names_of(&self, selector: Selector<'_>) -> Vec<String> {
+        match selector {
             Selector::LocalParts(list) => self.members(list),
             Selector::Access(search) => self.keys(search.tables.iter().map(|name| &**name)),
             Selector::Lookup(text) => {
@@ -167,13 +215,18 @@ impl Configuration {
 
     /// Returns the domains in which a barrier and a router may meet.
     fn domains_for(&self, barrier: &Barrier<'_>, router: &Router) -> Vec<String> {
+        let mut domains = self.domains_of(router);
+        domains.extend(barrier.domain_lists().flat_map(|(list, _)| self.members(list)));
+        domains
+    }
+
+    fn domains_of(&self, router: &Router) -> Vec<String> {
         let mut domains = vec![self.options().qualify_domain.clone()];
         for (condition, _) in &router.conditions {
             if let Precondition::Domains(list) = condition {
                 domains.extend(self.members(list));
             }
         }
-        domains.extend(barrier.domain_lists().flat_map(|(list, _)| self.members(list)));
         domains
     }
 

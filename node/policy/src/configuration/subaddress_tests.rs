@@ -244,3 +244,12 @@ fn an_access_table_needs_only_a_plain_delimiter() {
         .with_rules(r#"check recipient-access="closed""#, "all@example.edu REJECT\n");
     assert_eq!(site.warnings(), "");
 }
+
+#[test]
+fn router_that_closes_an_alias_without_its_suffixes_gets_a_warning() {
+    let router =
+        r#"fail "staff" local-parts="all" personality="!smart submit" message="Only for staff""#;
+    let warnings = Site::released().with_router(router).warnings();
+    assert!(warnings.contains("this router closes all@example.edu, but not all+x@"), "{warnings}");
+    assert_eq!(Site::new().with_router(router).warnings(), "");
+}
