@@ -114,6 +114,10 @@ pub trait StatusHooks: Send + Sync + 'static {
     fn open_relays(&self) -> Vec<String> {
         Vec::new()
     }
+    /// Whether the running policy keeps soft bounce on, whatever the standing rules say.
+    fn has_soft_bounce_option(&self) -> bool {
+        false
+    }
     /// Returns the results of deliveries since the process started. The spool counts accepted messages.
     fn delivered(&self) -> pb::Totals;
     /// Returns the certificates that mail clients see, and the CAs for theirs.

@@ -170,6 +170,12 @@ pub(super) async fn cancel(
             "there is no standing rule {missing}: `ppswctl queue rules` shows all"
         )));
     }
+    if request.soft_bounce && context.hooks.has_soft_bounce_option() {
+        return Err(Status::failed_precondition(
+            "soft bounce stays on, because the policy has the option `soft_bounce`: remove it \
+             and push the policy first",
+        ));
+    }
     if rules.is_empty() && request.soft_bounce {
         return Err(Status::not_found("soft bounce is not on, so there is nothing to end"));
     }

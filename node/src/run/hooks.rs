@@ -172,6 +172,10 @@ impl StatusHooks for Hooks {
         self.live.open_relays()
     }
 
+    fn has_soft_bounce_option(&self) -> bool {
+        self.live.running().is_some_and(|configuration| configuration.options().soft_bounce)
+    }
+
     fn slowed(&self) -> Vec<pb::SlowedDestination> {
         self.services
             .get()

@@ -46,6 +46,7 @@ fn policy_is_tried_before_and_after_its_push() {
     rejections_are_found(&cluster);
     soft_bounce_keeps_mail(&cluster);
     own_logs_are_replayed(&cluster, &dir);
+    soft_bounce_of_the_policy_is_not_said_to_end(&cluster, &dir);
 }
 
 fn directory_is_explained(cluster: &Cluster, dir: &str) {
@@ -157,6 +158,17 @@ fn soft_bounce_keeps_mail(cluster: &Cluster) {
     assert_eq!(client.send("a@example.org", &["b@example.com"], CONTENT).unwrap().code, 550);
     ppsw_tests::hops::retry(cluster);
     wait_for("the bounce", PATIENCE, || (bounces() == 1).then_some(()));
+}
+
+fn soft_bounce_of_the_policy_is_not_said_to_end(cluster: &Cluster, dir: &str) {
+    let path = format!("{dir}/policy.kdl");
+    let policy = fs::read_to_string(&path).unwrap();
+    fs::write(&path, format!("{policy}\nsoft_bounce #true\n")).unwrap();
+    cluster.ctl_json(&["policy", "push", dir]);
+    let mut client = stranger(cluster, 3);
+    assert_eq!(client.send("a@example.org", &["b@example.com"], CONTENT).unwrap().code, 450);
+    let (code, text) = cluster.ctl(&["soft-bounce", "--end"]);
+    assert!(code != 0 && text.contains("the policy has the option `soft_bounce`"), "{text}");
 }
 
 fn own_logs_are_replayed(cluster: &Cluster, dir: &str) {
