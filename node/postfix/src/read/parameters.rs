@@ -123,6 +123,11 @@ impl<'a> Parameters<'a> {
         self.unexpanded(name, |setting| &setting.read)
     }
 
+    /// Returns the value as it is written, without marking it as translated.
+    pub(crate) fn peek(self, name: &str) -> String {
+        self.unexpanded(name, |setting| &setting.referenced)
+    }
+
     /// Marks the parameters that a value refers to.
     pub(crate) fn mark_references(self, value: &str) {
         // Only the lookups matter.

@@ -167,3 +167,67 @@ fn filters_that_would_work_differently_need_attention() {
         assert!(mentions(&result, place, expected), "{:#?}", result.findings);
     }
 }
+
+const AMAVIS: &str = "content_filter = slow:[127.0.0.1]:10024";
+
+/// The options with which the service for returned mail checks nothing.
+const UNCHECKED: &str = "-o smtpd_sender_restrictions= -o mynetworks=127.0.0.0/8";
+
+#[test]
+fn filter_to_the_return_port_skips_the_content_filter() {
+    let services = format!("{RETURN} {UNCHECKED}");
+    for hop in ["[127.0.0.1]:10025", "127.0.0.1:10025", "localhost:10025"] {
+        for transport in ["smtp", "slow"] {
+            let result = by_sender(&format!("FILTER {transport}:{hop}"), AMAVIS, &services);
+            assert!(result.is_complete(), "{:#?}", result.findings);
+            assert_eq!(router_for(&result, &format!("{transport}_1"), true), "relay");
+            assert_eq!(router_for(&result, "", true), "filter_mx");
+            passes(&result, r#"test "t" from="bulk@b.example" to="anna@a.example" { accept }"#);
+        }
+    }
+}
+
+#[test]
+fn content_filter_that_only_returns_mail_is_left_out() {
+    let lines = "content_filter = slow:[127.0.0.1]:10025";
+    let result = by_sender("DUNNO", lines, &format!("{RETURN} {UNCHECKED}"));
+    assert!(result.is_complete(), "{:#?}", result.findings);
+    assert_eq!(router_for(&result, "", true), "relay");
+}
+
+#[test]
+fn filter_to_an_own_service_with_checks_needs_attention() {
+    for option in [
+        "content_filter=slow:[127.0.0.1]:10026",
+        "smtpd_milters=inet:m.example:1",
+        "smtpd_client_restrictions=reject",
+        "mynetworks=10.0.0.0/8",
+    ] {
+        let services = format!("10030 inet n - y - - smtpd -o content_filter= {UNCHECKED}");
+        let services = format!("{RETURN} {UNCHECKED}\n{services} -o {option}");
+        let result = by_sender("FILTER smtp:[127.0.0.1]:10030", AMAVIS, &services);
+        assert!(mentions(&result, "s:1", "own service 10030"), "{:#?}", result.findings);
+        assert!(!result.is_complete(), "{option}");
+    }
+}
+
+#[test]
+fn route_to_an_own_service_needs_attention() {
+    for lines in [
+        "content_filter = slow:[127.0.0.1]:10025",
+        "relay_transport = slow:localhost:10025",
+        "transport_maps = inline:{ a.example=slow:[127.0.0.1]:10025 }",
+    ] {
+        let result = by_sender("DUNNO", lines, RETURN);
+        assert_eq!(open(&result), ["main.cf:8"], "{lines}");
+        assert!(mentions(&result, "main.cf:8", "own service"), "{:#?}", result.findings);
+    }
+}
+
+#[test]
+fn same_port_on_another_address_is_no_own_service() {
+    for hop in ["[127.0.0.2]:10025", "[b.example]:10025"] {
+        let result = by_sender("DUNNO", &format!("relay_transport = slow:{hop}"), RETURN);
+        assert!(result.is_complete(), "{:#?}", result.findings);
+    }
+}

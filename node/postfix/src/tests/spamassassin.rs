@@ -85,3 +85,47 @@ fn other_programs_are_not_taken_for_spamassassin() {
         assert!(text(&result, "policy.kdl").contains("451 4.3.5"), "{command}");
     }
 }
+
+fn with_check(parameter: &str, rule: &str) -> Imported {
+    let master_cf = format!("{SERVICES}/usr/bin/spamc -f -e {SENDMAIL}\n");
+    let lines = format!("{parameter} = pcre:/etc/postfix/h");
+    imported(&lines, &[("master.cf", &master_cf), ("h", &format!("{rule}\n"))])
+}
+
+#[test]
+fn checks_that_match_a_lost_mark_need_attention() {
+    for (parameter, rule) in [
+        ("smtp_header_checks", "/^X-Spam-Status: Yes/ PREPEND X-Junk: 1"),
+        ("header_checks", "/^X-(Spam|Bogosity)-Flag: YES/ HOLD"),
+        ("header_checks", "/^X.Spam.Flag: YES/ HOLD\n/./ WARN"),
+        ("header_checks", "/score=2[0-9]/ DISCARD"),
+        ("header_checks", "/^X-Spam-Status:.*URIBL_BLACK/ HOLD"),
+        ("header_checks", r"/^Subject: \[SPAM\]/ HOLD"),
+    ] {
+        let result = with_check(parameter, rule);
+        assert_eq!(open(&result), ["main.cf:5"], "{rule}");
+        assert!(mentions(&result, "main.cf:5", "marks of SpamAssassin"), "{rule}");
+    }
+}
+
+#[test]
+fn checks_that_need_no_lost_mark_are_complete() {
+    for (parameter, rule) in [
+        ("header_checks", "/./ WARN"),
+        ("header_checks", "/^Subject:/ WARN"),
+        ("header_checks", "/^X-Spamd-Result:/ HOLD"),
+        ("smtp_header_checks", "/^X-Spam-Flag: YES/ PREPEND X-Junk: 1"),
+    ] {
+        let result = with_check(parameter, rule);
+        assert!(result.is_complete(), "{rule}: {:#?}", result.findings);
+    }
+}
+
+#[test]
+fn filter_that_skips_spamassassin_needs_attention() {
+    let back = "127.0.0.1:10025 inet n - y - - smtpd -o smtpd_sender_restrictions=";
+    let master_cf = format!("{SERVICES}/usr/bin/spamc -e {SENDMAIL}\n{back}\n");
+    let lines = "smtpd_sender_restrictions = check_sender_access hash:/etc/postfix/s";
+    let table = "b.example FILTER smtp:[127.0.0.1]:10025\n";
+    assert_eq!(open(&imported(lines, &[("master.cf", &master_cf), ("s", table)])), ["s:1"]);
+}

@@ -42,14 +42,16 @@ pub(super) fn skips_aliases(parameters: Parameters<'_>) -> bool {
 
 impl<'a> Site<'a> {
     /// Returns the parameter that names the filter of a service, and its `transport:nexthop`.
-    /// SpamAssassin does not count, because rules call it.
+    /// SpamAssassin does not count, because rules call it, and neither does Postfix itself.
     fn filter_of(&self, parameters: Parameters<'_>) -> Option<(&'static str, String)> {
         let after_queue = parameters.text("content_filter");
         let proxy = parameters.text(PROXY_FILTER);
         if !proxy.is_empty() {
             return Some((PROXY_FILTER, format!("smtp:{proxy}")));
         }
-        let is_routed = !after_queue.is_empty() && self.spamc_of(parameters).is_none();
+        let is_routed = !after_queue.is_empty()
+            && self.spamc_of(parameters).is_none()
+            && !self.only_requeues(&after_queue);
         is_routed.then_some(("content_filter", after_queue))
     }
 
@@ -80,6 +82,9 @@ impl<'a> Site<'a> {
     /// not need to know.
     fn is_filter(&self, target: &str) -> bool {
         let target = self.with_default_hop(target);
+        if self.own_server(&target).is_some() {
+            return false;
+        }
         let (name, hop) = target.split_once(':').unwrap_or_default();
         let agent = self.agent(name).filter(|it| matches!(&*it.program, "smtp" | "lmtp"));
         let Some(agent) = agent.filter(|_| !hop.is_empty()) else { return false };
@@ -147,9 +152,18 @@ impl<'a> Site<'a> {
     /// Reports on the filter of a service, before any ACL is written. Returns a comment for its ACL:
     /// routers choose the filter by the ACL, so services with different ones must not share that.
     pub(super) fn review_filter(&mut self, parameters: Parameters<'a>) -> Option<String> {
+        let written = parameters.text("content_filter");
+        if !written.is_empty() && self.only_requeues(&written) {
+            self.report_requeuing(&written, &parameters.origin("content_filter"));
+        }
         let (name, value) = self.filter_of(parameters)?;
         let origin = parameters.origin(name);
-        if self.filter_route(parameters).is_none() {
+        if let Some(server) = self.own_server(&self.with_default_hop(&value)) {
+            let what = format!("{name} leads to Postfix's own service {}", server.name);
+            let advice =
+                "Apply the checks of that service when mail first arrives, and import again.";
+            self.report.blocker(&origin, &what, advice);
+        } else if self.filter_route(parameters).is_none() {
             let what = format!("{name} names no SMTP or LMTP server");
             let advice = "Use the filter as a milter, or call spamd, clamd or rspamd directly (docs/guides/spam-and-viruses.md).";
             self.report.blocker(&origin, &what, advice);
@@ -209,6 +223,9 @@ impl<'a> Site<'a> {
 
     fn route_to_filter(&mut self, target: &str, origin: &Origin) -> Option<String> {
         let value = self.with_default_hop(target);
+        if self.own_server(&value).is_some() {
+            return None;
+        }
         let (agent, written_hop) = value.split_once(':')?;
         let agent = self.agent(agent).filter(|it| matches!(&*it.program, "smtp" | "lmtp"))?;
         self.main.with(&agent.overrides).text(&format!("{}_send_xforward_command", agent.program));

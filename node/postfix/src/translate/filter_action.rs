@@ -27,14 +27,18 @@ impl Site<'_> {
         format!("LABEL {}", self.labels.label_of(target, &entry.origin))
     }
 
-    /// Adds a router for each label. Returns the labels whose mail skips `content_filter`, although
+    /// Adds the routers for the labels. Returns the labels whose mail skips `content_filter`, although
     /// it goes to no other filter.
     pub(super) fn label_routers(&mut self) -> String {
         let mut routers = Vec::new();
         let mut labels = Vec::new();
         for filter in self.labels.filters(None) {
             let comment = format!("FILTER {} ({})", filter.target, filter.origin);
-            if let Some(router) = self.returning_router(&filter) {
+            // No label exempts mail from spamd.
+            if self.only_requeues(&filter.target) && !self.uses_spamc() {
+                self.report_requeuing(&filter.target, &filter.origin);
+                labels.push(filter.label);
+            } else if let Some(router) = self.returning_router(&filter) {
                 self.out.filter_routers.push(commented(&comment, &router));
             } else {
                 routers.push(commented(&comment, &self.final_router(&filter)));

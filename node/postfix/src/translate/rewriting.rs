@@ -118,7 +118,9 @@ impl Site<'_> {
         protocol: &str,
     ) -> String {
         let name = format!("{protocol}_header_checks");
-        let checks = property("header-checks", &self.header_tables(parameters, &name));
+        let tables = self.header_tables(parameters, &name);
+        self.review_later_checks(parameters, &name, &tables);
+        let checks = property("header-checks", &tables);
         let spared =
             |name: &str| format!("{name} do not change fields that a DKIM signature covers");
         if !checks.is_empty() {

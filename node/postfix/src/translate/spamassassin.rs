@@ -4,6 +4,7 @@ use super::{
     content::FILTER_TIMEOUT_MAX,
     output::{Kind, commented, duration, property},
     site::{Role, Site, cite},
+    spam_marks::{FLAG, lost_marks},
 };
 use crate::{
     read::{master::Service, parameters::Parameters, spamc::Spamc},
@@ -74,6 +75,24 @@ impl<'a> Site<'a> {
         }
     }
 
+    pub(super) fn uses_spamc(&self) -> bool {
+        self.smtp_servers().into_iter().any(|server| self.spamc_of(server).is_some())
+    }
+
+    /// Reviews the header checks of a transport, which still see the flag that the policy adds.
+    pub(super) fn review_later_checks(&self, client: Parameters<'_>, name: &str, tables: &str) {
+        if self.uses_spamc() && self.reacts_to(tables, &lost_marks()) {
+            self.report_lost_marks(client, name);
+        }
+    }
+
+    fn report_lost_marks(&self, parameters: Parameters<'_>, name: &str) {
+        let what = format!("{name} no longer see the marks of SpamAssassin");
+        let advice =
+            "Replace these patterns by rules with `score-over` (docs/guides/spam-and-viruses.md).";
+        self.report.attention(&parameters.origin(name), &what, advice);
+    }
+
     /// Reports what Postfix did to the mail when `sendmail` submitted it again.
     fn review_second_pass(&mut self, server: Parameters<'_>) {
         let pickup = self.pickup();
@@ -81,10 +100,10 @@ impl<'a> Site<'a> {
         if !pickup.has_word("receive_override_options", "no_header_body_checks") {
             let name = "header_checks";
             let tables = self.tables_of(cleanup, name, Role::HeaderChecks);
-            if self.lowered_rules(&tables).iter().any(|rule| tests_verdict(rule)) {
-                let what = "header_checks no longer see the marks of SpamAssassin";
-                let advice = "Replace these patterns by rules with `score-over` (docs/guides/spam-and-viruses.md).";
-                self.report.attention(&cleanup.origin(name), what, advice);
+            let mut marks = lost_marks();
+            marks.push(FLAG.to_owned());
+            if self.reacts_to(&tables, &marks) {
+                self.report_lost_marks(cleanup, name);
             }
         }
         let name = "non_smtpd_milters";
@@ -101,12 +120,6 @@ impl<'a> Site<'a> {
 
 fn skips_milters(service: Parameters<'_>) -> bool {
     service.has_word("receive_override_options", "no_milters")
-}
-
-/// Whether a line of a table of header checks, in lower case, looks for a mark of SpamAssassin.
-fn tests_verdict(rule: &str) -> bool {
-    let text = rule.replace('\\', "");
-    text.contains("x-spam") || text.contains("*spam") || text.contains("[spam")
 }
 
 /// Returns the option `server` of the filter.

@@ -85,6 +85,13 @@ impl<'a> Site<'a> {
         };
         let text = || if hop.is_empty() { "Address is undeliverable" } else { hop }.to_owned();
         let (what, advice) = match (program, service) {
+            _ if let Some(server) = self.own_server(value) => (
+                format!(
+                    "{value} leads to Postfix's own service {}, but a node sends no mail to itself",
+                    server.name
+                ),
+                "Apply the checks of that service when mail first arrives, name the real next hop, and import again.",
+            ),
             ("error", _) if name == "retry" => return Target::Defer(text()),
             ("error", _) => return Target::Fail(text()),
             ("retry", _) => return Target::Defer(text()),

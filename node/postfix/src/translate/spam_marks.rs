@@ -1,0 +1,75 @@
+//! Finds out whether header checks react to the fields that SpamAssassin writes.
+
+use ppsw_policy::tables::{Parsed, Tables};
+
+use super::{output::table_path, site::Site};
+use crate::read::text::first_word;
+
+/// The only one of those fields that the imported policy still adds.
+pub(super) const FLAG: &str = "X-Spam-Flag: YES";
+
+/// SpamAssassin writes at most this many stars into `X-Spam-Level`.
+const STARS_MAX: usize = 50;
+
+/// Fields without a mark. A rule that also matches one of these is not about SpamAssassin.
+const UNMARKED: [&str; 2] = ["Comments: Hello", "Subject: Hello"];
+
+/// These fields list the names of SpamAssassin's tests, so no set of examples covers their values.
+const OPEN_FIELDS: [&str; 2] = ["x-spam-status", "x-spam-report"];
+
+/// Returns examples of the fields, apart from [`FLAG`].
+pub(super) fn lost_marks() -> Vec<String> {
+    let mut marks = Vec::from(
+        [
+            "X-Spam-Checker-Version: SpamAssassin 4.0.1 (2024-03-25) on mail.example",
+            "X-Spam-Prev-Subject: Hello",
+            "X-Spam-Report: * 3.5 BAYES_99",
+            "Subject: *****SPAM***** Hello",
+            "Subject: ***SPAM*** Hello",
+            "Subject: [SPAM] Hello",
+        ]
+        .map(str::to_owned),
+    );
+    for points in (0..=STARS_MAX).chain([100, 1000]) {
+        let verdict = if points < 5 { "No" } else { "Yes" };
+        marks.push(format!("X-Spam-Level: {}", "*".repeat(points.min(STARS_MAX))));
+        marks.push(format!("X-Spam-Score: {points}.0"));
+        marks.push(format!(
+            "X-Spam-Status: {verdict}, score={points}.0 required=5.0 tests=BAYES_99 autolearn=no version=4.0.1"
+        ));
+    }
+    marks
+}
+
+impl Site<'_> {
+    /// Whether one of these translated tables has an action for one of the marks.
+    pub(super) fn reacts_to(&self, tables: &str, marks: &[String]) -> bool {
+        tables.split_whitespace().any(|name| {
+            // A table with errors is corrected, and comes here again in the next round.
+            self.parsed(name).is_some_and(|table| reacts(&table, name, marks))
+        })
+    }
+
+    fn parsed(&self, name: &str) -> Option<Tables> {
+        let path = table_path(name);
+        let lines = self.out.tables.get(&path)?;
+        let text: String = lines.iter().flat_map(|(line, _)| [line.as_str(), "\n"]).collect();
+        Some(Tables::from_parsed([Parsed::of(&path, text.as_bytes()).ok()?]))
+    }
+}
+
+fn reacts(tables: &Tables, name: &str, marks: &[String]) -> bool {
+    let general = UNMARKED.map(|field| tables.lookup(name, field).map(|rule| rule.line));
+    let mut matched = marks.iter().filter_map(|mark| tables.lookup(name, mark));
+    matched.any(|rule| acts(&rule.value) && !general.contains(&Some(rule.line)))
+        || tables.values(name).any(|(pattern, value, _)| acts(value) && names_open_field(pattern))
+}
+
+fn acts(value: &str) -> bool {
+    !matches!(first_word(value).0.to_ascii_lowercase().as_str(), "dunno" | "ok")
+}
+
+fn names_open_field(pattern: &str) -> bool {
+    let text = pattern.to_ascii_lowercase().replace('\\', "");
+    OPEN_FIELDS.iter().any(|field| text.contains(field))
+}
