@@ -203,11 +203,7 @@ fn choice_of_action(action: Span<'_>) -> Option<Choice> {
         return None;
     };
     if action.has_only_values() {
-        return Some(Choice {
-            kind: Chosen::Domain,
-            name: DOMAIN.to_owned(),
-            is_at_provider: false,
-        });
+        return Some(Choice { kind: Chosen::Domain, name: DOMAIN.to_owned(), is_doubtful: false });
     }
     chosen_domain(OneAddress::read(address).ok()?)
 }

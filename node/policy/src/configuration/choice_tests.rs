@@ -144,6 +144,21 @@ async fn name_below_the_domain_of_a_provider_gets_a_warning() {
 }
 
 #[tokio::test]
+async fn numbered_domains_get_only_a_warning() {
+    let pattern = "/^(.+)@dept([0-9])\\.books\\.example$/ $1@dept$2.example";
+    Site { routers: ALIASES, pattern, ..Site::default() }.expect("can choose the domain").await;
+}
+
+#[tokio::test]
+async fn condition_on_the_greeting_hides_no_choice() {
+    let rule = r#"require helo-matches="^mail[.]""#;
+    let pattern = "/^(.+)=(.+)@books\\.example$/ $1@$2";
+    Site { rule, routers: ALIASES, pattern, ..Site::default() }
+        .expect("can choose the domain")
+        .await;
+}
+
+#[tokio::test]
 async fn domains_that_a_rule_restricts_are_not_reported() {
     let pattern = "/^(.+)@(.+)$/ BCC archive@$2";
     for site in [
@@ -233,6 +248,7 @@ async fn names_that_the_policy_spells_out_are_not_reported() {
         (r#"accept "q" lookup="{table:users:{local_part}}" transport="queues""#, ""),
         (ALIASES, "/^(.+)@old\\.(corp|books)\\.example$/ $1@$2.example"),
         (ALIASES, "/^(.+)-old@(.+)$/ $1@$2"),
+        (ALIASES, "/^(.*)$/ $1, archive@corp.example"),
         (NEXT_HOP, "/^store([1-3])@/ smtp:[store$1]"),
     ] {
         Site { routers, pattern, ..Site::default() }.expect_nothing().await;

@@ -18,6 +18,7 @@ use crate::{
         decision::{Stage, Verdict},
         evaluate::{self, reachable_rules},
         probed::{ProbedRule, envelope_examples},
+        relay,
         rule::Rule,
     },
     files::POLICY,
@@ -92,6 +93,9 @@ struct Entrance<'a> {
     connection: Connection,
     /// Envelopes for our domains that the rules accept.
     accepted: Vec<Probe>,
+    /// The rules may admit a stranger, but no simulation has met their conditions. All our domains then
+    /// count as accepted.
+    is_assumed: bool,
     /// The domains to which local parts are passed on from there, each with a recipient that leads to it.
     /// [`CARRIED`] stands for the local part.
     inner: BTreeMap<String, String>,
@@ -166,15 +170,10 @@ impl Configuration {
             .iter()
             .flat_map(|it| plain.iter().take(2).flat_map(|probe| probe.variations(it)));
         special.extend(varied.take(ENVELOPES_MAX));
-        for probes in [plain, special] {
+        for probes in [&plain, &special] {
             for connection in self.strangers_connections(personality) {
-                let mut entrance = Entrance {
-                    personality,
-                    connection,
-                    accepted: Vec::new(),
-                    inner: BTreeMap::new(),
-                };
-                for probe in &probes {
+                let mut entrance = Entrance::new(personality, connection);
+                for probe in probes {
                     if self
                         .rules_accept(&entrance, probe.sender.shown(), probe.recipient.shown())
                         .await
@@ -188,7 +187,26 @@ impl Configuration {
                 }
             }
         }
-        None
+        let connection =
+            self.strangers_connections(personality).into_iter().find(|it| self.may_enter(it))?;
+        let mut entrance = Entrance {
+            accepted: plain,
+            is_assumed: true,
+            ..Entrance::new(personality, connection)
+        };
+        entrance.inner = self.inner_domains(&entrance).await;
+        Some(entrance)
+    }
+
+    /// Whether the rules may accept some recipient from two unrelated networks.
+    fn may_enter(&self, connection: &Connection) -> bool {
+        let client = connection.client.ip();
+        let eval_context = everybody_is_good(client);
+        let verifier = self.simulated_verifier();
+        let context = eval_context.context(&verifier, None);
+        let mut unrelated = connection.clone();
+        unrelated.client.set_ip(address_outside_network_of(client));
+        [connection, &unrelated].into_iter().all(|it| relay::may_enter(self.acls(), context, it))
     }
 
     /// Returns the connections that clients in two unrelated networks can make to a personality.
@@ -279,7 +297,9 @@ impl Configuration {
             let recipient = probe.recipient.shown();
             let (local, domain) = AddrSpec::new(recipient).parts_or("");
             let mut ways = Vec::new();
-            if self.rules_accept(entrance, sender, recipient).await {
+            if entrance.is_assumed && entrance.is_open(domain)
+                || self.rules_accept(entrance, sender, recipient).await
+            {
                 ways.push(recipient.to_owned());
             }
             ways.extend(entrance.inner.get(domain).map(|outer| outer.replace(CARRIED, local)));
@@ -308,7 +328,7 @@ impl Configuration {
         to: &str,
         choice: &Choice,
     ) -> bool {
-        if choice.kind != Chosen::Domain || choice.is_at_provider {
+        if choice.kind != Chosen::Domain || choice.is_doubtful {
             return false;
         }
         let context = context_of(entrance.personality, sender);
@@ -318,7 +338,17 @@ impl Configuration {
     }
 }
 
-impl Entrance<'_> {
+impl<'a> Entrance<'a> {
+    const fn new(personality: &'a str, connection: Connection) -> Self {
+        Self {
+            personality,
+            connection,
+            accepted: Vec::new(),
+            is_assumed: false,
+            inner: BTreeMap::new(),
+        }
+    }
+
     fn choices(&self, prober: &mut Prober<'_>, statement: &dyn Probed) -> Vec<(Choice, Probe)> {
         let inner =
             self.inner.keys().take(DOMAINS_MAX).flat_map(|domain| Probe::for_domain(domain));

@@ -6,7 +6,7 @@
 
 use std::collections::{HashSet, VecDeque};
 
-use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
+use ppsw_mail::{AddrSpec, local_part::quoted, smtp::mailbox_fault};
 
 use super::{
     example::{Example, Suffixes},
@@ -43,16 +43,17 @@ pub(crate) enum Chosen {
 pub(crate) struct Choice {
     pub(crate) kind: Chosen,
     pub(crate) name: String,
-    /// It stays below the domain of a provider, where names may or may not be open to anybody.
-    pub(crate) is_at_provider: bool,
+    /// The site may well own all such names: they are below the domain of a provider, or only numbered.
+    pub(crate) is_doubtful: bool,
 }
 
 impl Choice {
     /// Returns `None` if the written end of the name keeps it in a domain that the policy spells out.
     pub(crate) fn of(kind: Chosen, name: &OpenName) -> Option<Self> {
         let is_free = kind == Chosen::Program || is_free(name);
-        let is_at_provider = !name.is_whole && !example_of(name).is_foreign();
-        is_free.then(|| Self { kind, name: name.text(), is_at_provider })
+        let is_numbered = name.start.ends_with(|c: char| c.is_ascii_digit());
+        let is_doubtful = !name.is_whole && (is_numbered || !example_of(name).is_foreign());
+        is_free.then(|| Self { kind, name: name.text(), is_doubtful })
     }
 
     pub(crate) fn first_of(kind: Chosen, names: &[OpenName]) -> Option<Self> {
@@ -332,6 +333,12 @@ fn variations(address: Span<'_>, example: &Example) -> Vec<Filled> {
     } else {
         found.push(joined(if new_local.is_empty() { local } else { new_local }, new_domain));
     }
-    found.retain(|it| mailbox_fault(it.shown()).is_none() && !it.shown().starts_with('"'));
+    found.retain(|it| is_plain(it.shown()));
     found
+}
+
+/// Whether an address is valid without quotes. A search would add those, and with them lose the marks.
+fn is_plain(address: &str) -> bool {
+    let local = AddrSpec::new(address).local();
+    mailbox_fault(address).is_none() && quoted(local) == local
 }

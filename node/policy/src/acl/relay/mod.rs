@@ -111,6 +111,18 @@ pub(crate) fn find<'a>(
     walk.consistent_path(accepted)
 }
 
+/// Whether the client of a connection may be able to get any recipient accepted.
+pub(crate) fn may_enter(acls: Acls<'_>, context: Context<'_>, connection: &Connection) -> bool {
+    let mut memory = TableCache::default();
+    let personality = acls.definitions.personality(connection.ends());
+    let connection = connection.clone();
+    let stranger =
+        UntrustedClient { acls, personality, connection, context, suffixes: memory.suffixes };
+    let mut walk = RelaySearch::new(&stranger, &mut memory, Variables::unset(), true);
+    let sessions = walk.sessions_before_last_recipient(relevant_repetitions(acls));
+    walk.stage_without_deferral(Stage::Rcpt, sessions) != SessionSet::NONE
+}
+
 /// Returns how many earlier commands can matter. They leave nothing behind but variables.
 fn relevant_repetitions(acls: Acls<'_>) -> usize {
     let mut names = BTreeSet::new();
@@ -131,6 +143,12 @@ fn next_number(last_number: &mut u32) -> u32 {
 impl<'a> RelaySearch<'_, 'a> {
     /// Returns the sessions in which a foreign recipient is accepted.
     fn relaying_sessions(&mut self, repetitions: usize) -> SessionSet {
+        let sessions = self.sessions_before_last_recipient(repetitions);
+        self.latest_inputs.is_relaying = true;
+        self.stage_without_deferral(Stage::Rcpt, sessions)
+    }
+
+    fn sessions_before_last_recipient(&mut self, repetitions: usize) -> SessionSet {
         let mut last_number = 0;
         let mut sessions = self.stage_without_deferral(Stage::Connect, SessionSet::ALL);
         for _ in 0..repetitions {
@@ -160,8 +178,7 @@ impl<'a> RelaySearch<'_, 'a> {
             self.run_stage(Stage::Rcpt, with_more);
         }
         self.latest_inputs.recipient = next_number(&mut last_number);
-        self.latest_inputs.is_relaying = true;
-        self.stage_without_deferral(Stage::Rcpt, sessions)
+        sessions
     }
 
     /// Lets the client try the other commands, and a transaction with any recipient.
