@@ -52,9 +52,11 @@ impl Site<'_> {
                 return format!("{} {}", reply.codes(), reply.text());
             }
         }
-        let bytes = b"X-Forward: ben@home.example\r\n\r\n".to_vec();
-        let (_, parts) =
-            session.finish(&Content { bytes, ..Content::default() }, 99).await.unwrap();
+        let bytes = b"X-Forward: ben@home.example\r\nX-Verdict: 4.7.1 Later\r\n\r\n".to_vec();
+        let parts = match session.finish(&Content { bytes, ..Content::default() }, 99).await {
+            Ok((_, parts)) => parts,
+            Err(reply) => return format!("{} {}", reply.codes(), reply.text()),
+        };
         let edits = parts.iter().flat_map(|part| &part.fate).flat_map(|accepted| &accepted.edits);
         edits.map(shown).collect::<Vec<_>>().join("; ")
     }
@@ -169,4 +171,11 @@ async fn quotes_take_no_recipient_past_a_wildcard() {
     let site = Site { rcpt: r#"deny local-parts="all+*""#, ..Site::default() };
     let found = site.result(EVE, "\"all+a b\"@corp.example").await;
     assert!(found.starts_with("550"), "{found}");
+}
+
+#[tokio::test]
+async fn capture_that_is_the_whole_text_keeps_its_temporary_status() {
+    let data = r#"check header-checks="patterns/p""#;
+    let site = Site { data, pattern: "/^X-Verdict: (.*)/ REJECT $1", ..Site::default() };
+    assert_eq!(site.result(EVE, ANNA).await, "451 4.7.1 Later");
 }

@@ -303,17 +303,19 @@ impl Seen {
     /// Whether this stays within its slot, where `plain` is what the plain word has led to.
     fn is_contained(&self, plain: &Self) -> bool {
         match (self, plain) {
-            (Self::Program(path), Self::Program(plain)) => is_beside(path, plain),
+            (Self::Program(path), Self::Program(plain)) => {
+                stays_below(path) && path.split('/').count() == plain.split('/').count()
+            }
             (Self::Argument(path), Self::Argument(plain)) if plain.starts_with('/') => {
-                is_beside(path, plain)
+                stays_below(path)
             }
             _ => true,
         }
     }
 }
 
-fn is_beside(path: &str, plain: &str) -> bool {
-    path.split('/').count() == plain.split('/').count() && !path.split('/').any(|name| name == "..")
+fn stays_below(path: &str) -> bool {
+    !path.split('/').any(|name| name == "..")
 }
 
 fn seen_in(target: &Target) -> Vec<Seen> {

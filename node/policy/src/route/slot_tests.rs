@@ -184,7 +184,7 @@ async fn value_stays_below_the_path_in_an_argument() {
         site.routed(SENDER, "lists/rust@old.example").await,
         ["/opt/lda|-m|INBOX/lists/rust"]
     );
-    assert_misfits(&site.routed(SENDER, "\"../ben\"@old.example").await, "one name in a path");
+    assert_misfits(&site.routed(SENDER, "\"../ben\"@old.example").await, "a part of a path");
 }
 
 #[tokio::test]
@@ -246,4 +246,19 @@ async fn needless_quotes_take_no_sender_past_a_lookup() {
     let found =
         Site { router, ..Site::default() }.routed("\"all\"@home.example", "anna@old.example").await;
     assert_eq!(found, ["fails it: Not from this sender"]);
+}
+
+#[tokio::test]
+async fn sender_with_a_slash_fits_an_argument_with_a_path() {
+    let site = Site { router: PIPE, command: "/opt/save /var/archive/{sender}", ..Site::default() };
+    let found = site.routed("SRS0=a/b=TT=x.example=u@fwd.example", "anna@old.example").await;
+    assert_eq!(found, ["/opt/save|/var/archive/SRS0=a/b=TT=x.example=u@fwd.example"]);
+}
+
+#[tokio::test]
+async fn capture_of_an_ipv6_literal_is_a_next_hop() {
+    let router = r#"nexthop "r" sender-transports="patterns/p" transport="smtp""#;
+    let site = Site { router, pattern: r"/@\[(.*)\]$/ smtp:[$1]:26", ..Site::default() };
+    let found = site.routed("eve@[IPv6:2001:db8::3]", "anna@old.example").await;
+    assert_eq!(found, ["anna@old.example at 2001:db8::3:26"]);
 }

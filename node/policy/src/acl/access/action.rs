@@ -192,8 +192,9 @@ impl<'a> Effect<'a> {
 
 impl<'a> RefusalText<'a> {
     pub(super) fn parse(text: Span<'a>) -> Self {
+        // A capture that stands alone fills the slot of the whole text. No other may choose the status.
+        let text = if text.has_only_values() { text.shown().trim().into() } else { text };
         let (word, rest) = first_word(text);
-        // A value must not choose the status.
         let status = Enhanced::parse(word).filter(|_| !text.written_start().is_empty());
         Self { status, text: if status.is_some() { rest } else { text }.shown().trim() }
     }

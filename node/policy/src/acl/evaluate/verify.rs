@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     dns::DnsError,
-    language::{list::domain_literal, slots::Domain},
+    language::{list::domain_literal, slots::DnsKey},
     limits,
 };
 
@@ -199,7 +199,7 @@ impl Evaluation<'_> {
             Subject::Client => Some(format!("{}.{zone}", reversed_ip_for_dnsbl(client))),
             Subject::ReverseName => reverse_name.map(|name| format!("{name}.{zone}")),
             Subject::Text(template) => {
-                let Domain(subject) = template.value_as(self)?;
+                let DnsKey(subject) = template.value_as(self)?;
                 if subject.is_empty() || subject.starts_with('[') {
                     return None;
                 }

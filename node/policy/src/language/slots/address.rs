@@ -113,6 +113,7 @@ impl OneAddress {
 
 impl Meaning for OneAddress {
     fn read(text: Span<'_>) -> Result<Self, Misfit> {
+        let text = text.trim();
         let end_of_local = separator(text).unwrap_or(text.len());
         let mut unquoted = text.unquoted_chars().take_while(|(at, _)| *at < end_of_local);
         if text.is_empty() || unquoted.any(|(_, c)| has_specials(c.encode_utf8(&mut [0; 4]))) {

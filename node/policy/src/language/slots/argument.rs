@@ -29,15 +29,14 @@ impl Meaning for Operand {
     fn read(text: Span<'_>) -> Result<Self, Misfit> {
         // An argument with a written slash is a path, which a value must not leave.
         if let Some((before, _)) = text.split_once(&['/']) {
-            let is_absolute = before.written() == Some("") || before.written_end().ends_with('=');
-            if before.shown().starts_with('/') || before.is_empty() && !is_absolute {
+            if before.written().is_none() && before.shown().split('/').next() == Some("") {
                 return Err(Misfit::new(before.shown(), "the start of a relative path"));
             }
-            for name in names_with_values(text) {
-                // A relative path may be that of a mail folder, whose parents the value can name too.
-                if name.split('/').any(|name| name == "..") || is_absolute && name.contains('/') {
-                    return Err(Misfit::new(name, "one name in a path"));
-                }
+            // A slash is harmless here, and SRS addresses and mail folders have some.
+            if let Some(name) =
+                names_with_values(text).find(|it| it.split('/').any(|it| it == ".."))
+            {
+                return Err(Misfit::new(name, "a part of a path"));
             }
         }
         Ok(Self(text.shown().to_owned()))

@@ -11,7 +11,7 @@ mod wording;
 
 pub(crate) use address::{NewAddress, OneAddress, bracketed};
 pub(crate) use argument::{Argument, Operand, ProgramPath};
-pub(crate) use name::{Domain, OpenName, check_host};
+pub(crate) use name::{DnsKey, Domain, OpenName, check_host};
 use ppsw_mail::message::Status;
 pub(crate) use table_name::TableName;
 pub(crate) use wording::Wording;

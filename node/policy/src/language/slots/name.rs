@@ -28,11 +28,25 @@ impl Meaning for Domain {
     }
 }
 
+/// The labels before the zone of a DNS list. Some lists take addresses, so they need not be a domain.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DnsKey(pub(crate) String);
+
+impl Meaning for DnsKey {
+    fn read(text: Span<'_>) -> Result<Self, Misfit> {
+        // A backslash could escape the dot before the zone.
+        if text.values().any(|value| value.text.contains('\\')) {
+            return Err(Misfit::new(text.shown(), "a name in a DNS list"));
+        }
+        Ok(Self(text.shown().to_owned()))
+    }
+}
+
 /// Checks that the values in the word for one host add nothing but labels, or the digits of a port.
 pub(crate) fn check_host(word: Span<'_>) -> Result<(), Misfit> {
     for value in word.values().filter(|value| !value.is(Role::Quoting)) {
-        let is_ip = is_literal(value.text) || value.text.parse::<IpAddr>().is_ok();
-        let fits = value.text.chars().all(is_of_name) || is_ip && value.is(Role::Domain);
+        let fits =
+            value.text.chars().all(is_of_name) || value.is(Role::Domain) && is_ip(value.text);
         let has_empty_label =
             value.text.contains("..") || value.start == 0 && value.text.starts_with('.');
         if !fits || has_empty_label {
@@ -40,6 +54,11 @@ pub(crate) fn check_host(word: Span<'_>) -> Result<(), Misfit> {
         }
     }
     Ok(())
+}
+
+/// Whether a text is an address literal, with or without its brackets and its tag.
+fn is_ip(text: &str) -> bool {
+    is_literal(text) || is_literal(&format!("[{text}]")) || text.parse::<IpAddr>().is_ok()
 }
 
 fn is_of_name(c: char) -> bool {
@@ -79,5 +98,22 @@ impl OpenName {
 
     pub(crate) fn text(&self) -> String {
         [&*self.start, &self.end].concat()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::language::filled::Filled;
+
+    #[test]
+    fn key_of_a_dns_list_need_not_be_a_domain() {
+        let key = DnsKey::read(Filled::of_value("a+b@far.example").span());
+        assert_eq!(key, Ok(DnsKey("a+b@far.example".to_owned())));
+    }
+
+    #[test]
+    fn key_of_a_dns_list_cannot_escape_the_next_dot() {
+        assert!(DnsKey::read(Filled::of_value("far\\").span()).is_err());
     }
 }

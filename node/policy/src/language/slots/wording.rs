@@ -5,15 +5,16 @@ use ppsw_mail::{message::Status, smtp::codes::Codes};
 use super::{Meaning, Misfit};
 use crate::language::filled::{Role, Span};
 
-/// The text of a refusal. Only written text can choose its codes: a value that looks like a code in
-/// that place is in quotation marks.
+/// The text of a refusal. A value in a written text cannot choose its codes: if it looks like a code in
+/// that place, it is in quotation marks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Wording(pub(crate) String);
 
 impl Wording {
     pub(crate) fn of(text: Span<'_>) -> Self {
         let whole = text.shown();
-        let mut rest = whole.trim_start();
+        // A value that stands alone fills the slot of the whole text, with its codes.
+        let mut rest = if text.has_only_values() { "" } else { whole.trim_start() };
         while Codes::split(rest).is_some() || Status::split(rest).0.is_some() {
             let start = whole.len() - rest.len();
             let (code, after) = rest.split_at(rest.find(char::is_whitespace).unwrap_or(rest.len()));
