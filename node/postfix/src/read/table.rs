@@ -114,8 +114,9 @@ pub(crate) fn load(
         }
         "regexp" | "pcre" => {
             let lines = lines(&mut reader)?;
-            reader.patterns(&lines);
-            if kind == "pcre" { Form::Pcre } else { Form::Posix }
+            let form = if kind == "pcre" { Form::Pcre } else { Form::Posix };
+            reader.patterns(&lines, form);
+            form
         }
         "cidr" => {
             let lines = lines(&mut reader)?;
@@ -171,19 +172,24 @@ fn condition(text: &str) -> Option<&str> {
 fn pattern(text: &str) -> Option<(&str, &str)> {
     let mut rest = text;
     loop {
-        let body = rest.trim_start_matches(['!', ' ', '\t']);
-        let delimiter = body.chars().next().filter(char::is_ascii_punctuation)?;
-        let mut escaped = false;
-        let (_, after) = body[1..].split_once(|c| {
-            let ends = c == delimiter && !escaped;
-            escaped = c == '\\' && !escaped;
-            ends
-        })?;
-        rest = after.trim_start_matches(|c: char| c != '!' && !c.is_whitespace());
+        rest = after_expression(rest)?;
         if !rest.starts_with('!') {
             return Some((&text[..text.len() - rest.len()], rest.trim()));
         }
     }
+}
+
+/// Returns the text after the first expression and its flags.
+fn after_expression(text: &str) -> Option<&str> {
+    let body = text.trim_start_matches(['!', ' ', '\t']);
+    let delimiter = body.chars().next().filter(char::is_ascii_punctuation)?;
+    let mut escaped = false;
+    let (_, after) = body[1..].split_once(|c| {
+        let ends = c == delimiter && !escaped;
+        escaped = c == '\\' && !escaped;
+        ends
+    })?;
+    Some(after.trim_start_matches(|c: char| c != '!' && !c.is_whitespace()))
 }
 
 fn is_endif(text: &str) -> bool {
@@ -232,7 +238,7 @@ impl Reader<'_> {
         }
     }
 
-    fn patterns(&mut self, lines: &[Line]) {
+    fn patterns(&mut self, lines: &[Line], form: Form) {
         let mut depth = 0;
         for line in lines {
             if line.is_comment() {
@@ -244,7 +250,7 @@ impl Reader<'_> {
                 depth += 1;
                 self.push(Key::If(pattern.to_owned()), "", line.number);
             } else if let Some((pattern, value)) = pattern(&line.text) {
-                self.rule(line, pattern, value);
+                self.rule(line, pattern, value, form);
             } else {
                 self.malformed(line, "/pattern/ and a value");
             }
@@ -254,14 +260,19 @@ impl Reader<'_> {
         }
     }
 
-    fn rule(&mut self, line: &Line, pattern: &str, value: &str) {
+    fn rule(&mut self, line: &Line, pattern: &str, value: &str, form: Form) {
+        if form == Form::Pcre && after_expression(pattern) != Some("") {
+            return self.skipped(line, "only regexp: tables take a second pattern");
+        }
         match has_references(pattern, value) {
             Ok(_) => self.push(Key::Pattern(pattern.to_owned()), value, line.number),
-            Err(error) => {
-                self.unreachable(line, &format!("Postfix skips this rule, because {error}"));
-                self.push(Key::Comment, &format!("# {}", line.text), line.number);
-            }
+            Err(error) => self.skipped(line, &error.to_string()),
         }
+    }
+
+    fn skipped(&mut self, line: &Line, reason: &str) {
+        self.unreachable(line, &format!("Postfix skips this rule, because {reason}"));
+        self.push(Key::Comment, &format!("# {}", line.text), line.number);
     }
 
     fn networks(&mut self, lines: &[Line]) {

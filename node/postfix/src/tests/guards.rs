@@ -105,6 +105,16 @@ fn rules_with_bad_references_are_left_out() {
 }
 
 #[test]
+fn second_pattern_counts_only_in_a_regexp_table() {
+    for (kind, verdict) in [("regexp", "reject"), ("pcre", "accept")] {
+        let lines = format!("smtpd_sender_restrictions = {kind}:/etc/postfix/s");
+        let result = complete(&lines, &[("s", "/^eve@/!/@a\\.example$/ REJECT\n")]);
+        let test = format!(r#"test "t" from="eve@b.example" to="anna@a.example" {{ {verdict} }}"#);
+        passes(&result, &test);
+    }
+}
+
+#[test]
 fn actions_for_a_message_need_a_message() {
     let lines = "smtpd_client_restrictions = check_client_access inline:{ 9.9.9=DISCARD }";
     for (delays, verdict) in [("yes", "discard"), ("no", "accept")] {

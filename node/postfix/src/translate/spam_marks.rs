@@ -14,9 +14,6 @@ const STARS_MAX: usize = 50;
 /// Fields without a mark. A rule that also matches one of these is not about SpamAssassin.
 const UNMARKED: [&str; 2] = ["Comments: Hello", "Subject: Hello"];
 
-/// These fields list the names of SpamAssassin's tests, so no set of examples covers their values.
-const OPEN_FIELDS: [&str; 2] = ["x-spam-status", "x-spam-report"];
-
 /// Returns examples of the fields, apart from [`FLAG`].
 pub(super) fn lost_marks() -> Vec<String> {
     let mut marks = Vec::from(
@@ -69,7 +66,10 @@ fn acts(value: &str) -> bool {
     !matches!(first_word(value).0.to_ascii_lowercase().as_str(), "dunno" | "ok")
 }
 
+/// Whether a pattern names a field other than the flag. A site can define its own, and some list the
+/// names of tests, so no set of examples covers them.
 fn names_open_field(pattern: &str) -> bool {
     let text = pattern.to_ascii_lowercase().replace('\\', "");
-    OPEN_FIELDS.iter().any(|field| text.contains(field))
+    let mut names = text.split("x-spam-").skip(1);
+    names.any(|name| name.starts_with(char::is_alphabetic) && !name.starts_with("flag"))
 }
