@@ -33,7 +33,7 @@ pub(crate) fn describe() {
     );
     describe_gauge!(
         "ppsw_soft_bounce_remaining_seconds",
-        "Time until soft bounce ends. 0 if it is off."
+        "Time until soft bounce ends. 0 if it is off, or on only through the policy."
     );
     describe_gauge!(
         "ppsw_push_grace_remaining_seconds",

@@ -164,7 +164,7 @@ fn soft_bounce_of_the_policy_is_not_said_to_end(cluster: &Cluster, dir: &str) {
     let path = format!("{dir}/policy.kdl");
     let policy = fs::read_to_string(&path).unwrap();
     fs::write(&path, format!("{policy}\nsoft_bounce #true\n")).unwrap();
-    cluster.ctl_json(&["policy", "push", dir]);
+    cluster.ctl_json(&["policy", "push", dir, "--reason", "a test"]);
     let mut client = stranger(cluster, 3);
     assert_eq!(client.send("a@example.org", &["b@example.com"], CONTENT).unwrap().code, 450);
     let (code, text) = cluster.ctl(&["soft-bounce", "--end"]);
