@@ -265,3 +265,12 @@ async fn choices_that_only_our_own_clients_have_are_not_reported() {
         site.expect_nothing().await;
     }
 }
+
+#[tokio::test]
+async fn recipients_that_the_rules_refuse_reach_no_inner_domain() {
+    let routers = r#"redirect "in" domains="books.example" to="{local_part}@inner.invalid"
+        aliases "a" tables="patterns/p""#;
+    let pattern = "/^(.+)=(.+)@inner\\.invalid$/ $1@$2";
+    let rule = r#"deny local-parts="*=*""#;
+    Site { rule, routers, pattern, ..Site::default() }.expect_nothing().await;
+}

@@ -296,14 +296,14 @@ impl Configuration {
             let sender = probe.sender.shown();
             let recipient = probe.recipient.shown();
             let (local, domain) = AddrSpec::new(recipient).parts_or("");
-            let mut ways = Vec::new();
-            if entrance.is_assumed && entrance.is_open(domain)
-                || self.rules_accept(entrance, sender, recipient).await
-            {
-                ways.push(recipient.to_owned());
-            }
-            ways.extend(entrance.inner.get(domain).map(|outer| outer.replace(CARRIED, local)));
-            for recipient in ways {
+            let from_outside =
+                entrance.inner.get(domain).map(|outer| outer.replace(CARRIED, local));
+            for recipient in [recipient.to_owned()].into_iter().chain(from_outside) {
+                let is_assumed =
+                    entrance.is_assumed && entrance.is_open(AddrSpec::new(&recipient).domain());
+                if !is_assumed && !self.rules_accept(entrance, sender, &recipient).await {
+                    continue;
+                }
                 let is_relayed = self.relays(entrance, sender, &recipient, &choice).await;
                 let envelope = Some((sender.to_owned(), recipient));
                 let found = StrangersChoice {
