@@ -274,3 +274,10 @@ async fn recipients_that_the_rules_refuse_reach_no_inner_domain() {
     let rule = r#"deny local-parts="*=*""#;
     Site { rule, routers, pattern, ..Site::default() }.expect_nothing().await;
 }
+
+#[tokio::test]
+async fn service_that_accepts_only_a_bare_postmaster_offers_no_choice() {
+    let rule = r#"accept bare-recipient=#true local-parts="postmaster"; require hosts="+inside""#;
+    let top = r#"rewrite { address "*=*@books.example" to="{1}@{2}" }"#;
+    Site { top, rule, ..Site::default() }.expect_nothing().await;
+}

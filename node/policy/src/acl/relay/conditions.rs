@@ -51,6 +51,9 @@ impl<'a> RelaySearch<'_, 'a> {
             Condition::InList(member, list) if has_facts => {
                 self.split_by_list(*member, list, sessions)
             }
+            Condition::BareRecipient if self.latest_inputs.has_domain => {
+                SessionsByResult::of(false, sessions)
+            }
             Condition::Encrypted => self.split_by_tls(sessions),
             Condition::DeferralPending => SessionsByResult {
                 yes: self.sets.and(sessions, self.defer_if_permit_sessions),

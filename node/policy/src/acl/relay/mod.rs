@@ -111,7 +111,8 @@ pub(crate) fn find<'a>(
     walk.consistent_path(accepted)
 }
 
-/// Whether the client of a connection may be able to get any recipient accepted.
+/// Whether the client of a connection may be able to get any address accepted. A bare `<postmaster>` does not
+/// count, because even a service that is closed to strangers accepts it.
 pub(crate) fn may_enter(acls: Acls<'_>, context: Context<'_>, connection: &Connection) -> bool {
     let mut memory = TableCache::default();
     let personality = acls.definitions.personality(connection.ends());
@@ -120,6 +121,7 @@ pub(crate) fn may_enter(acls: Acls<'_>, context: Context<'_>, connection: &Conne
         UntrustedClient { acls, personality, connection, context, suffixes: memory.suffixes };
     let mut walk = RelaySearch::new(&stranger, &mut memory, Variables::unset(), true);
     let sessions = walk.sessions_before_last_recipient(relevant_repetitions(acls));
+    walk.latest_inputs.has_domain = true;
     walk.stage_without_deferral(Stage::Rcpt, sessions) != SessionSet::NONE
 }
 

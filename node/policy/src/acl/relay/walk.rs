@@ -64,6 +64,8 @@ pub(super) struct LatestClientInputs {
     pub(super) recipient: u32,
     /// This is the recipient in a foreign domain.
     pub(super) is_relaying: bool,
+    /// The recipient is known to be written with a domain.
+    pub(super) has_domain: bool,
 }
 
 impl LatestClientInputs {
