@@ -140,7 +140,7 @@ impl Probe {
     }
 }
 
-/// What a statement has done with a probe.
+/// The result of running one statement on a probe.
 #[derive(Debug, Default)]
 pub(crate) struct Trial {
     /// The choices, each with the exact envelope that has made it.

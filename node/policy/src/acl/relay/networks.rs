@@ -52,7 +52,7 @@ pub(crate) enum Origin<'a> {
     },
 }
 
-/// What a rule learns from the entry of a table. Entries that differ in nothing else are alike.
+/// The aspect of a table entry that a rule reads. Entries that agree in it have the same effect.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Reading {
     Presence,
