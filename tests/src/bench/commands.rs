@@ -7,9 +7,9 @@ mod handover;
 mod instructions;
 mod large;
 
-use clap::Parser;
+use clap::Subcommand;
 
-#[derive(Parser)]
+#[derive(Subcommand)]
 #[command(rename_all = "snake_case")]
 pub enum Command {
     /// Measures how soon other nodes take over from a killed one
@@ -49,11 +49,5 @@ impl Command {
             Self::Large(arguments) => large::main(arguments),
             Self::Bare(arguments) => bare::main(arguments),
         }
-    }
-
-    /// Runs the subcommand `name` with the arguments of this process.
-    pub fn run_as(name: &str) {
-        let words = ["bench".into(), name.into()].into_iter();
-        Self::parse_from(words.chain(std::env::args_os().skip(1))).run();
     }
 }

@@ -1,5 +1,0 @@
-//! The released name of `bench large`.
-
-fn main() {
-    ppsw_tests::bench::Command::run_as("large");
-}
