@@ -152,7 +152,8 @@ fn envelopes_for(mode: &str, zone: &str) -> Vec<Envelope> {
     if mode == "satellite" {
         fs::write(words.path().join("accounts"), ACCOUNTS).unwrap();
     }
-    let mut envelopes = envelopes::generate(words.path(), zone, ENVELOPES, 1);
+    let seed = std::env::var("PPSW_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let mut envelopes = envelopes::generate(words.path(), zone, ENVELOPES, seed);
     for envelope in &mut envelopes {
         "client.home.example".clone_into(&mut envelope.helo);
         for address in envelope.recipients.iter_mut().chain([&mut envelope.sender]) {

@@ -520,20 +520,26 @@ fn generator_knows_every_condition() {
     }
 }
 
-#[tokio::test]
-async fn no_stranger_relays_through_a_policy_that_passes() {
-    let policies = std::env::var("PPSW_POLICIES").map_or(300, |count| count.parse().unwrap());
-    let (closed, confirmed) = compare(0..policies, false).await;
-    let least = usize::try_from(policies * 70 / 300).unwrap();
+/// Tries the policies that `PPSW_SEED` selects. Of every 300, `share` must be closed, and as many open.
+async fn search(has_routing: bool, share: u64) {
+    let policies: u64 = std::env::var("PPSW_POLICIES").map_or(300, |count| count.parse().unwrap());
+    let seed: u64 = std::env::var("PPSW_SEED").map_or(0, |seed| seed.parse().unwrap());
+    let first = seed.min(u64::MAX - policies);
+    let (closed, confirmed) = compare(first..first + policies, has_routing).await;
+    // Other policies can have a smaller share by chance.
+    let share = if seed == 0 { share } else { share / 2 };
+    let least = usize::try_from(policies * share / 300).unwrap();
     assert!(closed >= least && confirmed >= least, "{closed} closed, {confirmed} confirmed open");
 }
 
 #[tokio::test]
+async fn no_stranger_relays_through_a_policy_that_passes() {
+    search(false, 70).await;
+}
+
+#[tokio::test]
 async fn no_stranger_chooses_a_destination_through_routing_that_passes() {
-    let policies = std::env::var("PPSW_POLICIES").map_or(300, |count| count.parse().unwrap());
-    let (closed, confirmed) = compare(0..policies, true).await;
-    let least = usize::try_from(policies * 50 / 300).unwrap();
-    assert!(closed >= least && confirmed >= least, "{closed} closed, {confirmed} confirmed open");
+    search(true, 50).await;
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use std::{
 use ppsw_base::{Owner, Review};
 use proptest::{
     prelude::*,
-    test_runner::{Config, RngAlgorithm, TestRng, TestRunner},
+    test_runner::{Config, TestRunner},
 };
 
 use super::*;
@@ -659,9 +659,8 @@ impl Organisation {
 fn random_careers_give_nobody_the_mail_or_the_rights_of_another() {
     let cases = std::env::var("PPSW_CAREERS").map_or(25, |cases| cases.parse().unwrap());
     let config = Config { cases, failure_persistence: None, ..Config::default() };
-    let seeded = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
     let steps = prop::collection::vec((0..6_usize, 0..ADDRESSES.len(), 0..60_usize), 1..30);
-    let result = TestRunner::new_with_rng(config, seeded).run(&steps, |steps| {
+    let result = TestRunner::new(config).run(&steps, |steps| {
         let mut organisation = Organisation {
             site: Site::with(&[]),
             staff: Staff::new(),

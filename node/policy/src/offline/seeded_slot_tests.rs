@@ -427,7 +427,9 @@ async fn fault(case: &Case, plain: &[Seen], value: &str, label: &str) -> (Option
 #[tokio::test]
 async fn value_fills_one_slot_and_changes_nothing_else() {
     let rounds = std::env::var("PPSW_VALUES").map_or(20, |count| count.parse().unwrap());
-    let mut rng = TestRng::from_seed(RngAlgorithm::ChaCha, &[88; 32]);
+    let seed = std::env::var("PPSW_SEED").map(|seed| seed.parse::<u64>().unwrap());
+    let bytes = seed.map_or([88; 8], u64::to_le_bytes);
+    let mut rng = TestRng::from_seed(RngAlgorithm::ChaCha, &bytes.repeat(4));
     let specials = (' '..='~').filter(|c| !c.is_ascii_alphanumeric()).map(|c| format!("a{c}b"));
     let always: Vec<String> = specials.chain(FRAGMENTS.map(str::to_owned)).collect();
     let mut faults = Vec::new();
