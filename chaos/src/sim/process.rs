@@ -18,8 +18,7 @@ use super::{Outcome, SimArgs, SimError};
 /// The C source that replaces `getrandom` and `clock_gettime`.
 const SOURCE: &str = include_str!("../../shim/seeded.c");
 
-/// A seed that takes longer than this hangs. Most take seconds, but in CI they get almost no processor time until the
-/// other tests have ended.
+/// A seed that takes longer than this hangs. Most take seconds, but far longer under valgrind or on a busy machine.
 const SEED_MAX: Duration = Duration::from_secs(3_600);
 
 /// The compiled library. Dropping this deletes it.

@@ -1,8 +1,13 @@
 //! Writes `proto/src/generated` from the `.proto` files: `cargo run -p ppsw-generate`, after each change of one of them.
+//! An argument names another folder for the code.
 //!
 //! The result is in git, because the generator costs an ordinary build a minute. It needs no system `protoc`.
 
-use std::{error::Error, fmt::Write as _, path::Path};
+use std::{
+    error::Error,
+    fmt::Write as _,
+    path::{Path, PathBuf},
+};
 
 use protox::prost_reflect::DescriptorPool;
 
@@ -10,6 +15,8 @@ use protox::prost_reflect::DescriptorPool;
 fn main() -> Result<(), Box<dyn Error>> {
     let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let sources = proto.join("proto");
+    let argument = std::env::args_os().nth(1);
+    let generated = argument.map_or_else(|| proto.join("src/generated"), PathBuf::from);
     let mut files = Vec::new();
     for entry in std::fs::read_dir(&sources)? {
         let path = entry?.path();
@@ -20,7 +27,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     files.sort();
     let mut compiler = protox::Compiler::new([&sources])?;
     compiler.include_source_info(true).include_imports(true).open_files(&files)?;
-    std::fs::write(proto.join("src/generated/roles.rs"), roles(&compiler.descriptor_pool())?)?;
+    std::fs::write(generated.join("roles.rs"), roles(&compiler.descriptor_pool())?)?;
     let descriptors = compiler.file_descriptor_set();
     tonic_prost_build::configure()
         // Message bodies share the buffer that they were read into.
@@ -39,7 +46,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         ])
         .client_mod_attribute(".", r#"#[cfg(feature = "grpc")]"#)
         .server_mod_attribute(".", r#"#[cfg(feature = "grpc")]"#)
-        .out_dir(proto.join("src/generated"))
+        .out_dir(generated)
         .compile_fds(descriptors)?;
     Ok(())
 }
