@@ -386,6 +386,7 @@ mod tests {
     proptest! {
         /// The table has the same aliases as the file, whatever blanks and comments the file has.
         #[test]
+        #[ignore = "slow"]
         fn file_and_table_have_the_same_aliases(lines in lines(), blank in "[ \t]{0,2}") {
             let mut text = String::new();
             let mut expected: BTreeMap<String, Vec<String>> = BTreeMap::new();

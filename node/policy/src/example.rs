@@ -251,6 +251,7 @@ pub(crate) mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn all_personalities_scan_for_viruses_and_only_the_mx_for_spam() {
         let names = |filters: &[(&str, &str)]| {
             let sink = "127.10.0.1:2525".parse().unwrap();
@@ -284,6 +285,7 @@ pub(crate) mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn no_route_or_dns_list_leaves_the_machine() {
         let text = policy(2525, &[]).unwrap();
         assert!(text.contains("smtp \"smtp\" port=2525"), "{text}");

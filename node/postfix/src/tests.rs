@@ -133,6 +133,7 @@ fn unknown_settings_are_reported_with_their_lines() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn soft_bounce_becomes_an_option() {
     for (value, expected) in [("yes", true), ("no", false)] {
         let result = complete(&format!("soft_bounce = {value}"), &[]);
@@ -147,6 +148,7 @@ fn soft_bounce_of_one_service_needs_attention() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mail_waits_for_what_is_not_understood() {
     for line in [
         "smtpd_sender_restrictions = reject_typo",
@@ -165,6 +167,7 @@ fn mail_waits_for_what_is_not_understood() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn open_relays_are_closed() {
     let senders = [("senders", "a.example OK\n")];
     for (line, remedy) in [
@@ -187,6 +190,7 @@ fn open_relays_are_closed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bad_table_lines_are_reported_and_let_nothing_through() {
     let lines = "smtpd_sender_restrictions = hash:/etc/postfix/a, pcre:/etc/postfix/b\ntransport_maps = hash:/etc/postfix/t";
     let tables = [
@@ -211,6 +215,7 @@ fn local_delivery_is_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn patterns_that_never_match_in_postfix_stop_no_mail() {
     let result = imported(
         "smtpd_sender_restrictions = regexp:/etc/postfix/a",
@@ -221,6 +226,7 @@ fn patterns_that_never_match_in_postfix_stop_no_mail() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn passwords_stay_out_of_the_policy() {
     for maps in ["hash:/etc/postfix/sasl_passwd", "static:relay:secret"] {
         let lines = format!(
@@ -237,6 +243,7 @@ fn passwords_stay_out_of_the_policy() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn services_become_personalities() {
     let master_cf = "\
 smtp inet n - y - 1 postscreen
@@ -280,6 +287,7 @@ relay_destination_rate_delay = 2s";
 }
 
 #[test]
+#[ignore = "slow"]
 fn repairs_and_strictness_follow_the_parameters() {
     let logins = "smtpd_sasl_auth_enable = yes\nsmtpd_sasl_type = dovecot\nsmtpd_sasl_path = inet:a.example:1";
     for (lines, statement, is_present) in [

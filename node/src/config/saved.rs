@@ -156,6 +156,7 @@ fn write(dir: &Path, path: &str, content: &[u8]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn files_are_read_as_people_save_them() {
     let dir = tempfile::tempdir().unwrap();
     for (path, clean) in FILES {

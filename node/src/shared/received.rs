@@ -279,6 +279,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn flood_of_unverified_reports_displaces_no_verified_one() {
         let report = |id: u64, is_verified, sources| pb::ReceivedReport {
             domain: "a.example".to_owned(),

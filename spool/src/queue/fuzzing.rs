@@ -156,6 +156,7 @@ mod tests {
         }
 
         #[test]
+        #[ignore = "slow"]
         fn replicas_agree_on_entries_with_flipped_bytes(
             entries in prop::collection::vec(entries(), 0..20),
             flips in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),

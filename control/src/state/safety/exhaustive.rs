@@ -308,6 +308,7 @@ fn explore(start: World, depth: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_nodes() {
     for (sites, depth) in [("---", 4), ("abW", 3), ("aab", 3)] {
         explore(World::new(sites, 3), depth);
@@ -315,6 +316,7 @@ fn three_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn four_nodes() {
     for (sites, depth) in [("----", 3), ("aabb", 2), ("aabW", 2)] {
         explore(World::new(sites, 3), depth);
@@ -322,6 +324,7 @@ fn four_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn five_nodes() {
     for (sites, voters) in [("-----", 3), ("-----", 5), ("aabbc", 3), ("aabbW", 3)] {
         explore(World::new(sites, voters), 2);

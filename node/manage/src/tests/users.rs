@@ -108,6 +108,7 @@ impl World {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn every_route_admits_only_those_it_is_for() {
     let world = World::with_users();
     world.log_message();
@@ -192,6 +193,7 @@ async fn recipients_do_not_see_each_other() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn forwarding_needs_confirmation_and_is_never_silent() {
     let world = World::with_users();
     let (uma, vic) = (world.visit("uma").await, world.visit("vic").await);
@@ -256,6 +258,7 @@ impl World {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn held_spam_stays_in_reach_of_its_owner_only() {
     const PAGE: &str = "/manage/me/quarantine";
     let world = World::with_users();

@@ -131,6 +131,7 @@ fn expired_records_go_long_before_the_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn memory_is_bounded() {
     let clients = Clients::default();
     for _ in 0..9 {

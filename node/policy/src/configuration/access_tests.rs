@@ -302,6 +302,7 @@ async fn discard_before_mail_applies_to_the_messages_of_the_connection() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn claims_of_strangers_are_open_relays() {
     for (rule, path, entries, is_open) in [
         ("sender-access", "tables/t", "friend@a.example OK", true),

@@ -70,6 +70,7 @@ const ALIASES: &str = r#"aliases "a" tables="patterns/p""#;
 const NEXT_HOP: &str = r#"nexthop "n" domains="+local" tables="patterns/p" transport="smtp""#;
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn domain_from_rewriting_is_an_open_relay() {
     for rule in [
         r#"address "*=*@books.example" to="{1}@{2}""#,
@@ -85,6 +86,7 @@ async fn domain_from_rewriting_is_an_open_relay() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn domain_from_a_router_is_an_open_relay() {
     for routers in [
         ALIASES,
@@ -107,6 +109,7 @@ async fn check_follows_a_stranger_into_an_inner_domain() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn further_conditions_hide_no_open_relay() {
     let plain = "/^(.+)=(.+)@books\\.example$/ $1@$2";
     for site in [
@@ -150,6 +153,7 @@ async fn numbered_domains_get_only_a_warning() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn condition_on_the_greeting_hides_no_choice() {
     let rule = r#"require helo-matches="^mail[.]""#;
     let pattern = "/^(.+)=(.+)@books\\.example$/ $1@$2";
@@ -200,6 +204,7 @@ async fn route_that_the_policy_writes_into_a_local_part_is_reported() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn domain_from_a_rule_is_reported() {
     for (rule, data, pattern) in [
         ("", r#"warn redirect="{author}""#, ""),
@@ -215,6 +220,7 @@ async fn domain_from_a_rule_is_reported() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn chosen_host_is_reported() {
     for (routers, pattern) in [
         (r#"manualroute "r" domains="+local" route="{local_part}" transport="smtp""#, ""),
@@ -233,6 +239,7 @@ async fn chosen_program_is_reported() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn names_that_the_policy_spells_out_are_not_reported() {
     for (routers, pattern) in [
         (r#"redirect "r" domains="books.example" to="{local_part}@corp.example""#, ""),

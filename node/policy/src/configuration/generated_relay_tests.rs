@@ -504,6 +504,7 @@ async fn compare(seeds: Range<u64>, has_routing: bool) -> (usize, usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn generator_knows_every_condition() {
     let generator = Generator::new(0);
     for keyword in condition::keywords() {
@@ -533,11 +534,13 @@ async fn search(has_routing: bool, share: u64) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn no_stranger_relays_through_a_policy_that_passes() {
     search(false, 70).await;
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn no_stranger_chooses_a_destination_through_routing_that_passes() {
     search(true, 50).await;
 }

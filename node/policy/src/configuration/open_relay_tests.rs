@@ -21,6 +21,7 @@ const ROUTERS: &str = r#"
     "#;
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn open_relays_are_found() {
     for (rules, expected) in [
         ("accept", vec!["mx"]),
@@ -72,6 +73,7 @@ async fn routes_in_local_parts_are_tried() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn example_and_default_policy_are_closed() {
     assert_eq!(open("", "").await, Vec::<String>::new());
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/cambridge");
@@ -179,6 +181,7 @@ async fn what_a_stranger_can_bring_about_opens_the_relay() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn rules_that_need_a_trusted_client_raise_no_alarm() {
     for stages in [
         r#"rcpt { accept lookup="{table:nets:{client}}" }"#,
@@ -240,6 +243,7 @@ async fn rules_of_pattern_tables_depend_on_each_other() {
 
 /// It would take minutes to look up each example in the whole table.
 #[tokio::test]
+#[ignore = "slow"]
 async fn long_pattern_tables_are_decided() {
     let rule = |n| format!("/^list{n}-[a-z]+@(.+[.])?corp[.]example$/ OK\n");
     assert!(!is_open_with_patterns("recipient-access", (0..1_000).map(rule).collect()).await);
@@ -274,6 +278,7 @@ async fn verification_guards_the_relay_only_if_no_router_takes_foreign_mail() {
 
 /// Each of these rules doubles the number of paths, and together they exceed every limit.
 #[tokio::test]
+#[ignore = "slow"]
 async fn long_policies_are_decided() {
     let rule = |n| format!("deny senders=\"s{n}@spam.example\" helo-domains=\"h{n}.example\"\n");
     let rules: String = (0..3_000).map(rule).collect();

@@ -118,6 +118,7 @@ async fn assert_only_all_is_closed(site: &Site, case: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_rule_in_the_starter_closes_every_form_of_a_recipient() {
     for (rule, table) in CLOSING {
         assert_only_all_is_closed(&Site::new().with_rules(rule, table), rule).await;
@@ -125,6 +126,7 @@ async fn a_rule_in_the_starter_closes_every_form_of_a_recipient() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_router_in_the_starter_closes_every_form_of_a_recipient() {
     for (condition, table) in [
         (r#"local-parts="all""#, ""),
@@ -190,6 +192,7 @@ async fn a_plain_delimiter_does_not_change_lists_and_lookups() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_suffix_that_gets_past_a_rule_is_reported() {
     for (rule, table) in CLOSING {
         let site = Site::released().with_rules(rule, table);

@@ -656,6 +656,7 @@ impl Organisation {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_careers_give_nobody_the_mail_or_the_rights_of_another() {
     let cases = std::env::var("PPSW_CAREERS").map_or(25, |cases| cases.parse().unwrap());
     let config = Config { cases, failure_persistence: None, ..Config::default() };

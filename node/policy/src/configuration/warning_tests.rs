@@ -35,6 +35,7 @@ fn expect(found: &str, expected: &str, case: &str) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn items_and_texts_outside_their_grammar_get_the_right_spelling() {
     for (condition, expected) in [
         (

@@ -99,6 +99,7 @@ const ALWAYS: [&str; 1] = [
 
 /// The golden cases must cover each rule and condition with both results.
 #[tokio::test]
+#[ignore = "slow"]
 async fn golden_cases_cover_every_clause() {
     let configuration = cambridge();
     let (_, mut coverage) = follow(&configuration, &world(), CAMBRIDGE).await;

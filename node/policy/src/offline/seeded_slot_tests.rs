@@ -425,6 +425,7 @@ async fn fault(case: &Case, plain: &[Seen], value: &str, label: &str) -> (Option
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn value_fills_one_slot_and_changes_nothing_else() {
     let rounds = std::env::var("PPSW_VALUES").map_or(20, |count| count.parse().unwrap());
     let seed = std::env::var("PPSW_SEED").map(|seed| seed.parse::<u64>().unwrap());

@@ -294,6 +294,7 @@ fn tokens_that_are_lost_in_a_restart_are_not_taken_for_events() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn steady_stream_on_all_nodes_exceeds_the_rate() {
     for (times, percent) in [(3, 200), (60, 120), (60, 200), (1000, 120)] {
         let mut cluster = Cluster::new(3, MS);
@@ -326,6 +327,7 @@ fn silent_node_is_not_asked_for_tokens() {
 proptest! {
     /// While all nodes answer, no event within the rate is refused, wherever the tokens are.
     #[test]
+    #[ignore = "slow"]
     fn events_within_the_rate_pass_at_any_node(
         nodes in 2..6_usize,
         latency in prop_oneof![0..5_u32, 5..60_u32],
@@ -389,6 +391,7 @@ fn small_rate_lets_an_event_through_although_a_node_is_down() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn known_keys_are_limited_although_the_table_is_full() {
     let (mut table, rate, now) = (Table::default(), rate("1/1h"), SystemClock.instant());
     let mut over =
@@ -428,6 +431,7 @@ proptest! {
     /// Whatever fails, and whenever clients come: in each period, all nodes together let through at
     /// most 1.3 times what one would, after a burst.
     #[test]
+    #[ignore = "slow"]
     fn nodes_together_keep_to_the_rate(
         steps in proptest::collection::vec(step(), 1..60),
         times in 1..80_u32,

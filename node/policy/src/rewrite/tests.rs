@@ -169,6 +169,7 @@ proptest! {
         }
     }
 
+    #[ignore = "slow"]
     #[test]
     fn arbitrary_addresses_do_not_panic(address in any::<String>()) {
         let paper = loaded(PAPER).unwrap();

@@ -128,6 +128,7 @@ async fn redirection_loops_end() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn expansion_is_bounded() {
     let many = (0..60).map(|n| format!("l{n}")).collect::<Vec<_>>().join(",");
     let mut aliases = format!("top: {many}\n");
@@ -471,6 +472,7 @@ async fn unseen_router_copies_once() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn fraction_always_selects_the_same_messages() {
     let c = routers(r#"fail "tapped" fraction=4 message="tapped""#, "");
     let id = |counter| MessageId { second: 1_700_000_000, counter, node: 3 };

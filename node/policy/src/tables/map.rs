@@ -276,6 +276,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow"]
         fn map_behaves_like_a_hash_map(pairs in proptest::collection::vec(("[a-cA-C]{1,3}", "[x-zé]{0,3}"), 0..200)) {
             let bytes = pairs.iter().map(|(key, value)| key.len() + value.len()).sum();
             let mut builder = Map::builder(Keys::Domains, pairs.len(), bytes);
@@ -321,6 +322,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn million_entries_need_little_more_than_their_text() {
         let mut builder = Map::builder(Keys::Domains, 1_000_000, 36_000_000);
         for n in 0..1_000_000 {

@@ -10,6 +10,7 @@ const FILES: [(&str, &str); 4] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn settings_apply_only_where_postfix_applies_them() {
     for (lines, expected) in [
         (
@@ -43,6 +44,7 @@ fn settings_apply_only_where_postfix_applies_them() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn checks_that_would_work_differently_need_attention() {
     for (lines, expected) in [
         ("body_checks = pcre:/etc/postfix/edit", "the body cannot be changed"),

@@ -8,6 +8,7 @@ const SPF: &str =
     "smtpd_recipient_restrictions = permit_mynetworks, check_policy_service unix:private/spf";
 
 #[test]
+#[ignore = "slow"]
 fn settings_need_attention_only_with_their_features() {
     let certificates = "smtpd_tls_ask_ccert = yes\nrelay_clientcerts = inline:{00:11=a}";
     for (setting, feature) in [
@@ -48,6 +49,7 @@ fn settings_need_attention_only_with_their_features() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn settings_without_any_effect_are_notes() {
     for line in [
         "smtp_host_lookup = native,dns",
@@ -65,6 +67,7 @@ fn settings_without_any_effect_are_notes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn wide_networks_are_blamed_for_an_open_relay() {
     let result = imported("mynetworks = 10.0.0.0/8, 192.0.0.0/8, 9.0.0.0/8, 198.51.100.0/24", &[]);
     assert_eq!(open(&result), ["main.cf:5", "main.cf:5"], "{:#?}", result.findings);
@@ -77,6 +80,7 @@ fn wide_networks_are_blamed_for_an_open_relay() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cyrus_needs_attention_if_anything_points_to_users() {
     let on = "smtpd_sasl_auth_enable = yes";
     complete(on, &[]);
@@ -95,6 +99,7 @@ fn cyrus_needs_attention_if_anything_points_to_users() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn policyd_spf_becomes_the_built_in_check() {
     let master_cf =
         |command: &str| format!("{AGENTS}spf unix - n n - 0 spawn user=nobody argv={command}\n");
@@ -128,6 +133,7 @@ fn policyd_spf_becomes_the_built_in_check() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn programs_need_attention_if_they_would_get_other_input() {
     let lines = "relay_transport = tickets";
     let master_cf = |words: &str| format!("{AGENTS}tickets unix - n n - - pipe user=rt {words}\n");

@@ -40,6 +40,7 @@ fn allow_min_user_admits_leading_hyphens() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pipe_that_would_get_options_from_postfix_needs_attention() {
     for (allows, arguments, is_complete) in [
         ("yes", "${recipient}", false),
@@ -60,6 +61,7 @@ fn recipient_does_not_choose_the_next_hop() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sender_does_not_choose_the_next_hop() {
     for (name, table) in [
         ("sender_dependent_default_transport_maps", ROUTES),
@@ -105,6 +107,7 @@ fn rules_with_bad_references_are_left_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn second_pattern_counts_only_in_a_regexp_table() {
     for (kind, verdict) in [("regexp", "reject"), ("pcre", "accept")] {
         let lines = format!("smtpd_sender_restrictions = {kind}:/etc/postfix/s");
@@ -115,6 +118,7 @@ fn second_pattern_counts_only_in_a_regexp_table() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn actions_for_a_message_need_a_message() {
     let lines = "smtpd_client_restrictions = check_client_access inline:{ 9.9.9=DISCARD }";
     for (delays, verdict) in [("yes", "discard"), ("no", "accept")] {

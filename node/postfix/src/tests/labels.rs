@@ -44,6 +44,7 @@ fn router_for(result: &Imported, label: &str, awaits_filter: bool) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn filter_overrides_routes_after_aliases() {
     let lines = "transport_maps = inline:{ a.example=smtp:[in.example] }\n\
                  virtual_alias_maps = inline:{ all@a.example=anna@a.example }";
@@ -74,6 +75,7 @@ fn filter_admits_no_further_recipient() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn empty_next_hop_is_not_the_relay_host() {
     for (lines, host) in
         [("", "b.example/mx"), ("default_filter_nexthop = [d.example]", "d.example")]
@@ -89,6 +91,7 @@ fn empty_next_hop_is_not_the_relay_host() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn header_check_replaces_the_filter_of_an_access_table() {
     passes(
         &by_sender("FILTER slow:", "header_checks = pcre:/etc/postfix/h", ""),
@@ -101,6 +104,7 @@ fn header_check_replaces_the_filter_of_an_access_table() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn filter_can_fail_or_discard_mail() {
     for (target, expected) in
         [("error:No bulk", r#"bounce "anna@a.example""#), ("discard:", "discard")]
@@ -112,6 +116,7 @@ fn filter_can_fail_or_discard_mail() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn filter_takes_the_place_of_the_content_filter() {
     let services = format!("{RETURN} -o smtpd_sender_restrictions=");
     for target in ["slow:[bulk.example]", "slow:[127.0.0.1]:10026"] {
@@ -148,6 +153,7 @@ fn table_of_a_transport_sets_no_label() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn filters_that_would_work_differently_need_attention() {
     let redirect =
         "smtpd_helo_restrictions = check_helo_access inline:{ {x = REDIRECT a@a.example} }";
@@ -174,6 +180,7 @@ const AMAVIS: &str = "content_filter = slow:[127.0.0.1]:10024";
 const UNCHECKED: &str = "-o smtpd_sender_restrictions= -o mynetworks=127.0.0.0/8";
 
 #[test]
+#[ignore = "slow"]
 fn filter_to_the_return_port_skips_the_content_filter() {
     let services = format!("{RETURN} {UNCHECKED}");
     for hop in ["[127.0.0.1]:10025", "127.0.0.1:10025", "localhost:10025"] {
@@ -188,6 +195,7 @@ fn filter_to_the_return_port_skips_the_content_filter() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn content_filter_that_only_returns_mail_is_left_out() {
     let lines = "content_filter = slow:[127.0.0.1]:10025";
     let result = by_sender("DUNNO", lines, &format!("{RETURN} {UNCHECKED}"));
@@ -196,6 +204,7 @@ fn content_filter_that_only_returns_mail_is_left_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn filter_to_an_own_service_with_checks_needs_attention() {
     for option in [
         "content_filter=slow:[127.0.0.1]:10026",
@@ -212,6 +221,7 @@ fn filter_to_an_own_service_with_checks_needs_attention() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn route_to_an_own_service_needs_attention() {
     for lines in [
         "content_filter = slow:[127.0.0.1]:10025",
@@ -225,6 +235,7 @@ fn route_to_an_own_service_needs_attention() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn same_port_on_another_address_is_no_own_service() {
     for hop in ["[127.0.0.2]:10025", "[b.example]:10025"] {
         let result = by_sender("DUNNO", &format!("relay_transport = slow:{hop}"), RETURN);

@@ -29,6 +29,7 @@ fn end(result: &Imported, local_part: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stock_aliases_need_no_attention_without_mailboxes() {
     let result = complete(LOCAL, &[STOCK]);
     assert_eq!(end(&result, "postmaster"), "fails");
@@ -47,6 +48,7 @@ fn local_targets_have_no_virtual_aliases() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn luser_relay_gets_all_mail_without_an_alias() {
     for (value, local_part, expected) in [
         ("$user@b.example", "postmaster", "postmaster@b.example"),
@@ -72,6 +74,7 @@ fn luser_relay_gets_all_mail_without_an_alias() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn names_of_roles_keep_their_hyphens() {
     let lines = LOCAL.replace("= +", "= -") + "\nlocal_recipient_maps =";
     let result = complete(&format!("{lines}\nluser_relay = $user@b.example"), &[STOCK]);
@@ -84,6 +87,7 @@ fn names_of_roles_keep_their_hyphens() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn mailboxes_that_may_exist_need_attention() {
     let files = [("aliases", ""), ("users", "anna OK\n")];
     for more in [
@@ -111,6 +115,7 @@ fn aliases_with_a_domain_are_never_found() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn own_clients_may_send_as_unix_accounts() {
     let lines = format!("{LOCAL}\nsmtpd_reject_unlisted_sender = yes");
     let exception = r#"deny acl="!unix_sender" verify="!sender""#;

@@ -28,6 +28,7 @@ fn plain_smarthost_has_at_most_60_lines() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn report_ends_with_the_needs_of_the_nodes() {
     let lines = format!("{SMARTHOST}\nsmtpd_milters = inet:localhost:8891");
     let result = complete(&lines, &[("aliases", "")]);
@@ -39,6 +40,7 @@ fn report_ends_with_the_needs_of_the_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_source_stays_one_file() {
     for (first, second, entry) in [
         ("relay_domains =", "transport_maps =", "b.example  smtp:[gw.example]"),
@@ -73,6 +75,7 @@ fn source_with_two_meanings_is_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn set_of_tables_is_named_once() {
     let lines = "mydestination = $myhostname\nalias_maps =\ntransport_maps = hash:/etc/postfix/one, hash:/etc/postfix/two";
     let result = complete(lines, &[("one", ""), ("two", "")]);

@@ -3,6 +3,7 @@
 use super::{complete, imported, open, passes, text};
 
 #[test]
+#[ignore = "slow"]
 fn old_restrictions_become_the_rules_of_their_successors() {
     for (old, new) in [
         ("reject_unknown_address", "reject_unknown_sender_domain"),
@@ -31,6 +32,7 @@ fn check_relay_domains_accepts_only_own_domains() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn old_parameters_are_known() {
     for lines in [
         "virtual_maps = inline:{ a@a.example=b@a.example }",

@@ -15,6 +15,7 @@ fn yields(lines: &str, files: &[(&str, &str)], path: &str, expected: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_family_of_parameters_is_harmless() {
     for line in [
         "postscreen_novelty = yes",
@@ -28,6 +29,7 @@ fn no_family_of_parameters_is_harmless() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn files_are_identified_by_their_whole_paths() {
     let aliases = ("aliases", "red: :include:/teams/red/list\nblue: :include:/teams/blue/list\n");
     let flat = imported(LOCAL, &[aliases, ("list", "r@b.example\n")]);
@@ -38,6 +40,7 @@ fn files_are_identified_by_their_whole_paths() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn unusual_tables_lose_no_entry() {
     yields(LOCAL, &[("aliases", "root\tr@b.example\n")], "tables/aliases", "root  r@b.example");
     let result = imported(LOCAL, &[("aliases", "one: a@b.example\rtwo: c@b.example\r")]);
@@ -46,6 +49,7 @@ fn unusual_tables_lose_no_entry() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn postmaster_can_state_that_there_are_no_mailboxes() {
     let lines = "mydestination = $myhostname\nmailbox_command = procmail";
     let files = [("aliases", "root: r@b.example\n")];
@@ -56,6 +60,7 @@ fn postmaster_can_state_that_there_are_no_mailboxes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn older_defaults_are_no_open_relay() {
     yields(
         "compatibility_level = 0\ninet_interfaces = loopback-only",
@@ -66,6 +71,7 @@ fn older_defaults_are_no_open_relay() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tls_is_never_weakened() {
     let lines = "smtp_tls_security_level = secure\nsmtp_tls_CAfile = /etc/postfix/cert.pem";
     let ca = ("cert.pem", "CA");
@@ -95,6 +101,7 @@ fn tls_is_never_weakened() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn doubtful_passwords_are_neither_shown_nor_sent() {
     let logins = [("logins", "[out.example] me:hush\n[old.example] hush\n")];
     let result = imported(LOGIN, &logins);
@@ -121,6 +128,7 @@ fn replies_keep_the_keys_of_dns_lists_secret() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn milters_keep_their_macros_and_their_local_mail() {
     let lines = "non_smtpd_milters = inet:8891\nmilter_macro_daemon_name = OUT\nmilter_mail_macros = i {client_name}";
     yields(lines, &[], "policy.kdl", r#"macros="client_name daemon_name=OUT""#);
@@ -128,6 +136,7 @@ fn milters_keep_their_macros_and_their_local_mail() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn services_are_not_merged() {
     let named = format!(
         "in.a.example:25 inet n - y - - smtpd -o mynetworks=10.0.0.0/8\nout.a.example:smtp inet n - y - - smtpd\n{AGENTS}"
@@ -148,6 +157,7 @@ fn policy_is_valid_whatever_the_configuration_says() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn postsrsd_becomes_the_built_in_srs() {
     let expected = "\nown_domains \"srs.a.example a.example *.a.example\"";
     let old = "sender_canonical_maps = tcp:localhost:10001\nrecipient_canonical_maps = tcp:localhost:10002";

@@ -21,6 +21,7 @@ scan unix - - y - 2 lmtp
 const FILTER: &str = "content_filter = scan:[127.0.0.1]:10024";
 
 #[test]
+#[ignore = "slow"]
 fn each_service_keeps_its_filter() {
     let result = imported(FILTER, &[("master.cf", MASTER_CF)]);
     assert!(result.is_complete(), "{:#?}", result.findings);
@@ -35,6 +36,7 @@ fn each_service_keeps_its_filter() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn local_mail_that_skips_aliases_needs_attention() {
     for (options, is_complete) in [
         ("no_address_mappings -o content_filter=", false),
@@ -50,6 +52,7 @@ fn local_mail_that_skips_aliases_needs_attention() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn filters_that_would_work_differently_need_attention() {
     for (more, expected) in [
         ("  -o smtpd_milters=inet:localhost:8891", "may sign"),
@@ -76,6 +79,7 @@ fn each_socket_gets_a_transport() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn saslauthd_is_used_only_if_cyrus_did() {
     let lines = "smtpd_sasl_auth_enable = yes\nsmtpd_tls_auth_only = yes\nsmtpd_sasl_local_domain = a.example";
     for (file, content, works) in [

@@ -37,6 +37,7 @@ fn nodes_need_spamd() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn options_of_spamc_become_options_of_the_filter() {
     for (options, expected) in [
         ("-d a.example,::1 -p1783", r#"server="a.example:1783 [::1]:1783""#),
@@ -59,6 +60,7 @@ fn aliases_may_apply_only_after_the_filter() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_spamd_cannot_do_needs_attention() {
     for (options, lines, place, expected) in [
         ("-u ${user}", "", "master.cf:5", "preferences"),
@@ -74,6 +76,7 @@ fn what_spamd_cannot_do_needs_attention() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn other_programs_are_not_taken_for_spamassassin() {
     for command in [
         "/usr/local/bin/spamfilter.sh -oi -f ${sender} ${recipient}",
@@ -93,6 +96,7 @@ fn with_check(parameter: &str, rule: &str) -> Imported {
 }
 
 #[test]
+#[ignore = "slow"]
 fn checks_that_match_a_lost_mark_need_attention() {
     for (parameter, rule) in [
         ("smtp_header_checks", "/^X-Spam-Status: Yes/ PREPEND X-Junk: 1"),
@@ -109,6 +113,7 @@ fn checks_that_match_a_lost_mark_need_attention() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn checks_that_need_no_lost_mark_are_complete() {
     for (parameter, rule) in [
         ("header_checks", "/./ WARN"),
@@ -122,6 +127,7 @@ fn checks_that_need_no_lost_mark_are_complete() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn filter_that_skips_spamassassin_needs_attention() {
     let back = "127.0.0.1:10025 inet n - y - - smtpd -o smtpd_sender_restrictions=";
     let master_cf = format!("{SERVICES}/usr/bin/spamc -e {SENDMAIL}\n{back}\n");

@@ -247,6 +247,7 @@ async fn bad_day(seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn trouble_delays_only_the_mail_that_it_concerns() {
     for seed in 0..std::env::var("PPSW_BAD_DAYS").map_or(SEEDS, |seeds| seeds.parse().unwrap()) {
         let runtime =

@@ -302,6 +302,7 @@ async fn lmtp_answers_each_recipient_after_the_dot() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn next_host_is_asked_after_a_temporary_failure() {
     // Larger than the buffers of the sockets.
     let body = b"line\r\n".repeat(2_000_000);

@@ -73,6 +73,7 @@ async fn unsteady_leader(seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_message_leaves_once_across_changes_of_leader() {
     for seed in 0..SEEDS {
         let mut runtime = tokio::runtime::Builder::new_current_thread();

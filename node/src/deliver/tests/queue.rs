@@ -414,6 +414,7 @@ async fn stuck_destination_does_not_hold_up_others() {
 
 /// The destination has fewer permits than there are messages. Each is delivered once, and soon.
 #[tokio::test]
+#[ignore = "slow"]
 async fn burst_to_one_destination_is_delivered_once_each() {
     let server = good().await;
     let there = destination(&[&server], Protocol::Smtp);

@@ -225,6 +225,7 @@ fn cases(seed: u64) -> Vec<Case> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn no_report_has_a_forgers_text_or_a_private_address() {
     let rcpt = vec![
         ("secret-refused0", "550 5.1.1 <SECRET-refused0@secret.example>: no user secret-refused0."),

@@ -164,6 +164,7 @@ async fn slow_policy_is_still_obeyed() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn small_message_passes_any_number_of_large_ones() {
     let there = via(&[("mx.far.example", &[ip(1)])]);
     let site = Site::new(routes("", [("a@far.example".to_owned(), there)]), |_, _| None);

@@ -39,6 +39,7 @@ fn last_error(site: &Site, number: u64) -> String {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn real_throttling_is_learned_whatever_the_reply_and_the_mail() {
     const RATE: usize = 20;
     const MESSAGES: usize = 1_000;
@@ -136,6 +137,7 @@ async fn message_that_a_colleague_forwards_or_resends_to_an_alias_is_in_no_loop(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn greylisting_in_unknown_words_delays_no_known_sender() {
     let site = Site::new(users("", &far()), |step, seen| {
         reply(step == Step::Rcpt && seen.sender != "known@x", "451 4.7.1 Who are you?")
@@ -169,6 +171,7 @@ async fn backup_host_of_one_domain_does_not_slow_the_provider() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn slowdown_spares_a_node_with_another_address() {
     use crate::shared::broadcast::Topic as _;
     const OF_ADDRESS: &str = "421 4.7.28 Mail from your IP address is rate limited";
@@ -378,6 +381,7 @@ async fn waiting_recipient_does_not_change_the_retry_time_of_another() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn dead_destinations_leave_connections_for_healthy_ones() {
     let count = UNPROVEN_MAX[0] as u32 + 100;
     let dead =

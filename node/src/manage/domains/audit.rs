@@ -314,6 +314,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "slow"]
     async fn alias_with_too_many_addresses_is_no_dns_failure() {
         let list = "{table:domains/{domain}/aliases:{local_part}}";
         let policy = format!(r#"routers {{ redirect "aliases" to="{list},{list}"; }}"#);

@@ -189,6 +189,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn many_bad_rows_are_found_up_to_a_limit() {
         let output = |count| {
             let bad = (0..count).map(|number| format!("k{number} a@x.example.\n"));

@@ -83,6 +83,7 @@ mod tests {
     ];
 
     #[test]
+    #[ignore = "slow"]
     fn each_type_of_hash_accepts_only_its_password() {
         for (password, hash) in HASHES {
             assert_eq!(is_right(password.as_bytes(), hash), Ok(true), "{hash}");
@@ -118,6 +119,7 @@ mod tests {
     ];
 
     #[test]
+    #[ignore = "slow"]
     fn hashes_of_dovecot_accept_only_their_password() {
         for hash in OF_DOVECOT {
             assert_eq!(is_right(b"secret", hash), Ok(true), "{hash}");

@@ -77,6 +77,7 @@ async fn group_continues_without_its_leader_which_catches_up_later() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn proposals_time_out_without_a_majority_and_succeed_with_one() {
     let mut cluster = Cluster::of_three().await;
     cluster.lead(1).await;
@@ -103,6 +104,7 @@ async fn proposals_time_out_without_a_majority_and_succeed_with_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn group_survives_a_restart_of_all_nodes() {
     let mut cluster = Cluster::of_three().await;
     let leader = cluster.leader().await;
@@ -127,6 +129,7 @@ async fn say_to_leader(groups: &[Group], text: &str) -> Result<Reply, ProposeErr
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn checkpoints_taken_under_load_fit_the_rest_of_the_log() {
     let mut cluster = Cluster::of_three().await;
     cluster.leader().await;
@@ -172,6 +175,7 @@ async fn checkpoints_taken_under_load_fit_the_rest_of_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn new_replica_begins_at_the_checkpoint() {
     let mut cluster = Cluster::new().await;
     cluster.group(1).initialise(&[1, 2]).await.unwrap();

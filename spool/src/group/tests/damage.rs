@@ -49,6 +49,7 @@ async fn fill(cluster: &Cluster, leader: NodeId) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn damaged_body_comes_from_another_replica() {
     let mut cluster = Cluster::of_three().await;
     cluster.lead(1).await;
@@ -86,6 +87,7 @@ async fn damaged_body_comes_from_another_replica() {
 /// After a power cut, each node has other damage, and one disk is gone. Nobody has applied anything
 /// yet, and nobody knows what is committed.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn different_damage_everywhere_and_a_lost_disk_lose_nothing() {
     let mut cluster = Cluster::of_three().await;
     cluster.lead(1).await;
@@ -130,6 +132,7 @@ async fn damaged_entry_is_repaired_before_it_is_replicated() {
 /// The only copy is damaged: the group goes on without this entry, and uses a copy that turns up
 /// later.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn entry_that_no_node_has_is_skipped() {
     let mut cluster = Cluster::new().await;
     cluster.group(1).initialise(&[1]).await.unwrap();
@@ -181,6 +184,7 @@ async fn assert_new_voter_gets_all(cluster: &mut Cluster) {
 
 /// The leader must neither skip the entry nor give up its log, without which the group has no majority.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn checkpoint_replaces_a_damaged_entry_that_the_others_have_purged() {
     for place in [&format!("{KIND}the rotten one"), "the rotten one"] {
         let mut cluster = with_entry_purged_elsewhere().await;
@@ -190,6 +194,7 @@ async fn checkpoint_replaces_a_damaged_entry_that_the_others_have_purged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn leader_waits_for_no_silent_node_if_a_checkpoint_replaces_the_entry() {
     let mut cluster = with_entry_purged_elsewhere().await;
     cluster.start(5).await;

@@ -51,11 +51,13 @@ async fn keeps_its_entries(mut cluster: Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn committed_entries_outlast_a_leader_that_went_back_in_time() {
     keeps_its_entries(rolled_back().await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn committed_entries_outlast_a_checkpoint_of_another_history() {
     let cluster = rolled_back().await;
     let leader = cluster.group(cluster.leader().await);

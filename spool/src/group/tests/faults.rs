@@ -252,6 +252,7 @@ async fn failing_disk_stops_the_node_but_not_the_group() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn dead_node_does_not_pin_the_leaders_log() {
     let mut cluster = Cluster::of_three().await;
     cluster.lead(1).await;

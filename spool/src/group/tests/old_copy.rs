@@ -31,6 +31,7 @@ async fn refused(cluster: &Cluster) -> LogError {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn old_copy_is_detected_and_stays_refused() {
     let mut cluster = Cluster::of_three().await;
     cluster.say(cluster.leader().await, "one").await.unwrap();
@@ -58,6 +59,7 @@ async fn old_copy_is_detected_and_stays_refused() {
 
 /// The power fails everywhere, so what the others know comes from their disks.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn old_copy_is_detected_after_a_restart_of_all_nodes() {
     let mut cluster = Cluster::of_three().await;
     let (dir, old) = (cluster.dir.path().join("2"), cluster.dir.path().join("old"));

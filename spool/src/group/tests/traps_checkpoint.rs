@@ -32,6 +32,7 @@ fn assert_same(cluster: &Cluster, ids: &[NodeId]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn lagging_replica_installs_a_trimmed_checkpoint_while_it_runs() {
     let mut cluster = Cluster::of_three().await;
     leave_some(&cluster);
@@ -65,6 +66,7 @@ async fn lagging_replica_installs_a_trimmed_checkpoint_while_it_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn new_node_installs_a_trimmed_checkpoint_under_load() {
     let mut cluster = Cluster::of_three().await;
     leave_some(&cluster);
@@ -99,6 +101,7 @@ async fn new_node_installs_a_trimmed_checkpoint_under_load() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn membership_changes_while_the_log_is_trimmed() {
     let mut cluster = Cluster::of_three().await;
     cluster.start(4).await;

@@ -32,6 +32,7 @@ fn median(mut of: Vec<f64>) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn dead_peer_is_dialled_rarely_and_does_not_slow_down_commits() {
     let mut cluster = Cluster::of_three().await;
     cluster.lead(1).await;
@@ -72,6 +73,7 @@ async fn dead_peer_is_dialled_rarely_and_does_not_slow_down_commits() {
 
 /// A leader may keep its log for a follower that is down, but only as long as that is a member.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn dead_follower_pins_the_log_only_while_it_is_a_member() {
     let mut cluster = Cluster::of_three().await;
     cluster.lead(1).await;

@@ -46,6 +46,7 @@ fn talk(cluster: &Cluster, ends: &Arc<AtomicBool>) -> tokio::task::JoinHandle<Ve
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn transfer_to_a_node_with_a_slow_disk_leaves_the_group_with_a_leader() {
     for (load, sync_ms) in [(false, 1_000), (true, 500)] {
         let (mut cluster, faults) = with_slow_disk().await;

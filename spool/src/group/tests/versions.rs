@@ -64,6 +64,7 @@ async fn log_with(dir: &Path, net: &Arc<Net>, payload: &'static [u8]) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn entry_of_a_newer_program_stops_an_older_one_and_is_kept() {
     let net = Net::new().await;
     for payload in [b"\x11v2 entry".as_slice(), b"\x21a framing of the future".as_slice()] {

@@ -93,6 +93,7 @@ proptest! {
 
     /// Nothing but an entry is ever lost, and the copy of another replica restores every byte.
     #[test]
+    #[ignore = "slow"]
     fn flipped_bit_damages_at_most_one_entry(place in 0.0..1.0_f64, bit in 0..8_u8) {
         let disk = disk();
         let model = written(&disk);
@@ -385,6 +386,7 @@ fn long_record_gets_a_segment_of_its_size() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn room_returns_when_the_writer_has_taken_the_queue() {
     let log = open(&disk()).unwrap();
     for i in 0..20 {

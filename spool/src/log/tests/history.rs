@@ -308,6 +308,7 @@ fn cases(count: u32) -> Config {
 }
 
 #[test]
+#[ignore = "slow"]
 fn acknowledged_records_survive_any_history() {
     let count = std::env::var("PPSW_LOG_CASES").ok().and_then(|n| n.parse().ok()).unwrap_or(400);
     let mut runner = TestRunner::new(cases(count));

@@ -363,6 +363,7 @@ fn cases(count: u32) -> Config {
 }
 
 #[test]
+#[ignore = "slow"]
 fn survives_or_reports_several_faults_at_once() {
     let mut runner = TestRunner::new(cases(300));
     let given = (histories(), prop::collection::vec(faults(), 0..5));

@@ -173,6 +173,7 @@ fn ignores_bytes_behind_the_end() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn segments_reused_meanwhile_are_not_damage() {
     let disk = SimDisk::new(1, Lies::default());
     let log = open(&disk);

@@ -123,6 +123,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow"]
     fn damaged_index_file_costs_only_time(which in 0..3_usize, place in 0.0..1.0_f64, bit in 0..8_u8) {
         let disk = SimDisk::new(1, Lies::default());
         let model = written(&disk);

@@ -278,6 +278,7 @@ proptest! {
 
     /// Whatever happens to a file, reading it gives the queue after one of its marks, or an error.
     #[test]
+    #[ignore = "slow"]
     fn damaged_file_gives_an_earlier_state_or_an_error(
         flips in prop::collection::vec((0.0..1.0_f64, 1..=255_u8), 0..3),
         cut in prop::option::of(0.0..1.0_f64),

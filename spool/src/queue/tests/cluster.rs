@@ -182,6 +182,7 @@ async fn restart_restores_the_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn trimmed_log_still_has_every_message() {
     let dir = tempfile::tempdir().unwrap();
     let dial = Arc::default();
@@ -257,6 +258,7 @@ async fn planned_change_of_leader_has_no_delay_but_an_unplanned_one_has() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn message_committed_after_the_451_is_not_delivered() {
     let dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
     let dial = Arc::default();

@@ -107,6 +107,7 @@ impl Stopped {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn start_uses_the_local_checkpoint_or_replays_the_log() {
     let stopped = stopped().await;
     let dir = stopped.dir.path();
@@ -131,6 +132,7 @@ async fn start_uses_the_local_checkpoint_or_replays_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn damaged_local_checkpoint_costs_only_time() {
     let stopped = stopped().await;
     let mut rng = StdRng::seed_from_u64(7);

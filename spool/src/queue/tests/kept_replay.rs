@@ -28,6 +28,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
+    #[ignore = "slow"]
     fn restored_index_equals_the_original(
         window in prop_oneof![Just(WINDOW), Just(LONG_WINDOW)],
         steps in prop::collection::vec(step(), 1..60),

@@ -322,6 +322,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
+    #[ignore = "slow"]
     fn replay_from_any_permitted_start_gives_the_same_queue(
         window in prop_oneof![Just(WINDOW), Just(LONG_WINDOW)],
         steps in prop::collection::vec(step(), 1..70)

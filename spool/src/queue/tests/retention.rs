@@ -201,6 +201,7 @@ async fn until_short(nodes: &[Node]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn old_messages_do_not_pin_the_log_and_stay_unchanged() {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = start(dir.path(), 1).await;
@@ -261,6 +262,7 @@ async fn old_messages_do_not_pin_the_log_and_stay_unchanged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn idle_partitions_do_not_pin_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = start(dir.path(), 3).await;

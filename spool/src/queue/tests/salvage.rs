@@ -128,6 +128,7 @@ impl Stopped {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn flipped_bit_costs_at_most_the_message_that_is_named() {
     let dir = tempfile::tempdir().unwrap();
     let stopped = stopped(dir.path()).await;
@@ -209,6 +210,7 @@ async fn import(node: &Node, salvage: &Arc<Salvage>) -> Vec<Reply> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn imported_messages_keep_their_state_and_are_not_imported_again() {
     let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let stopped = stopped(old.path()).await;

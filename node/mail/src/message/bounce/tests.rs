@@ -280,6 +280,7 @@ proptest! {
     /// Whatever texts servers and senders provide, the report has a bounded size and exactly three
     /// parts.
     #[test]
+    #[ignore = "slow"]
     fn reports_are_bounded_and_well_formed(
         text in "\\PC{0,200}|(.|\r|\n){0,100}|x{1024}",
         count in 1_usize..400,

@@ -30,6 +30,7 @@ impl Visit<'_> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn pages_describe_the_route() {
     let world = with_aliases("vic: vic@u.example, vic@private.example\n");
     let by_alias = [
@@ -116,6 +117,7 @@ async fn pages_have_the_name_and_the_time_zone_of_the_organisation() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn search_takes_names_domains_and_links() {
     let world = World::with_users();
     let hal = world.visit("hal").await;

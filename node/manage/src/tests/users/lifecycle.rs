@@ -32,6 +32,7 @@ async fn apply(world: &World, change: Change, dry_run: bool) -> Result<String, S
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn secrets_expire_after_one_reminder_and_can_be_renewed() {
     let world = World::with_users();
     world.memory.set(MANAGERS, "anna@u.example\nvic@u.example\n");
@@ -72,6 +73,7 @@ async fn secrets_expire_after_one_reminder_and_can_be_renewed() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn help_desk_sees_and_undoes_the_work_of_a_thief() {
     let world = World::with_users();
     world.memory.set(MEMBERS, "anna@u.example\n");

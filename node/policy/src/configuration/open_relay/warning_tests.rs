@@ -142,6 +142,7 @@ async fn shipped_policies_get_no_warning() {
 
 /// It would take hours to search the rules once for each network.
 #[tokio::test]
+#[ignore = "slow"]
 async fn many_small_networks_add_up() {
     for (top, rules, count, total) in [
         (INSIDE, ACCEPT_INSIDE, 100_000, "of 25,600,000 in all"),

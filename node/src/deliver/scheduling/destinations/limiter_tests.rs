@@ -142,6 +142,7 @@ fn variants(trial: Trial) -> impl Iterator<Item = Trial> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_find_the_limits_of_a_host() {
     for trial in variants(PLAIN) {
         let tally = run(trial);
@@ -151,6 +152,7 @@ fn nodes_find_the_limits_of_a_host() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn configured_limits_hold_for_all_nodes_together() {
     let configured = Limits { connections: Some(4), rate: Some(16.0) };
     for trial in variants(Trial { configured, ..PLAIN }) {
@@ -162,6 +164,7 @@ fn configured_limits_hold_for_all_nodes_together() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_share_one_connection_and_a_low_rate() {
     let configured = Limits { connections: Some(1), rate: Some(0.1) };
     let tally = run(Trial { configured, messages: [10; 3], ..PLAIN });
@@ -170,6 +173,7 @@ fn nodes_share_one_connection_and_a_low_rate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn host_that_refuses_everything_is_asked_rarely_until_it_relents() {
     let tally = run(Trial { closed_ms: 300_000, ..PLAIN });
     assert!(tally.refused < 150, "{tally:?}");

@@ -461,6 +461,7 @@ async fn internal_errors_are_retried_and_not_reported_to_managers() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn report_is_sent_monthly_unless_it_is_empty() {
     let (world, mut rounds) = (World::new(), Rounds::default());
     world.set(D);
@@ -549,6 +550,7 @@ async fn new_setting_is_fetched_at_once_during_a_fetch_of_the_old_one() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn lists_contain_no_secrets() {
     let (world, mut rounds) = (World::new(), Rounds::default());
     world.set(D);

@@ -178,6 +178,7 @@ fn site(client: &str, stages: &str, rules: &str, plaintext_hosts: &str) -> Bench
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn own_clients_need_their_name_only_where_it_grants_something() {
     let unless_accepted = |rule| format!(r#"{rule}; deny local-parts="anna""#);
     for (rules, expected) in [

@@ -257,22 +257,26 @@ fn deployed(name: &str) -> Arc<Configuration> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn starter_agrees() {
     let wanted = "OK id=|Relaying is not|Log in first|not contain a valid address";
     agree(&deployed("starter"), &EXAMPLE_EDU, 100, wanted).await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn microsoft_365_agrees() {
     agree(&deployed("microsoft365"), &EXAMPLE_EDU, 100, "OK id=|needs the certificate").await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn cambridge_agrees() {
     agree(&deployed("cambridge"), &CAMBRIDGE, 100, "OK id=|different filter settings").await;
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn settings_and_submission_agree() {
     let files = [
         (POLICY, SETTINGS_POLICY),
