@@ -4,22 +4,20 @@ use std::{io::Write, net::SocketAddr, path::PathBuf, process::ExitCode, time::Du
 
 use clap::{CommandFactory, Parser, Subcommand};
 use ppsw_base::units::duration_argument;
+use ppsw_config::NodeConfig;
 use ppsw_control::{Recovered, pki::Role};
-use ppsw_node::{
-    config::{self, NodeConfig},
-    run,
-    smtp::Certificates,
-    sys::{contain, files, journal, owner::for_owner},
-    tools::{
-        dev,
-        explode::{self, EX_TEMPFAIL, Posting},
-        runner,
-        salvage::{SalvageArgs, salvage},
-        sendmail,
-        setup::{self, InitArgs, JoinArgs},
-    },
-};
+use ppsw_node::run;
 use ppsw_policy::{Configuration, faults};
+use ppsw_smtp::Certificates;
+use ppsw_sys::{Failure, contain, files, journal, owner::for_owner};
+use ppsw_tools::{
+    dev,
+    explode::{self, EX_TEMPFAIL, Posting},
+    runner,
+    salvage::{SalvageArgs, salvage},
+    sendmail,
+    setup::{self, InitArgs, JoinArgs},
+};
 
 /// Exit code for usage errors.
 const EXIT_USAGE: u8 = 2;
@@ -204,7 +202,7 @@ fn main() -> ExitCode {
         Command::ExplodeList { .. } | Command::Sendmail { .. } => Ok(()),
         Command::Runner { config } => runner::serve(&config).map_err(Into::into),
         Command::Check { config } => check(&config),
-        Command::Config => config::annotated().map_err(Into::into).map(|text| {
+        Command::Config => ppsw_config::annotated().map_err(Into::into).map(|text| {
             // Fails if standard output is closed early.
             let _ = std::io::stdout().lock().write_all(text.as_bytes());
         }),
@@ -287,7 +285,7 @@ fn account(recovered: &Recovered) -> String {
     text
 }
 
-fn read(path: &std::path::Path) -> Result<NodeConfig, run::Failure> {
+fn read(path: &std::path::Path) -> Result<NodeConfig, Failure> {
     Ok(NodeConfig::read(path)?)
 }
 
@@ -297,14 +295,14 @@ fn credentials(
     role: Role,
     lifetime: Option<Duration>,
     out: &std::path::Path,
-) -> Result<(), run::Failure> {
+) -> Result<(), Failure> {
     let config = read(config)?;
     ppsw_control::make_credential(&config.data, name, role, lifetime, out)?;
     println!("credential {name} ({}) is in {}", role.as_str(), out.display());
     Ok(())
 }
 
-fn check(path: &std::path::Path) -> Result<(), run::Failure> {
+fn check(path: &std::path::Path) -> Result<(), Failure> {
     let config = read(path)?;
     let problems = futures::executor::block_on(Configuration::problems(&config.config));
     for problem in &problems {
@@ -337,9 +335,9 @@ fn check(path: &std::path::Path) -> Result<(), run::Failure> {
     Ok(())
 }
 
-fn man(dir: &std::path::Path) -> Result<(), run::Failure> {
+fn man(dir: &std::path::Path) -> Result<(), Failure> {
     // This also creates the directory.
-    files::write(&dir.join("ppswd.toml.5"), &config::page()?)?;
+    files::write(&dir.join("ppswd.toml.5"), &ppsw_config::page()?)?;
     clap_mangen::generate_to(Args::command().name("ppswd"), dir)?;
     Ok(())
 }

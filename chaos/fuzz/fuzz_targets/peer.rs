@@ -2,9 +2,9 @@
 #![no_main]
 #![allow(dead_code, reason = "only the parsers are needed")]
 
-#[path = "../../../node/src/smtp/proxy.rs"]
+#[path = "../../../node/smtp/src/proxy.rs"]
 mod proxy;
-#[path = "../../../node/src/client/reply.rs"]
+#[path = "../../../node/client/src/reply.rs"]
 mod reply;
 
 use futures::FutureExt;

@@ -8,24 +8,22 @@ use ppsw_fuzz::{MESSAGE, generate, with_stack};
 use ppsw_mail::message::{HeaderScan, field_values};
 
 // The rest of `ppswd` would double the time of the build.
-#[path = "../../../node/src/tools/sendmail/aliases.rs"]
+#[path = "../../../node/tools/src/sendmail/aliases.rs"]
 mod aliases;
-#[path = "../../../node/src/tools/sendmail/compose.rs"]
+#[path = "../../../node/tools/src/sendmail/compose.rs"]
 mod compose;
 #[allow(dead_code, reason = "only the type is needed")]
-#[path = "../../../node/src/client/diagnostic.rs"]
+#[path = "../../../node/client/src/diagnostic.rs"]
 mod diagnostic;
-#[path = "../../../node/src/tools/sendmail/dialogue.rs"]
+#[path = "../../../node/tools/src/sendmail/dialogue.rs"]
 mod dialogue;
-#[path = "../../../node/src/tools/sendmail/options.rs"]
+#[path = "../../../node/tools/src/sendmail/options.rs"]
 mod options;
-#[path = "../../../node/src/tools/sendmail/report.rs"]
+#[path = "../../../node/tools/src/sendmail/report.rs"]
 mod report;
 
-/// Puts `diagnostic` where the files of `ppswd` expect it.
-mod client {
-    pub(crate) use crate::diagnostic;
-}
+// This puts `diagnostic` where `report` expects it.
+extern crate self as ppsw_client;
 
 const AUTHOR: compose::Author<'static> = compose::Author {
     sender: "root@x.example",

@@ -3,19 +3,17 @@
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use ppsw_base::{Clock as _, SystemClock};
+use ppsw_config::NodeConfig;
 use ppsw_control::{Plane, expiry, versions::active_files};
 use ppsw_policy::Configuration;
+use ppsw_shared::grace::{CurrentGrace, Grace};
+use ppsw_smtp::{Certificates, Rules};
 use tokio::sync::watch;
 
 use super::{
     Failure, Stop,
     live::{Listeners, Live},
     machine,
-};
-use crate::{
-    config::NodeConfig,
-    shared::grace::{CurrentGrace, Grace},
-    smtp::{Certificates, Rules},
 };
 
 /// How long a start waits to learn which version of policy and tables the cluster runs, before the
@@ -80,7 +78,7 @@ pub(super) async fn reload(config: &NodeConfig, plane: &Plane, live: &Live) {
 
 async fn load(config: &NodeConfig) -> Result<Arc<Configuration>, Failure> {
     let directory = config.config.clone();
-    crate::sys::blocking::run(move || Configuration::load(&directory)).await.map_err(|reports| {
+    ppsw_sys::blocking::run(move || Configuration::load(&directory)).await.map_err(|reports| {
         let all: Vec<String> = reports.iter().map(|report| format!("{report:?}")).collect();
         format!("{} errors in {}:\n{}", all.len(), config.config.display(), all.join("\n")).into()
     })

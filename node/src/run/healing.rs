@@ -8,6 +8,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::join_all;
+use ppsw_client::connect::{TcpConnector, is_shared};
 use ppsw_control::{
     HealingHooks,
     limits::{SECOND_CONNECT_TIMEOUT, SELF_CHECK_TIMEOUT},
@@ -15,13 +16,10 @@ use ppsw_control::{
 use ppsw_filter::Facts;
 use ppsw_policy::{Configuration, EnvelopeAddress, Fallback, Filter, Protocol};
 use ppsw_proto::control::{self as pb, FaultKind, FlowStep};
+use ppsw_smtp::FrontEnd;
 use tokio::{net::TcpStream, time::timeout};
 
 use super::hooks::{Hooks, Services};
-use crate::{
-    client::connect::{TcpConnector, is_shared},
-    smtp::FrontEnd,
-};
 
 #[async_trait]
 impl HealingHooks for Hooks {

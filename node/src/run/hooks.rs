@@ -10,37 +10,35 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use jiff::tz::TimeZone;
 use ppsw_base::{Clock as _, MessageId, PartitionId, SystemClock, UnixMs};
+use ppsw_client::callout::CalloutClient;
+use ppsw_config::Sources;
 use ppsw_control::{
     Appearances, CompileError, Compiled, ConfigurationHooks, DiagnosticHooks, DrainHooks, DryRun,
     HookError::{self, Invalid, Refused, Starting},
     QueueHooks, Recall, SharedStateHooks, StatusHooks, Suspension, Unconfigured, Wanted,
     versions::Files,
 };
+use ppsw_deliver::{Deliverer, Programs, reports::tls::TlsSessions};
 use ppsw_dial::Dialler;
+use ppsw_dns::Resolver;
+use ppsw_list_server::{Lists, expiry::hold_limit};
+use ppsw_observe::{history::HistoryWriter, maillog::MailLog, search::Searcher, trace::Tracer};
 use ppsw_policy::Configuration;
 use ppsw_proto::control as pb;
+use ppsw_provision::{dns::DnsChecker, domains::Domains};
+use ppsw_shared::{
+    batv::BatvSenders, broadcast::Broadcast, grace::CurrentGrace, rates, received::ReceivedReports,
+    reputation, tickets::Tickets, traffic::Traffic,
+};
+use ppsw_smtp::FrontEnd;
 use ppsw_spool::queue::{Import, MessageState, Observer, Partition, QueuedMessage};
+use ppsw_sys::{blocking, contain::Suspects};
 
 use super::{
     impact::Assessment,
     live::{self, Live},
 };
-use crate::{
-    client::callout::CalloutClient,
-    config::Sources,
-    deliver::{Deliverer, Programs, reports::tls::TlsSessions},
-    dns::Resolver,
-    lists::{Lists, expiry::hold_limit},
-    manage::{dns::DnsChecker, domains::Domains},
-    observe::{history::HistoryWriter, maillog::MailLog, search::Searcher, trace::Tracer},
-    run::explain::Explainer,
-    shared::{
-        batv::BatvSenders, broadcast::Broadcast, grace::CurrentGrace, rates,
-        received::ReceivedReports, reputation, tickets::Tickets, traffic::Traffic,
-    },
-    smtp::FrontEnd,
-    sys::{blocking, contain::Suspects},
-};
+use crate::run::explain::Explainer;
 
 /// The parts of a node that need the control plane, and so start after it.
 pub(super) struct Services {
@@ -184,7 +182,7 @@ impl StatusHooks for Hooks {
     }
 
     fn delivered(&self) -> pb::Totals {
-        crate::deliver::totals()
+        ppsw_deliver::totals()
     }
 
     fn certificates(&self) -> Vec<pb::CertificateInfo> {

@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
+use ppsw_client::https::Proxy;
+use ppsw_config::NodeConfig;
+use ppsw_sys::files;
 use rustls::{
     RootCertStore,
     pki_types::{CertificateDer, pem::PemObject as _},
 };
 use zeroize::Zeroizing;
-
-use crate::{client::https::Proxy, config::NodeConfig, sys::files};
 
 /// The CA store of a system has a few hundred KiB.
 const FILE_BYTES_MAX: u64 = 4 << 20;

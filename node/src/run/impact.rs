@@ -7,7 +7,9 @@ use std::{
 };
 
 use ppsw_base::{Clock as _, SystemClock, UnixMs};
+use ppsw_client::reply::printable;
 use ppsw_control::limits::IMPACT_ADDRESSES_MAX;
+use ppsw_deliver::traits::{context_of, recipients_of};
 use ppsw_mail::message::date::rfc3339;
 use ppsw_policy::{
     Configuration,
@@ -16,14 +18,9 @@ use ppsw_policy::{
 };
 use ppsw_proto::control as pb;
 use ppsw_search::{Place, Since, newest_lines};
+use ppsw_shared::grace::person_of;
 use ppsw_spool::queue::Partition;
 use serde::Deserialize;
-
-use crate::{
-    client::reply::printable,
-    deliver::traits::{context_of, recipients_of},
-    shared::grace::person_of,
-};
 
 /// The time for each of the two samples, for which an operator waits.
 const SAMPLE_TIME: Duration = Duration::from_millis(200);

@@ -6,9 +6,8 @@ use ppsw_base::{Clock as _, SystemClock};
 use ppsw_control::Plane;
 use ppsw_policy::{Configuration, LoadMetrics};
 use ppsw_spool::queue::Spool;
+use ppsw_sys::load::Load;
 use tokio::sync::watch;
-
-use crate::sys::load::Load;
 
 pub(super) struct NodeLoad {
     pub(super) spool: Spool,

@@ -3,9 +3,8 @@
 
 use std::{fs::File, io, path::Path, time::Duration};
 
+use ppsw_sys::files;
 use tokio::time::sleep;
-
-use crate::sys::files;
 
 /// Maximum wait for the lock. A killed process keeps it until the kernel has finished its last
 /// writes and freed its memory.

@@ -10,6 +10,7 @@ use std::{
 };
 
 use ppsw_spool::group::is_about_a_silent_peer;
+use ppsw_sys::journal::{self, Priority};
 use tracing::{
     Event, Level, Metadata, Subscriber,
     field::{Field, Visit},
@@ -21,14 +22,48 @@ use tracing_subscriber::{
     util::SubscriberInitExt as _,
 };
 
-use crate::sys::journal::{self, Priority};
-
 /// Default of `PPSWD_LOG`.
 const LEVELS: &str = "info,openraft=warn,h2=warn,hickory_server=warn";
 
+/// The names that these crates had as modules, up to 0.5.0. `PPSWD_LOG` may still use them.
+const FORMER_MODULES: [(&str, &str); 12] = [
+    ("ppsw_node::auth", "ppsw_signing"),
+    ("ppsw_node::client", "ppsw_client"),
+    ("ppsw_node::config", "ppsw_config"),
+    ("ppsw_node::deliver", "ppsw_deliver"),
+    ("ppsw_node::dns", "ppsw_dns"),
+    ("ppsw_node::lists", "ppsw_list_server"),
+    ("ppsw_node::manage", "ppsw_provision"),
+    ("ppsw_node::observe", "ppsw_observe"),
+    ("ppsw_node::shared", "ppsw_shared"),
+    ("ppsw_node::smtp", "ppsw_smtp"),
+    ("ppsw_node::sys", "ppsw_sys"),
+    ("ppsw_node::tools", "ppsw_tools"),
+];
+
+/// Reads the value of `PPSWD_LOG`. A level for a former module also applies to its crate.
+fn filter(levels: &str) -> Option<EnvFilter> {
+    let mut directives = Vec::new();
+    for directive in levels.split(',') {
+        let end = directive.find(['=', '[']).unwrap_or(directive.len());
+        let (target, level) = directive.split_at(end);
+        for (module, name) in FORMER_MODULES {
+            if let Some(below) = directive.strip_prefix(module) {
+                directives.push(format!("{name}{below}"));
+            } else if target.starts_with("ppsw_node") && module.starts_with(target) {
+                // The last directive for a target counts, and this one is the least specific.
+                directives.insert(0, format!("{name}{level}"));
+            }
+        }
+        directives.push(directive.to_owned());
+    }
+    EnvFilter::try_new(directives.join(",")).ok()
+}
+
 /// Starts logging.
 pub(super) fn start() {
-    let levels = EnvFilter::try_from_env("PPSWD_LOG").unwrap_or_else(|_| EnvFilter::new(LEVELS));
+    let wanted = std::env::var("PPSWD_LOG").ok().and_then(|levels| filter(&levels));
+    let levels = wanted.unwrap_or_else(|| EnvFilter::new(LEVELS));
     let repeated = Repeated::default();
     let shown = Arc::clone(&repeated.shown);
     let lines = fmt::layer()
@@ -140,6 +175,27 @@ mod tests {
         tracing::warn!(target: "openraft::replication::stream_state", "returned empty");
         tracing::error!(target: "openraft::core::raft_core", "storage error");
         tracing::warn!("a heartbeat failed; not openraft's");
+    }
+
+    /// Returns whether these levels show the debug messages of delivery and those of the SMTP server.
+    fn shows_debug(levels: &str) -> [bool; 2] {
+        tracing::subscriber::with_default(registry().with(filter(levels).unwrap()), || {
+            [
+                tracing::enabled!(target: "ppsw_deliver::attempt", Level::DEBUG),
+                tracing::enabled!(target: "ppsw_smtp::session", Level::DEBUG),
+            ]
+        })
+    }
+
+    #[test]
+    fn level_for_a_former_module_applies_to_its_crate() {
+        assert_eq!(shows_debug("info"), [false, false]);
+        assert_eq!(shows_debug("info,ppsw_node=debug"), [true, true]);
+        assert_eq!(shows_debug("info,ppsw_node::deliver=debug"), [true, false]);
+        assert_eq!(shows_debug("info,ppsw_node::smtp::session=debug"), [false, true]);
+        assert_eq!(shows_debug("info,ppsw_node::smtp::proxy=debug"), [false, false]);
+        assert_eq!(shows_debug("ppsw_node::smtp=info,ppsw_node=debug"), [true, false]);
+        assert_eq!(shows_debug("ppsw_smtp=info,ppsw_node=debug"), [true, false]);
     }
 
     #[test]

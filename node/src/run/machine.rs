@@ -2,17 +2,14 @@
 
 use std::{os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
+use ppsw_config::NodeConfig;
 use ppsw_policy::Configuration;
-use tokio::time::{sleep, timeout};
-
-use crate::{
-    config::NodeConfig,
-    sys::{
-        net::{self, BindError},
-        program::user::User,
-        sandbox::{Access, Sandbox},
-    },
+use ppsw_sys::{
+    net::{self, BindError},
+    program::user::User,
+    sandbox::{Access, Sandbox},
 };
+use tokio::time::{sleep, timeout};
 
 /// How long one start waits for the addresses. It then fails, so that somebody who has mistyped an
 /// address is told, and systemd starts the node again.

@@ -3,11 +3,11 @@
 use std::{future::Future, time::Duration};
 
 use ppsw_base::NodeId;
+use ppsw_config::NodeConfig;
 use ppsw_control::Recovered;
 use ppsw_spool::env::descriptors;
+use ppsw_sys::{Failure, contain};
 use tokio::runtime::Builder;
-
-use crate::{config::NodeConfig, sys::contain};
 
 mod configuration;
 pub mod explain;
@@ -37,9 +37,6 @@ const FEW_DESCRIPTORS: u64 = 4_096;
 /// default of 10 s a trickle of mail keeps all threads of a burst alive, and the allocator keeps
 /// megabytes for each.
 const BLOCKING_THREAD_IDLE_MAX: Duration = Duration::from_millis(200);
-
-/// Reason why a program failed. Most are only texts for people; a [`Stop`] also sets the exit code.
-pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// Sets up what a process needs first: the crypto provider and logging.
 pub fn prepare_process() {

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use ppsw_base::{NodeId, SystemClock};
+use ppsw_config::{NodeConfig, OnDamage};
 use ppsw_control::{Plane, PlaneError, PlaneOptions};
 use ppsw_spool::{env::SystemDisk, group::Timing};
 
 use super::{Failure, Stop, hooks::Hooks};
-use crate::config::{NodeConfig, OnDamage};
 
 /// Starts the control plane. If the log is damaged or missing, rejoins under a new node number
 /// first, if `on_damage` allows it.

@@ -3,9 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use ppsw_base::SystemClock;
+use ppsw_config::NodeConfig;
 use ppsw_control::Plane;
+use ppsw_deliver::Deliverer;
+use ppsw_observe::{http, maillog::MailLog};
 use ppsw_policy::route::own;
+use ppsw_smtp::FrontEnd;
 use ppsw_spool::log::SpaceLimits;
+use ppsw_sys::{net, systemd};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
@@ -15,13 +20,6 @@ use super::{
     lock, machine,
     plane::{come_back, start_or_rejoin},
     start::{self, Node, Running, Tasks},
-};
-use crate::{
-    config::NodeConfig,
-    deliver::Deliverer,
-    observe::{self, http, maillog::MailLog},
-    smtp::FrontEnd,
-    sys::{net, systemd},
 };
 
 /// Time that sessions and delivery attempts have to finish when the node stops. systemd waits
@@ -37,7 +35,7 @@ pub(super) async fn serve_node(config: NodeConfig) -> Result<(), Failure> {
     machine::wait_for_addresses(&config).await?;
     let dialler = start::dialler(&config);
     let metrics = http::install_metrics()?;
-    observe::metrics::describe();
+    ppsw_observe::metrics::describe();
     own::listens_on(config.listener.iter().map(|listener| listener.address), net::is_of_machine);
     let dns = start::resolver(&config)?;
     let hooks = Arc::new(start::hooks(&config));

@@ -4,11 +4,55 @@ use std::{future::Future, net::SocketAddr, sync::Arc};
 
 use metrics_exporter_prometheus::PrometheusHandle;
 use ppsw_base::SystemClock;
+use ppsw_client::{
+    callout::CalloutClient,
+    connect::{Connector, Dialler, TcpConnector},
+    https::HttpsFetcher,
+    sandbox::Sandbox,
+    sts::{self, StsPolicies},
+    tokens::Tokens,
+    via::ClusterConnector,
+};
+use ppsw_config::NodeConfig;
 use ppsw_control::{Plane, limits::HISTORY_AGE_MAX, state::State};
+use ppsw_deliver::{
+    Deliverer, DeliveryDeps, Programs,
+    attempt::loops::LoopGuard,
+    operations::recheck::Rechecker,
+    reports::{own_mail::OwnMail, tls::Reporter},
+    traits::ConfiguredRouter,
+};
+use ppsw_dns::Resolver;
 use ppsw_filter::Filters;
+use ppsw_list_server::{ListDeps, expiry::Expiry};
+use ppsw_observe::{
+    agent_check,
+    history::HistoryWriter,
+    http,
+    maillog::MailLog,
+    otlp::{self, Spans},
+    search::Searcher,
+};
 use ppsw_policy::{Configuration, EvaluationContext, clients::Clients, tokens::TokenKeys};
 use ppsw_proto::control as pb;
+use ppsw_provision::{
+    certificates,
+    dns::{Addresses, DnsChecker, check_daily},
+    domains::{self, Domains},
+    table_sources::Sources,
+    web,
+};
 use ppsw_search::History;
+use ppsw_shared::{
+    broadcast::{Broadcast, Topic},
+    cache::{Persistent, StateCache},
+    rate_file::RateFile,
+    rates,
+    traffic::Traffic,
+};
+use ppsw_signing::{secrets, sign};
+use ppsw_smtp::{Activity, Certificates, FrontEnd, Listener};
+use ppsw_sys::{contain, load::Load};
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
@@ -18,52 +62,6 @@ use super::{
     hooks::{Hooks, Services},
     https,
     load_metrics::NodeLoad,
-};
-use crate::{
-    auth::{secrets, sign},
-    client::{
-        callout::CalloutClient,
-        connect::{Connector, Dialler, TcpConnector},
-        https::HttpsFetcher,
-        sandbox::Sandbox,
-        sts::{self, StsPolicies},
-        tokens::Tokens,
-        via::ClusterConnector,
-    },
-    config::NodeConfig,
-    deliver::{
-        Deliverer, DeliveryDeps, Programs,
-        attempt::loops::LoopGuard,
-        operations::recheck::Rechecker,
-        reports::{own_mail::OwnMail, tls::Reporter},
-        traits::ConfiguredRouter,
-    },
-    dns::Resolver,
-    lists::{self, expiry::Expiry},
-    manage::{
-        certificates,
-        dns::{Addresses, DnsChecker, check_daily},
-        domains::{self, Domains},
-        table_sources::Sources,
-        web,
-    },
-    observe::{
-        agent_check,
-        history::HistoryWriter,
-        http,
-        maillog::MailLog,
-        otlp::{self, Spans},
-        search::Searcher,
-    },
-    shared::{
-        broadcast::{Broadcast, Topic},
-        cache::{Persistent, StateCache},
-        rate_file::RateFile,
-        rates,
-        traffic::Traffic,
-    },
-    smtp::{Activity, Certificates, FrontEnd, Listener},
-    sys::{contain, load::Load},
 };
 
 /// Directory of the state cache, below `data`.
@@ -362,7 +360,7 @@ impl Node<'_> {
             },
             clock: Arc::new(SystemClock),
             tagged: self.hooks.tagged.clone(),
-            dmarc_results: crate::shared::daily::DailyCounts::of_dmarc(),
+            dmarc_results: ppsw_shared::daily::DailyCounts::of_dmarc(),
             activity: Activity::new(self.hooks.tickets.clone()),
             tracer: self.hooks.tracer.clone(),
         })
@@ -477,7 +475,7 @@ impl Node<'_> {
     ) -> (StateCache, Arc<Broadcast>) {
         let (hooks, clients) = (self.hooks, &front.eval_context.clients);
         let plane = self.plane.clone();
-        let pacing = crate::deliver::RateSharing {
+        let pacing = ppsw_deliver::RateSharing {
             queues: Arc::clone(deliverer.destinations()),
             node: plane.node(),
             public_addresses: self.config.sources().public_addresses(),
@@ -537,7 +535,7 @@ impl Node<'_> {
             self.log.traffic().clone(),
             move || {
                 let led = spool.partitions().into_iter().filter(|it| it.group().leads());
-                let pb::Totals { delivered, deferred, .. } = crate::deliver::totals();
+                let pb::Totals { delivered, deferred, .. } = ppsw_deliver::totals();
                 pb::TrafficSample {
                     accepted: ppsw_spool::queue::accepted_total(),
                     delivered,
@@ -569,7 +567,7 @@ impl Node<'_> {
             clock: Arc::new(SystemClock),
         };
         tasks.spawn(async move { reporter.run().await });
-        let reporter = crate::deliver::reports::dmarc::DmarcReporter {
+        let reporter = ppsw_deliver::reports::dmarc::DmarcReporter {
             results: front.dmarc_results.clone(),
             plane: self.plane.clone(),
             configuration: self.configuration.clone(),
@@ -619,7 +617,7 @@ impl Node<'_> {
         self.hooks.searcher.keep_index(move || configuration.borrow().has_mail_search())?;
         let pages = web::pages(self.config, pages)?;
         tasks.spawn(pages.upkeep(self.plane.clone()));
-        self.hooks.lists.start(lists::ListDeps {
+        self.hooks.lists.start(ListDeps {
             plane: self.plane.clone(),
             site: pages.site.clone(),
             configuration: self.configuration.clone(),

@@ -5,11 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use ppsw_config::NodeConfig;
 use ppsw_control::{Plane, PlaneError};
 use ppsw_spool::log::LogError;
 
 use super::Failure;
-use crate::config::NodeConfig;
 
 /// Reason why a node must not simply be started again. Each has its own exit code.
 #[derive(Debug, thiserror::Error)]

@@ -10,6 +10,7 @@ mod connection;
 mod dots;
 mod patience;
 mod programs;
+pub mod scripted;
 pub mod server;
 mod tls;
 

@@ -23,10 +23,8 @@ const ROUNDS: usize = 3;
 
 /// Functions that are counted in a node: sessions of clients, and attempts to deliver. The rest of its
 /// work depends on the time, and is counted in the simulation.
-const PARTS: [&str; 2] = [
-    "ppsw_node::smtp::session::serve::{{closure}}",
-    "ppsw_node::deliver::attempt::work::{{closure}}",
-];
+const PARTS: [&str; 2] =
+    ["ppsw_smtp::session::serve::{{closure}}", "ppsw_deliver::attempt::work::{{closure}}"];
 
 /// More than the budget by this part fails.
 const TOLERANCE: f64 = 0.03;

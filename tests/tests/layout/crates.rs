@@ -48,3 +48,32 @@ fn crates_use_only_earlier_ones_and_pure_ones_use_neither_raft_nor_grpc() {
         }
     }
 }
+
+/// Returns each crate that the tests of the selected packages need, with its features.
+fn crates_for_tests(selection: &[&str]) -> BTreeSet<String> {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--frozen", "--prefix", "none", "--format", "{p} with {f}"])
+        .args(selection)
+        .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))
+        .output()
+        .unwrap_or_else(|error| panic!("cannot run cargo: {error}"));
+    assert!(output.status.success(), "{selection:?}: {}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8_lossy(&output.stdout);
+    let lines = tree.lines().filter(|line| !line.is_empty());
+    lines.map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+#[test]
+fn tests_of_one_crate_reuse_the_libraries_of_the_workspace() {
+    let shared = crates_for_tests(&[]);
+    for folder in CRATES {
+        let name = &dependency_tree(folder)[0];
+        let alone = crates_for_tests(&["--package", name]);
+        let different: Vec<_> = alone.difference(&shared).collect();
+        assert!(
+            different.is_empty(),
+            "`cargo test -p {name}` would compile these again: {different:#?}\nAdd the libraries and features that other crates \
+             use to tests/features/Cargo.toml, or those of our own crates to the dev-dependencies of {folder}"
+        );
+    }
+}

@@ -20,7 +20,7 @@ use std::{
 };
 
 /// Folders of the crates that follow the rules.
-const CRATES: [&str; 20] = [
+const CRATES: [&str; 32] = [
     "proto/base",
     "proto",
     "spool",
@@ -38,6 +38,18 @@ const CRATES: [&str; 20] = [
     "node/search",
     "tests/kit",
     "control/ctl",
+    "node/sys",
+    "node/dns",
+    "node/observe",
+    "node/shared",
+    "node/client",
+    "node/signing",
+    "node/config",
+    "node/smtp",
+    "node/deliver",
+    "node/list-server",
+    "node/provision",
+    "node/tools",
     "node",
     "tests",
     "chaos",
@@ -57,12 +69,6 @@ const FORBIDDEN: [(&str, &str, &str); 9] = [
     ("node/policy/src/acl", "node/policy/src/configuration", "it is made of ACLs and routes"),
     ("node/policy/src/route", "node/policy/src/acl", "routes do not depend on who sends"),
     ("node/policy/src/route", "node/policy/src/configuration", "it is made of ACLs and routes"),
-];
-
-/// The folders of `node/src`. Each may import only those before it (docs/internals/architecture.md).
-const NODE_LAYERS: [&str; 13] = [
-    "sys", "dns", "observe", "shared", "client", "auth", "config", "smtp", "deliver", "lists",
-    "manage", "run", "tools",
 ];
 
 /// Names of modules from the root of the crate, or the segments of a path in the code.
@@ -99,25 +105,6 @@ fn layers_import_only_lower_ones() {
         }
     }
     assert!(found.is_empty(), "forbidden imports:\n{}", found.join("\n"));
-}
-
-#[test]
-fn folders_of_the_node_import_only_earlier_ones() {
-    let node = Crate::load("node");
-    let layer = |module: &Names| {
-        let name = module.first()?;
-        let place = NODE_LAYERS.iter().position(|layer| layer == name);
-        Some(place.unwrap_or_else(|| panic!("node/src/{name} has no place in NODE_LAYERS")))
-    };
-    let folders: BTreeSet<usize> = node.modules.keys().filter_map(layer).collect();
-    assert_eq!(folders.len(), NODE_LAYERS.len());
-    let mut found = Vec::new();
-    for ((from, to), names) in node.imports() {
-        if layer(&from).zip(layer(&to)).is_some_and(|(importer, imported)| importer < imported) {
-            found.push(format!("  {} imports {names:?} from {}", node.file(&from), node.file(&to)));
-        }
-    }
-    assert!(found.is_empty(), "imports from a later folder:\n{}", found.join("\n"));
 }
 
 #[test]

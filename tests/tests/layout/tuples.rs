@@ -1,10 +1,9 @@
 //! Keeps `let (a, b) = (x, y);` out of the folders that are free of it, because one step on a line is easier to read.
 
-use super::{Crate, fs, tokens};
+use super::{CRATES, Crate, fs, tokens};
 
-/// Each crate, with its folders.
-const FOLDERS: [(&str, &[&str]); 2] =
-    [("node", &["deliver", "client"]), ("node/policy", &["acl", "accounts"])];
+const FOLDERS: [&str; 4] =
+    ["node/deliver/src", "node/client/src", "node/policy/src/acl", "node/policy/src/accounts"];
 
 /// Returns the tokens after the parentheses at the beginning, and whether these hold several items.
 fn after_parentheses(tokens: &[String]) -> Option<(&[String], bool)> {
@@ -42,11 +41,9 @@ fn has_double_assignment(source: &str) -> bool {
 #[test]
 fn each_let_has_one_value() {
     let mut found = Vec::new();
-    for (name, folders) in FOLDERS {
+    for name in CRATES {
         for module in Crate::load(name).modules.into_values() {
-            let is_checked = folders
-                .iter()
-                .any(|folder| module.file.starts_with(&format!("{name}/src/{folder}")));
+            let is_checked = FOLDERS.iter().any(|folder| module.file.starts_with(folder));
             let path = format!("{}/../{}", env!("CARGO_MANIFEST_DIR"), module.file);
             if is_checked && has_double_assignment(&fs::read_to_string(path).unwrap()) {
                 found.push(module.file);

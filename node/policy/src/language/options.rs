@@ -46,7 +46,7 @@ pub struct Options {
     /// Load average, times 100, above which only `smtp_reserve_hosts` may open sessions.
     pub smtp_load_reserve: Option<u32>,
     /// Number of connections above which the server refuses some of the new sessions. The next four
-    /// limits have the same effect (see `node/src/smtp/pressure.rs`). `None`: no limit.
+    /// limits have the same effect (see `node/smtp/src/pressure.rs`). `None`: no limit.
     pub shed_connections_over: Option<u64>,
     /// Number of messages in the queue of this node.
     pub shed_queue_over: Option<u64>,

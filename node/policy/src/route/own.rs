@@ -37,7 +37,7 @@ fn comes_here(listeners: &[SocketAddr], to: SocketAddr, is_of_machine: IsOfMachi
         address => address,
     };
     listeners.iter().any(|listener| {
-        // A listener on `[::]` accepts only IPv6 (see `node/src/sys/net.rs`).
+        // A listener on `[::]` accepts only IPv6 (see `node/sys/src/net.rs`).
         let any = listener.ip().is_unspecified() && listener.is_ipv4() == address.is_ipv4();
         listener.port() == to.port() && (listener.ip() == address || any && is_of_machine(address))
     })

@@ -14,27 +14,24 @@ use async_trait::async_trait;
 use bytes::BytesMut;
 use metrics::NoopRecorder;
 use ppsw_base::{Envelope, MessageId, MutexExt as _};
+use ppsw_client::dot::DotStuffer;
 use ppsw_control::DryRun;
 use ppsw_mail::smtp::{command::chunk_size, reply::Reply};
+use ppsw_observe::trace::Tracer;
 use ppsw_policy::{
     Answer, Callouts, Configuration, Connection, Decision, EvaluationContext, Question, Stage,
     Transaction, rate::Rates, wire,
 };
 use ppsw_proto::control as pb;
+use ppsw_smtp::{
+    Activity, Arrival, Arrived, Events, FrontEnd, Incoming, Intake, Peer, Rejection, Rules,
+    SigningNote, Transport, serve_from,
+};
 use ppsw_spool::queue::AcceptError;
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, DuplexStream, ReadBuf},
     sync::OwnedSemaphorePermit,
     task::JoinSet,
-};
-
-use crate::{
-    client::dot::DotStuffer,
-    observe::trace::Tracer,
-    smtp::{
-        Activity, Arrival, Arrived, Events, FrontEnd, Incoming, Intake, Peer, Rejection, Rules,
-        SigningNote, Transport, serve_from,
-    },
 };
 
 /// Maximum length of a line. People type them, so it can be less than in real sessions.
@@ -84,7 +81,7 @@ pub(super) fn begin(
         supports: Arc::clone(&front.supports),
         clock: Arc::clone(&front.clock),
         tagged: front.tagged.clone(),
-        dmarc_results: crate::shared::daily::DailyCounts::of_dmarc(),
+        dmarc_results: ppsw_shared::daily::DailyCounts::of_dmarc(),
         activity: Activity::default(),
         // A separate tracer, so that `ppswctl trace` does not show dry runs.
         tracer: Tracer::default(),

@@ -11,6 +11,7 @@ use std::{
     sync::Arc,
 };
 
+use ppsw_client::{secured::TlsPolicySources, sts::StsPolicies};
 use ppsw_control::DryRun;
 use ppsw_policy::{
     ClientCertificate, Configuration, Connection, Service,
@@ -18,12 +19,8 @@ use ppsw_policy::{
     wire,
 };
 use ppsw_proto::control as pb;
+use ppsw_smtp::FrontEnd;
 use tokio::sync::{Semaphore, watch};
-
-use crate::{
-    client::{secured::TlsPolicySources, sts::StsPolicies},
-    smtp::FrontEnd,
-};
 
 /// Maximum number of dry runs (`ppswctl session`) at the same time. People type them, so few are
 /// enough.

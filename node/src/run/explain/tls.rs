@@ -1,10 +1,9 @@
 //! Tells which TLS a node would demand from the hosts of an address.
 
+use ppsw_client::secured::TlsPolicySources;
 use ppsw_mail::AddrSpec;
 use ppsw_policy::route::{Destination, Host, RouteResult, Target, Tls};
 use ppsw_proto::control::{self as pb, route_target::Fate};
-
-use crate::client::secured::TlsPolicySources;
 
 /// Adds what the domains of `targets` publish, and what is accepted, to the hosts in `reply`.
 pub(super) async fn add(
@@ -45,7 +44,7 @@ fn find<'a>(target: &'a Target, name: &str) -> Option<(&'a Destination, &'a Host
 fn accepted(secured: &Target, name: &str) -> &'static str {
     let Some((to, Host { demands, .. })) = find(secured, name) else { return "refused" };
     match demands.raise(to.tls) {
-        _ if demands.dane.records.iter().any(crate::client::dane::is_usable) => "dane",
+        _ if demands.dane.records.iter().any(ppsw_client::dane::is_usable) => "dane",
         Tls::Verify => "verified",
         Tls::Must => "required",
         Tls::May => "optional",

@@ -2,10 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use ppsw_config::NodeConfig;
 use ppsw_control::Unconfigured;
 use ppsw_policy::{Configuration, Service};
-
-use crate::config::NodeConfig;
 
 const NO_POLICY: &str =
     "there is no policy yet, so all mail is deferred: push one with `ppswctl policy push DIR`";

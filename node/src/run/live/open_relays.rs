@@ -20,7 +20,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 pub(super) async fn find(configuration: &Arc<Configuration>) -> Vec<String> {
     let configuration = Arc::clone(configuration);
     let search = move || futures::executor::block_on(configuration.open_relays());
-    crate::sys::blocking::run(search).await.iter().map(ToString::to_string).collect()
+    ppsw_sys::blocking::run(search).await.iter().map(ToString::to_string).collect()
 }
 
 impl Live {

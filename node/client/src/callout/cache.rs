@@ -1,0 +1,238 @@
+//! Answers to earlier callouts, about addresses and about whole domains. Their number is limited.
+
+use std::{io, path::Path, time::Duration};
+
+use moka::sync::Cache as Bounded;
+use ppsw_base::UnixMs;
+use ppsw_control::Recall;
+use ppsw_mail::AddrSpec;
+use ppsw_proto::control as pb;
+use ppsw_shared::cache::Record;
+use ppsw_sys::files;
+use serde::{Deserialize, Serialize};
+
+use super::dialogue::CalloutReply;
+
+/// How long an accepted address is not asked about again. Like the other three times, this is
+/// Exim's default.
+pub(crate) const CALLOUT_ADDRESS_YES_TIME: Duration = Duration::from_secs(24 * 3_600);
+
+/// How long a refused address stays refused.
+pub(crate) const CALLOUT_ADDRESS_NO_TIME: Duration = Duration::from_secs(2 * 3_600);
+
+/// How long a domain that accepts every local part is not asked again.
+pub(crate) const CALLOUT_DOMAIN_YES_TIME: Duration = Duration::from_secs(7 * 24 * 3_600);
+
+/// Answers that are kept, preferring those used most. They take some 30 MB, and 100 MB with the
+/// longest addresses.
+const CALLOUT_CACHE_MAX: u64 = 100_000;
+
+/// Longest text of a refusal that is kept.
+const CALLOUT_TEXT_BYTES_MAX: usize = 256;
+
+/// Largest file that is read. Earlier versions wrote half as much.
+const CALLOUT_CACHE_BYTES_MAX: u64 = 128 << 20;
+
+/// How long a domain that refused a reverse-path is not asked with it again.
+const CALLOUT_DOMAIN_NO_TIME: Duration = Duration::from_secs(3 * 3_600);
+
+/// First line of the file of earlier versions.
+const HEAD: &str = "ppswitch callouts 1";
+
+/// Clones share the entries.
+#[derive(Clone)]
+pub(super) struct Cache {
+    entries: Bounded<String, Entry>,
+}
+
+/// Names of the entries that may answer one question.
+pub(super) struct Key {
+    address: String,
+    /// About all addresses of the domain.
+    domain: String,
+    /// About everything that the domain gets from one reverse-path.
+    from: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Entry {
+    said: CalloutReply,
+    /// Wall clock, in milliseconds.
+    until: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Line {
+    key: String,
+    #[serde(flatten)]
+    entry: Entry,
+}
+
+impl Key {
+    pub(super) fn new(address: &str, reverse_path: &str) -> Self {
+        let (local, domain) = AddrSpec::new(address).parts_or("");
+        let domain = domain.to_lowercase();
+        // Tabs separate the parts, because no address that can be asked about contains one.
+        Self {
+            address: ["address\t", reverse_path, "\t", local, "@", &domain].concat(),
+            from: ["from\t", reverse_path, "\t", &domain].concat(),
+            domain: ["domain\t", &domain].concat(),
+        }
+    }
+}
+
+/// How long an answer is kept; `None`: not at all.
+fn lifetime_of(reply: &CalloutReply) -> Option<Duration> {
+    match reply {
+        CalloutReply::Yes => Some(CALLOUT_ADDRESS_YES_TIME),
+        CalloutReply::No(_) => Some(CALLOUT_ADDRESS_NO_TIME),
+        CalloutReply::Anything => Some(CALLOUT_DOMAIN_YES_TIME),
+        CalloutReply::NotFrom(_) => Some(CALLOUT_DOMAIN_NO_TIME),
+        CalloutReply::Later(_) => None,
+    }
+}
+
+impl Default for Cache {
+    fn default() -> Self {
+        Self { entries: Bounded::new(CALLOUT_CACHE_MAX) }
+    }
+}
+
+impl Cache {
+    pub(super) fn get(&self, key: &Key, now: UnixMs) -> Option<CalloutReply> {
+        for name in [&key.from, &key.domain, &key.address] {
+            if let Some(entry) = self.entries.get(name)
+                && entry.until > now.0
+            {
+                return Some(entry.said);
+            }
+        }
+        None
+    }
+
+    pub(super) fn insert(&self, key: &Key, reply: &CalloutReply, now: UnixMs) {
+        let Some(time) = lifetime_of(reply) else { return };
+        let mut reply = reply.clone();
+        if let CalloutReply::No(text) | CalloutReply::NotFrom(text) = &mut reply {
+            text.truncate(text.floor_char_boundary(CALLOUT_TEXT_BYTES_MAX));
+        }
+        let name = match reply {
+            CalloutReply::Anything => &key.domain,
+            CalloutReply::NotFrom(_) => &key.from,
+            CalloutReply::Yes | CalloutReply::No(_) | CalloutReply::Later(_) => &key.address,
+        };
+        self.entries.insert(name.clone(), Entry { said: reply, until: now.plus(time).0 });
+    }
+
+    /// Returns the answers about a domain or an address.
+    pub(super) fn list_or_clear_hints(
+        &self,
+        name: &str,
+        recall: Recall,
+        now: UnixMs,
+    ) -> Vec<pb::Remembered> {
+        let domain = AddrSpec::new(name).parts().map_or(name, |(_, domain)| domain);
+        let mut found = Vec::new();
+        for (key, entry) in &self.entries {
+            if entry.until <= now.0 {
+                continue;
+            }
+            let subject = key.rsplit('\t').next().unwrap_or_default();
+            let is_concerned = match AddrSpec::new(subject).parts() {
+                Some((_, subject_domain)) => {
+                    subject.eq_ignore_ascii_case(name) || subject_domain.eq_ignore_ascii_case(name)
+                }
+                None => subject.eq_ignore_ascii_case(domain),
+            };
+            if !is_concerned {
+                continue;
+            }
+            let reason = match entry.said {
+                CalloutReply::Yes => "accepted".to_owned(),
+                CalloutReply::Anything => "every address is accepted".to_owned(),
+                CalloutReply::No(text)
+                | CalloutReply::NotFrom(text)
+                | CalloutReply::Later(text) => text,
+            };
+            let kind = "callout".to_owned();
+            let subject = subject.to_owned();
+            let seconds_left = UnixMs(entry.until).since(now).as_secs();
+            found.push(pb::Remembered { kind, subject, reason, seconds_left, node: 0 });
+            if recall == Recall::Forget {
+                self.entries.invalidate(&*key);
+            }
+        }
+        found
+    }
+
+    /// Adds the answers in a file of an earlier version, and returns their number.
+    ///
+    /// # Errors
+    /// The file does not exist, is too large, or has another format.
+    pub(super) fn read_file(&self, path: &Path, now: UnixMs) -> io::Result<usize> {
+        let bytes = files::read(path, CALLOUT_CACHE_BYTES_MAX)?;
+        let text = String::from_utf8_lossy(&bytes);
+        let mut lines = text.lines();
+        if lines.next() != Some(HEAD) {
+            return Err(io::Error::other(format!("it does not begin with {HEAD:?}")));
+        }
+        let mut count = 0;
+        for line in lines {
+            let Ok(Line { key, entry }) = serde_json::from_str::<Line>(line) else { continue };
+            if self.restore_entry(key, entry, now) {
+                count += 1;
+            }
+        }
+        Ok(count)
+    }
+
+    /// Adds an answer from before a restart, if it is still valid.
+    fn restore_entry(&self, key: String, entry: Entry, now: UnixMs) -> bool {
+        // A clock that was ahead when it was written must not keep an answer for ever.
+        let latest = lifetime_of(&entry.said).map_or(0, |time| now.plus(time).0);
+        let is_valid = entry.until > now.0 && entry.until <= latest;
+        if is_valid {
+            self.entries.insert(key, entry);
+        }
+        is_valid
+    }
+
+    /// Returns the valid answers. Drops the others, which would stay until the cache is full.
+    pub(super) fn dump(&self, now: UnixMs) -> Vec<Record> {
+        let mut records = Vec::new();
+        for (key, entry) in &self.entries {
+            if entry.until <= now.0 {
+                self.entries.invalidate(&*key);
+            } else if let Ok(value) = serde_json::to_vec(&entry) {
+                records.push((key.as_bytes().to_vec(), value));
+            }
+        }
+        records
+    }
+
+    pub(super) fn load(&self, records: Vec<Record>, now: UnixMs) {
+        for (key, value) in records {
+            let entry = serde_json::from_slice(&value);
+            if let (Ok(key), Ok(entry)) = (String::from_utf8(key), entry) {
+                self.restore_entry(key, entry, now);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn saving_drops_expired_answers() {
+        let cache = Cache::default();
+        let later = UnixMs(0).plus(CALLOUT_ADDRESS_YES_TIME);
+        let valid = Key::new("new@y.example", "");
+        cache.insert(&Key::new("old@y.example", ""), &CalloutReply::Yes, UnixMs(0));
+        cache.insert(&valid, &CalloutReply::Yes, later);
+        assert_eq!(cache.dump(later).len(), 1);
+        assert_eq!(cache.entries.iter().count(), 1);
+        assert!(cache.get(&valid, later).is_some());
+    }
+}

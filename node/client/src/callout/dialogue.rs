@@ -1,0 +1,136 @@
+//! The SMTP dialogue of a callout: MAIL, RCPT, RSET, and never DATA.
+
+use std::{borrow::Cow, time::Duration};
+
+use ppsw_mail::{
+    AddrSpec, ascii_address,
+    smtp::scope::{Scope, Step},
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::{
+    answer::failed_tls_demanded,
+    reply::Reply,
+    session::{Session, SessionError},
+};
+
+/// Answer of one host. The file of the cache contains it, so a change needs another version of that
+/// file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum CalloutReply {
+    /// It accepts the address.
+    Yes,
+    /// It accepts any local part.
+    Anything,
+    /// It refuses the address.
+    No(String),
+    /// It refuses everything from this reverse-path.
+    NotFrom(String),
+    /// It gives no answer about the address now. It may have refused our connection.
+    Later(String),
+}
+
+/// The address to ask about, and the reverse-path to ask with.
+pub(super) struct Envelope<'a> {
+    pub(super) reverse_path: &'a str,
+    pub(super) address: &'a str,
+    pub(super) tries_random_address: bool,
+    /// Time limit for each command.
+    pub(super) command_timeout: Duration,
+}
+
+/// Why a session gave no answer about the address.
+#[derive(Debug)]
+pub(super) enum CalloutError {
+    /// The session has ended.
+    Session(SessionError),
+    /// `MAIL` was refused temporarily. If the session was used before, it may have reached the
+    /// server's limit.
+    Spent(String),
+    /// The server demands the TLS that has failed in this session.
+    Plaintext(String),
+    /// The server does not accept UTF-8 addresses (RFC 6531), so it cannot be asked about this one.
+    Utf8,
+}
+
+impl From<SessionError> for CalloutError {
+    fn from(error: SessionError) -> Self {
+        match error {
+            SessionError::Refused { stage: "MAIL", .. } => Self::Spent(error.to_string()),
+            error => Self::Session(error),
+        }
+    }
+}
+
+/// Asks about an address in a new transaction.
+///
+/// # Errors
+/// The session gave no answer.
+pub(super) async fn verify_address(
+    session: &mut Session,
+    envelope: &Envelope<'_>,
+) -> Result<CalloutReply, CalloutError> {
+    let mut reverse_path = Cow::Borrowed(envelope.reverse_path);
+    let mut address = Cow::Borrowed(envelope.address);
+    let mut parameter = "";
+    if !(address.is_ascii() && reverse_path.is_ascii()) {
+        if session.extensions.smtputf8 {
+            parameter = " SMTPUTF8";
+        } else {
+            reverse_path = ascii_address(envelope.reverse_path).ok_or(CalloutError::Utf8)?;
+            address = ascii_address(envelope.address).ok_or(CalloutError::Utf8)?;
+        }
+    }
+    session.transaction_count += 1;
+    let time = envelope.command_timeout;
+    let line = format!("MAIL FROM:<{reverse_path}>{parameter}\r\n");
+    let reply = command(session, "MAIL", &line, time).await?;
+    if !reply.is_positive() {
+        let text = format!("MAIL FROM:<{reverse_path}> was refused: {}", reply.text());
+        if !reply.is_permanent() {
+            return Err(CalloutError::Spent(text));
+        }
+        return match reply.meaning(Step::Mail).scope {
+            Scope::Sender => Ok(CalloutReply::NotFrom(text)),
+            _ => Ok(CalloutReply::Later(text)),
+        };
+    }
+    if envelope.tries_random_address
+        && let Some((_, domain)) = AddrSpec::new(&address).parts()
+    {
+        let nobody = format!("RCPT TO:<nobody-{:016x}@{domain}>\r\n", rand::random::<u64>());
+        if command(session, "RCPT", &nobody, time).await?.is_positive() {
+            return Ok(CalloutReply::Anything);
+        }
+    }
+    let line = format!("RCPT TO:<{address}>\r\n");
+    let reply = command(session, "RCPT", &line, time).await?;
+    Ok(if reply.is_positive() {
+        CalloutReply::Yes
+    } else if reply.is_permanent() && reply.meaning(Step::Rcpt).scope.is_about_address() {
+        CalloutReply::No(reply.text())
+    } else {
+        CalloutReply::Later(reply.text())
+    })
+}
+
+/// Ends the transaction. Returns whether the session can carry another one.
+pub(super) async fn reset(session: &mut Session, time: Duration) -> bool {
+    command(session, "RSET", "RSET\r\n", time).await.is_ok_and(|reply| reply.is_positive())
+}
+
+async fn command(
+    session: &mut Session,
+    stage: &'static str,
+    line: &str,
+    limit: Duration,
+) -> Result<Reply, CalloutError> {
+    let reply = timeout(limit, session.command(stage, line)).await;
+    let reply = reply.unwrap_or(Err(SessionError::Timeout { stage, limit }))?;
+    if let Some(why) = failed_tls_demanded(session, stage, &reply) {
+        return Err(CalloutError::Plaintext(why));
+    }
+    Ok(reply)
+}

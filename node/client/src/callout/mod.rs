@@ -1,0 +1,436 @@
+//! Callouts: asks the hosts that an address leads to whether they would accept mail for it, without
+//! sending any.
+//!
+//! A call-forward checks a recipient, a call-back a sender (sections 3.6 and 3.7 of Finch's paper,
+//! see README.md). `cache` keeps the answers. `permits` limits how many sessions ask a host at
+//! once, and how often a stranger's host is asked: otherwise anybody could aim our questions at a
+//! third party by sending us forged senders.
+
+mod cache;
+mod dialogue;
+mod permits;
+#[cfg(test)]
+mod tests;
+
+use std::{io, path::Path, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use cache::{Cache, Key};
+use dialogue::{CalloutError, CalloutReply, Envelope};
+use metrics::counter;
+use permits::{Permit, Permits};
+use ppsw_base::Clock;
+use ppsw_control::Recall;
+use ppsw_filter::PolicyServices;
+use ppsw_observe::trace::Tracer;
+use ppsw_policy::{
+    Answer, Callouts, PolicyService, Question, ServiceAnswer, dns::Dns,
+    limits::MESSAGES_PER_CONNECTION_MAX, retry::Cause, route::Destination,
+};
+use ppsw_proto::control as pb;
+use ppsw_shared::cache::{Persistent, Record};
+use ppsw_sys::{files, limits::IDLE_CONNECTION_TIME};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    commands::is_sendable,
+    connect::Connector,
+    down::DownHosts,
+    hosts::{AddressPicker, HostAddress, host_addresses},
+    open::open,
+    pool::SessionPool,
+    race::{RacedConnector, race},
+    secured::TlsPolicySources,
+    session::{ConnectionKey, OpenLimits, RemoteServer, Session, SessionError, quit_all},
+    sts::StsPolicies,
+    tokens::Tokens,
+};
+
+/// How long callouts avoid a host that one of them could not reach, because a client waits for each
+/// callout.
+const CALLOUT_HOST_DOWN_TIME: Duration = Duration::from_secs(10);
+
+/// Result of asking one host.
+enum HostOutcome {
+    Reply(CalloutReply),
+    /// It does not accept UTF-8 addresses, so it cannot be asked about this one.
+    WithoutUtf8,
+    /// This machine has no route to it. The text says why.
+    NoRoute(String),
+}
+
+impl HostOutcome {
+    fn deferral(host: &HostAddress, why: &str) -> Self {
+        Self::Reply(CalloutReply::Later(format!("{}: {why}", host.name)))
+    }
+}
+
+/// Makes callouts over SMTP.
+pub struct CalloutClient {
+    connector: Arc<dyn Connector>,
+    clock: Arc<dyn Clock>,
+    /// Host name of this node, for EHLO.
+    own_hostname: String,
+    cache: Cache,
+    permits: Permits,
+    pool: SessionPool,
+    down_hosts: DownHosts,
+    tracer: Tracer,
+    sts: Option<(Arc<dyn Dns>, StsPolicies)>,
+    tokens: Option<Tokens>,
+    services: PolicyServices,
+}
+
+impl std::fmt::Debug for CalloutClient {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Caller").field("name", &self.own_hostname).finish_non_exhaustive()
+    }
+}
+
+impl Persistent for CalloutClient {
+    fn name(&self) -> &'static str {
+        "callouts"
+    }
+
+    fn dump(&self, clock: &dyn Clock) -> Vec<Record> {
+        self.cache.dump(clock.now())
+    }
+
+    fn load(&self, records: Vec<Record>, clock: &dyn Clock) {
+        self.cache.load(records, clock.now());
+    }
+}
+
+#[async_trait]
+impl Callouts for CalloutClient {
+    async fn ask_service(&self, service: &PolicyService, request: &str) -> ServiceAnswer {
+        self.services.ask(service, request).await
+    }
+
+    async fn ask(&self, question: Question<'_>) -> Answer {
+        if question.destination.hosts.is_empty() {
+            return Answer::Yes;
+        }
+        if !is_sendable(question.address) || !is_sendable(question.reverse_path) {
+            return Answer::No("the address cannot be written in SMTP".to_owned());
+        }
+        let key = Key::new(question.address, question.reverse_path);
+        if !question.options.no_cache
+            && let Some(reply) = self.cache.get(&key, self.clock.now())
+        {
+            let answer = reply.answer(question.address);
+            count_callout(&answer, true);
+            return answer;
+        }
+        let time = question.options.command_timeout;
+        let maxwait = question.options.maxwait.unwrap_or(time * 4);
+        // Boxed, so that answers from the cache do not pay for the size of this future.
+        let reply = match timeout(maxwait, Box::pin(self.ask_hosts(&question))).await {
+            Ok(Ok(reply)) => reply,
+            Ok(Err(host)) => {
+                let answer = without_smtputf8(&host, question.calls_back);
+                count_callout(&answer, false);
+                return answer;
+            }
+            Err(_) => {
+                let text = format!("no host answered a callout within {} s", maxwait.as_secs());
+                CalloutReply::Later(text)
+            }
+        };
+        if !question.options.no_cache {
+            self.cache.insert(&key, &reply, self.clock.now());
+        }
+        let answer = reply.answer(question.address);
+        count_callout(&answer, false);
+        answer
+    }
+}
+
+impl CalloutClient {
+    pub fn new(connector: Arc<dyn Connector>, clock: Arc<dyn Clock>, name: String) -> Self {
+        Self {
+            own_hostname: name,
+            cache: Cache::default(),
+            permits: Permits::new(Arc::clone(&clock)),
+            pool: SessionPool::new(Arc::clone(&clock)),
+            down_hosts: DownHosts::new(Arc::clone(&clock)),
+            services: PolicyServices::new(Arc::clone(&connector) as _),
+            connector,
+            clock,
+            tracer: Tracer::default(),
+            sts: None,
+            tokens: None,
+        }
+    }
+
+    /// Takes the answers in a file that earlier versions wrote, and removes it.
+    pub fn take_file(&self, path: &Path) {
+        match self.cache.read_file(path, self.clock.now()) {
+            Ok(known) => tracing::debug!(known, "imported the callout cache of an earlier version"),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return,
+            Err(error) => tracing::warn!(path = %path.display(), %error,
+                "cannot read the callout cache of an earlier version"),
+        }
+        if let Err(error) = files::remove(path) {
+            tracing::warn!(path = %path.display(), %error, "cannot remove an obsolete file");
+        }
+    }
+
+    /// Shows its sessions to the watchers of `tracer`.
+    #[must_use]
+    pub fn with_tracer(self, tracer: Tracer) -> Self {
+        Self { tracer, ..self }
+    }
+
+    /// Obeys what other domains publish about TLS, as deliveries do: DANE and MTA-STS.
+    #[must_use]
+    pub fn with_sts(self, dns: Arc<dyn Dns>, sts: StsPolicies) -> Self {
+        Self { sts: Some((dns, sts)), ..self }
+    }
+
+    /// Authenticates with access tokens where a transport says so.
+    pub fn with_tokens(self, tokens: Tokens) -> Self {
+        Self { tokens: Some(tokens), ..self }
+    }
+
+    /// Returns the cached answers about a domain or an address.
+    pub fn list_or_clear_hints(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+        self.cache.list_or_clear_hints(name, recall, self.clock.now())
+    }
+
+    /// Ends idle sessions. Never returns.
+    pub async fn close_idle_sessions(&self) {
+        loop {
+            sleep(IDLE_CONNECTION_TIME).await;
+            quit_all(self.pool.take_expired()).await;
+        }
+    }
+
+    /// Returns the hosts that a delivery would use, or the reason why there are none.
+    async fn permitted_hosts(&self, question: &Question<'_>) -> Result<Box<Destination>, String> {
+        let address = question.address.to_owned();
+        let to = question.destination.clone();
+        let Some((dns, sts)) = self.sts.clone() else { return Ok(Box::new(to)) };
+        // The fetch of a policy must outlive a callout that gives up. Otherwise its result would
+        // never be known, and a slow web server would make every callout time out.
+        let secured = tokio::spawn(async move {
+            TlsPolicySources { dns: &*dns, sts: &sts }.apply_tls_policy(address, to).await
+        });
+        secured.await.map_err(|error| error.to_string())?
+    }
+
+    /// Asks host after host, until one gives an answer.
+    ///
+    /// # Errors
+    /// No host can be asked about UTF-8 addresses. The error is the name of the last one.
+    async fn ask_hosts(&self, question: &Question<'_>) -> Result<CalloutReply, String> {
+        let destination = match self.permitted_hosts(question).await {
+            Ok(destination) => destination,
+            Err(why) => return Ok(CalloutReply::Later(why)),
+        };
+        let question = &Question { destination: &destination, ..*question };
+        let hosts = host_addresses(&destination.hosts, destination.client.ip_family);
+        let mut tries = AddressPicker::new(hosts.clone());
+        let mut last_deferral = None;
+        let mut without_utf8 = None;
+        while let Some(first) = tries.next(|host| self.is_up(host)) {
+            let (host, raced, permit) = self.choose_address(question, first, &mut tries).await;
+            let connector: &dyn Connector = match &raced {
+                Some(raced) => raced,
+                None => &*self.connector,
+            };
+            let outcome = match permit {
+                Ok(_permit) => self.ask_host(question, &host, connector).await,
+                Err(why) => HostOutcome::deferral(&host, why),
+            };
+            match outcome {
+                HostOutcome::Reply(CalloutReply::Later(why)) => last_deferral = Some(why),
+                HostOutcome::Reply(reply) => return Ok(reply),
+                HostOutcome::WithoutUtf8 => without_utf8 = Some(host.name),
+                HostOutcome::NoRoute(why) => {
+                    tries.give_back(&host);
+                    last_deferral = Some(why);
+                }
+            }
+        }
+        if let Some(name) = without_utf8
+            && last_deferral.is_none()
+            && hosts.iter().all(|host| self.is_up(host))
+        {
+            return Err(name);
+        }
+        let why = last_deferral.unwrap_or_else(|| "no host could be reached".to_owned());
+        Ok(CalloutReply::Later(why))
+    }
+
+    fn is_up(&self, host: &HostAddress) -> bool {
+        self.down_hosts.is_down(host.address).is_none()
+    }
+
+    /// Returns `first` or its rival of the other family, with its permit. If it has won a race, it
+    /// comes with its connection.
+    async fn choose_address(
+        &self,
+        question: &Question<'_>,
+        first: HostAddress,
+        tries: &mut AddressPicker,
+    ) -> (HostAddress, Option<RacedConnector>, Result<Permit, &'static str>) {
+        let permit = self.permits.take(first.address.ip(), question.calls_back).await;
+        let is_direct = question.destination.client.via.is_none();
+        let may_race = permit.is_ok() && is_direct && !self.pool.has_idle_session(first.address);
+        let Some(rival) = tries.other_family_address(&first, |host| self.is_up(host)) else {
+            return (first, None, permit);
+        };
+        if !may_race {
+            return (first, None, permit);
+        }
+        let limit = question.options.connect_timeout.unwrap_or(question.options.command_timeout);
+        let ends = (None, first.address);
+        let rival_ends = (None, rival.address);
+        let raced = if self.pool.has_idle_session(rival.address) {
+            None
+        } else {
+            Some(race(&self.connector, ends, rival_ends, limit).await)
+        };
+        if raced.as_ref().is_some_and(|raced| !raced.has_other_family_won) {
+            return (first, raced, permit);
+        }
+        drop(permit);
+        tries.swap_with(first, &rival);
+        let permit = self.permits.take(rival.address.ip(), question.calls_back).await;
+        (rival, raced, permit)
+    }
+
+    async fn ask_host(
+        &self,
+        question: &Question<'_>,
+        host: &HostAddress,
+        connector: &dyn Connector,
+    ) -> HostOutcome {
+        let envelope = Envelope {
+            reverse_path: question.reverse_path,
+            address: question.address,
+            tries_random_address: question.options.random,
+            command_timeout: question.options.command_timeout,
+        };
+        let destination = question.destination;
+        let sender = question.reverse_path;
+        let connection = match ConnectionKey::new(connector, destination, host, None, sender) {
+            Ok(connection) => connection,
+            Err(error) => return HostOutcome::deferral(host, &error.to_string()),
+        };
+        // Number of transactions that a session had carried when the host accepted no more over it.
+        let mut limit = None;
+        if let Some(session) = self.pool.take(&connection).await {
+            let carried = session.transaction_count;
+            match self.run_dialogue(session, &envelope).await {
+                Ok(reply) => return HostOutcome::Reply(reply),
+                Err(CalloutError::Utf8) => return HostOutcome::WithoutUtf8,
+                Err(CalloutError::Spent(_)) => limit = Some(carried),
+                // The host may have closed it while it was idle, and TLS may work in a new session.
+                Err(CalloutError::Session(_) | CalloutError::Plaintext(_)) => {}
+            }
+        }
+        let connect = question.options.connect_timeout.unwrap_or(question.options.command_timeout);
+        let remote = RemoteServer {
+            connection: &connection,
+            name: &host.name,
+            token: None,
+            tracer: &self.tracer,
+        };
+        let total_timeout = connect + question.options.command_timeout;
+        let limits = OpenLimits { connect, optional_tls: total_timeout / 2 };
+        let opening = open(connector, self.tokens.as_ref(), remote, &self.own_hostname, limits);
+        let opened = timeout(total_timeout, opening).await;
+        match opened {
+            Ok(Ok(session)) => {
+                self.down_hosts.mark_up(host.address);
+                match self.run_dialogue(session, &envelope).await {
+                    Ok(reply) => {
+                        if let Some(limit) = limit {
+                            self.pool.learn_limit(host.address, limit);
+                        }
+                        HostOutcome::Reply(reply)
+                    }
+                    Err(CalloutError::Utf8) => HostOutcome::WithoutUtf8,
+                    Err(CalloutError::Spent(why)) => HostOutcome::Reply(CalloutReply::Later(why)),
+                    Err(CalloutError::Plaintext(why)) => HostOutcome::deferral(host, &why),
+                    Err(CalloutError::Session(error)) => {
+                        HostOutcome::deferral(host, &error.to_string())
+                    }
+                }
+            }
+            // A host that refuses the session has said nothing about the address. One that fails
+            // the TLS that this domain demands, or this login, may still serve other domains.
+            Ok(Err(
+                error @ (SessionError::Refused { .. }
+                | SessionError::Tls(_)
+                | SessionError::Auth { .. }
+                | SessionError::File(_)),
+            )) => HostOutcome::deferral(host, &error.to_string()),
+            Ok(Err(error)) if error.cause() == Cause::NoRoute => {
+                HostOutcome::NoRoute(format!("{}: {error}", host.name))
+            }
+            Ok(Err(error)) => {
+                self.down_hosts.mark_down_for(host.address, error.cause(), CALLOUT_HOST_DOWN_TIME);
+                HostOutcome::deferral(host, &error.to_string())
+            }
+            Err(_) => {
+                self.down_hosts.mark_down_for(host.address, Cause::Timeout, CALLOUT_HOST_DOWN_TIME);
+                HostOutcome::deferral(host, "no greeting in time")
+            }
+        }
+    }
+
+    async fn run_dialogue(
+        &self,
+        mut session: Session,
+        envelope: &Envelope<'_>,
+    ) -> Result<CalloutReply, CalloutError> {
+        let reply = dialogue::verify_address(&mut session, envelope).await;
+        let ended = match &reply {
+            Ok(_) if !dialogue::reset(&mut session, envelope.command_timeout).await => None,
+            Ok(_) | Err(CalloutError::Utf8) => self.pool.put(session, MESSAGES_PER_CONNECTION_MAX),
+            // The host may accept only one connection at a time.
+            Err(CalloutError::Spent(_) | CalloutError::Plaintext(_)) => Some(session),
+            Err(CalloutError::Session(_)) => None,
+        };
+        if let Some(session) = ended {
+            session.quit().await;
+        }
+        reply
+    }
+}
+
+/// Answer about an address that needs SMTPUTF8, if no host offers it. This says nothing against a
+/// sender, but mail to such a recipient would bounce.
+fn without_smtputf8(host: &str, calls_back: bool) -> Answer {
+    if calls_back {
+        return Answer::Yes;
+    }
+    Answer::No(format!("The mail server {host} does not offer SMTPUTF8, which the addresses need"))
+}
+
+fn count_callout(answer: &Answer, cached: bool) {
+    let result = match answer {
+        Answer::Yes => "yes",
+        Answer::No(_) => "no",
+        Answer::Later(_) => "later",
+    };
+    let cached = if cached { "yes" } else { "no" };
+    counter!("ppsw_callouts_total", "result" => result, "cached" => cached).increment(1);
+}
+
+impl CalloutReply {
+    fn answer(self, address: &str) -> Answer {
+        match self {
+            Self::Yes | Self::Anything => Answer::Yes,
+            Self::No(text) | Self::NotFrom(text) => {
+                Answer::No(format!("Callout verification failed:\n{text}"))
+            }
+            Self::Later(why) => {
+                Answer::Later(format!("Could not complete the callout for <{address}>: {why}"))
+            }
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! Verifies servers by their TLSA records (DANE, RFC 7672).
+
+mod chain;
+
+use aws_lc_rs::digest::{SHA256, SHA512, digest};
+use ppsw_policy::dns::{Dane, Tlsa};
+use rustls::{
+    CertificateError, DigitallySignedStruct, Error, ProtocolVersion, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    pki_types::{CertificateDer, ServerName, UnixTime},
+};
+use x509_parser::{
+    asn1_rs::{FromDer as _, Sequence},
+    certificate::X509Certificate,
+    extensions::{GeneralName, SubjectAlternativeName},
+    oid_registry::{OID_X509_EXT_NAME_CONSTRAINTS, OID_X509_EXT_SUBJECT_ALT_NAME},
+    x509::X509Version,
+};
+
+use super::signature;
+
+/// Certificate usages (RFC 7218 §2.1) that count for mail.
+const DANE_TA: u8 = 2;
+const DANE_EE: u8 = 3;
+
+/// The error for a server whose certificates match no record.
+pub(super) const NO_MATCH: CertificateError = CertificateError::ApplicationVerificationFailure;
+
+/// Whether this program understands a record. A host with no other records needs TLS, but any
+/// certificate will do (RFC 7672 §2.2).
+pub fn is_usable(record: &Tlsa) -> bool {
+    let is_well_formed = match record.matching {
+        // Both a certificate and a public key are one DER sequence.
+        0 => Sequence::from_der(&record.data).is_ok_and(|(rest, _)| rest.is_empty()),
+        1 => record.data.len() == SHA256.output_len(),
+        2 => record.data.len() == SHA512.output_len(),
+        _ => false,
+    };
+    matches!(record.usage, DANE_TA | DANE_EE) && record.selector <= 1 && is_well_formed
+}
+
+/// Whether a record names a CA, so that the names in the server's certificate count.
+pub(crate) fn is_trust_anchor_record(record: &Tlsa) -> bool {
+    record.usage == DANE_TA && is_usable(record)
+}
+
+/// Returns the records that count for every sender. Of each usage and selector, some senders use only the strongest
+/// digest (RFC 7671 §9).
+pub fn decisive_records(records: &[Tlsa]) -> Vec<Tlsa> {
+    let mut decisive = Vec::new();
+    for record in records {
+        if !is_usable(record) {
+            continue;
+        }
+        let is_displaced =
+            record.matching == 1 && has_sha512(records, record.usage, record.selector);
+        if !is_displaced {
+            decisive.push(record.clone());
+        }
+    }
+    decisive
+}
+
+fn has_sha512(records: &[Tlsa], usage: u8, selector: u8) -> bool {
+    records
+        .iter()
+        .any(|it| (it.usage, it.selector, it.matching) == (usage, selector, 2) && is_usable(it))
+}
+
+/// Whether all senders that use DANE would accept a server with this chain.
+pub fn accepts(dane: &Dane, chain: &[CertificateDer<'_>], now: UnixTime) -> bool {
+    let Some((own, issuers)) = chain.split_first() else { return false };
+    let Ok(name) = ServerName::try_from(&*dane.base) else { return false };
+    let dane = Dane { records: decisive_records(&dane.records), ..dane.clone() };
+    TlsaVerifier(dane).verify_server_cert(own, issuers, &name, &[], now).is_ok()
+}
+
+/// Returns the record for the public key of a certificate, which RFC 7672 §3.1 recommends.
+pub fn record_for(certificate: &[u8]) -> Option<Tlsa> {
+    record_with_published_digest(certificate, &[])
+}
+
+/// Like [`record_for`], with a digest that counts beside the `published` records.
+pub fn record_with_published_digest(certificate: &[u8], published: &[Tlsa]) -> Option<Tlsa> {
+    let key = signature::parse(certificate).ok()?.tbs_certificate.subject_pki.raw;
+    let (matching, algorithm) =
+        if has_sha512(published, DANE_EE, 1) { (2, &SHA512) } else { (1, &SHA256) };
+    let data = digest(algorithm, key).as_ref().to_vec();
+    Some(Tlsa { usage: DANE_EE, selector: 1, matching, data })
+}
+
+/// Accepts certificates that match one of the records. The server must have the key.
+#[derive(Debug)]
+pub(super) struct TlsaVerifier(pub(super) Dane);
+
+/// Whether a certificate is the one in a record.
+fn matches_record(record: &Tlsa, certificate: &[u8]) -> bool {
+    let content = if record.selector == 0 {
+        certificate
+    } else {
+        let Ok(parsed) = signature::parse(certificate) else { return false };
+        parsed.tbs_certificate.subject_pki.raw
+    };
+    match record.matching {
+        0 => content == record.data,
+        1 => digest(&SHA256, content).as_ref() == record.data,
+        2 => digest(&SHA512, content).as_ref() == record.data,
+        _ => false,
+    }
+}
+
+impl TlsaVerifier {
+    fn of_usage(&self, usage: u8) -> impl Iterator<Item = &Tlsa> {
+        self.0.records.iter().filter(move |record| record.usage == usage && is_usable(record))
+    }
+
+    /// Returns the certificates that a record names as authorities.
+    fn authorities<'a>(&'a self, chain: &'a [CertificateDer<'_>]) -> Vec<&'a [u8]> {
+        let mut authorities = Vec::new();
+        // A server need not send an authority whose whole certificate is in the record.
+        for record in self.of_usage(DANE_TA) {
+            if record.selector == 0 && record.matching == 0 {
+                authorities.push(&*record.data);
+            }
+        }
+        for certificate in chain {
+            if self.of_usage(DANE_TA).any(|record| matches_record(record, certificate)) {
+                authorities.push(&**certificate);
+            }
+        }
+        authorities
+    }
+
+    /// Verifies that a certificate has one of the server's names (RFC 7672 §3.2.2, §3.2.3).
+    fn verify_name<'a>(
+        &self,
+        own: &X509Certificate<'_>,
+        mut issuers: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<(), CertificateError> {
+        let mut presented = alternative_names(own)?;
+        // The verification of the chain applies name constraints only to alternative names.
+        if presented.is_empty() && !issuers.any(may_constrain_names) {
+            presented.extend(own.subject().iter_common_name().filter_map(|cn| cn.as_str().ok()));
+        }
+        for name in std::iter::once(&self.0.base).chain(&self.0.domains) {
+            if presented.iter().any(|pattern| name_matches_host(pattern, name)) {
+                return Ok(());
+            }
+        }
+        Err(CertificateError::NotValidForName)
+    }
+}
+
+pub(super) fn alternative_names<'a>(
+    own: &'a X509Certificate<'_>,
+) -> Result<Vec<&'a str>, CertificateError> {
+    let extension = own.get_extension_unique(&OID_X509_EXT_SUBJECT_ALT_NAME);
+    let Some(extension) = extension.map_err(|_| CertificateError::BadEncoding)? else {
+        return Ok(Vec::new());
+    };
+    let (_, names) = SubjectAlternativeName::from_der(extension.value)
+        .map_err(|_| CertificateError::BadEncoding)?;
+    let mut dns_names = Vec::new();
+    for name in names.general_names {
+        if let GeneralName::DNSName(name) = name {
+            dns_names.push(name);
+        }
+    }
+    Ok(dns_names)
+}
+
+fn may_constrain_names(issuer: &[u8]) -> bool {
+    let Ok(issuer) = signature::parse(issuer) else { return true };
+    issuer.extensions().iter().any(|extension| extension.oid == OID_X509_EXT_NAME_CONSTRAINTS)
+}
+
+/// Whether a name in a certificate stands for a host. A wildcard is the whole first label.
+fn name_matches_host(pattern: &str, host: &str) -> bool {
+    match pattern.strip_prefix("*.") {
+        Some(parent) => host.split_once('.').is_some_and(|(_, of)| of.eq_ignore_ascii_case(parent)),
+        None => pattern.eq_ignore_ascii_case(host),
+    }
+}
+
+/// Verifies a certificate of version 1, for which rustls builds no chain. One of the authorities
+/// must have signed it directly.
+fn verify_version_1(
+    own: &X509Certificate<'_>,
+    authorities: &[&[u8]],
+    now: UnixTime,
+) -> Result<(), CertificateError> {
+    let is_signed = authorities.iter().any(|authority| is_signed_by(own, authority));
+    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+    if !is_signed {
+        Err(CertificateError::UnknownIssuer)
+    } else if now < own.validity().not_before.timestamp() {
+        Err(CertificateError::NotValidYet)
+    } else if now > own.validity().not_after.timestamp() {
+        Err(CertificateError::Expired)
+    } else {
+        Ok(())
+    }
+}
+
+fn is_signed_by(own: &X509Certificate<'_>, authority: &[u8]) -> bool {
+    let Ok(issuer) = signature::parse(authority) else { return false };
+    issuer.subject().as_raw() == own.issuer().as_raw()
+        && signature::verify_certificate(own, &issuer).is_ok()
+}
+
+impl ServerCertVerifier for TlsaVerifier {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        // Neither the name nor the dates in the certificate count (RFC 7672 §3.1.1).
+        if self.of_usage(DANE_EE).any(|record| matches_record(record, own)) {
+            return Ok(ServerCertVerified::assertion());
+        }
+        let authorities = self.authorities(chain);
+        if authorities.is_empty() {
+            return Err(NO_MATCH.into());
+        }
+        let parsed = signature::parse(own)?;
+        if parsed.version() == X509Version::V1 && parsed.extensions().is_empty() {
+            verify_version_1(&parsed, &authorities, now)?;
+        } else {
+            chain::verify(&parsed, chain, &authorities, now)?;
+        }
+        self.verify_name(&parsed, chain.iter().map(|issuer| &**issuer).chain(authorities))?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let scheme = signed.scheme;
+        let bytes = signed.signature();
+        signature::verify_handshake(ProtocolVersion::TLSv1_2, certificate, scheme, message, bytes)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let scheme = signed.scheme;
+        let bytes = signed.signature();
+        signature::verify_handshake(ProtocolVersion::TLSv1_3, certificate, scheme, message, bytes)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        signature::schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,443 @@
+//! The hosts that could not be reached, when to ask them again, and the mail that waits for them.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use ppsw_base::{Clock, MessageId, MutexExt as _, PartitionId, UnixMs, units::format_duration};
+use ppsw_control::Recall;
+use ppsw_policy::retry::Cause;
+use ppsw_proto::control as pb;
+use ppsw_shared::cache::Record;
+use ppsw_sys::limits::HOSTS_KNOWN_MAX;
+use serde::{Deserialize, Serialize};
+
+use super::session::ConnectionKey;
+
+/// The first pause after a failure, and the longest during a short outage.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_SHORT_MAX: Duration = Duration::from_secs(60);
+
+/// The longest pause between two probes of a host of our own domains. Probes cost it little, and
+/// all its users wait for them.
+const OWN_PROBE_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// A host that fails again within this time is flapping, and its first pause doubles.
+const RELAPSE_TIME: Duration = Duration::from_secs(60);
+
+/// How long the failures of a host are remembered after its retry time. If nobody has mail for it
+/// in this time, it begins anew.
+const HOST_DOWN_FORGOTTEN: Duration = Duration::from_secs(2 * 86_400);
+
+/// Probes at once, for our own domains and again for others.
+const PROBES_MAX: usize = 200;
+
+/// A queued message.
+pub type MessageKey = (PartitionId, MessageId);
+
+/// How a host was reached, so that a probe can do the same.
+#[derive(Clone, Debug)]
+pub struct ProbeTarget {
+    pub name: String,
+    pub connection: ConnectionKey,
+    /// The domain of a recipient, by which operators find the host.
+    pub domain: String,
+    pub is_own: bool,
+}
+
+/// All partitions of a node share this state.
+pub struct DownHosts {
+    clock: Arc<dyn Clock>,
+    hosts: Mutex<HashMap<SocketAddr, DownHost>>,
+    /// The mail of hosts that are back.
+    mail_to_retry: Mutex<Vec<MessageKey>>,
+}
+
+#[derive(Debug)]
+struct DownHost {
+    /// Time of the first failure since the host was last reached.
+    since: Instant,
+    /// The host is not asked before this time. Once it is back: the time of its return.
+    until: Instant,
+    /// When to probe the host, if that may be before `until`.
+    early_probe_at: Option<Instant>,
+    cause: Cause,
+    is_back: bool,
+    repeated_failures: u32,
+    /// Unknown after a restart.
+    probe_target: Option<ProbeTarget>,
+    is_probed: bool,
+    waiting: BTreeSet<MessageKey>,
+}
+
+impl DownHost {
+    const fn new(cause: Cause, now: Instant) -> Self {
+        let waiting = BTreeSet::new();
+        Self {
+            since: now,
+            until: now,
+            early_probe_at: None,
+            cause,
+            is_back: false,
+            repeated_failures: 0,
+            probe_target: None,
+            is_probed: false,
+            waiting,
+        }
+    }
+
+    fn is_current(&self, now: Instant) -> bool {
+        !self.is_back && now < self.until + HOST_DOWN_FORGOTTEN
+    }
+}
+
+/// Returns how long to leave a host alone that has been down for this time: about a minute after four minutes, two after an
+/// hour, and 25 after a day.
+fn probe_interval(down: Duration) -> Duration {
+    (down / 4).clamp(PAUSE_MIN, PAUSE_SHORT_MAX) + down / 60
+}
+
+/// Makes room for new hosts. A general cache would let a stranger's dead domains push out our own hosts, whose mail would then
+/// have to wait for its retry time.
+fn forget_half(hosts: &mut HashMap<SocketAddr, DownHost>, now: Instant) {
+    let mut by_importance = Vec::with_capacity(hosts.len());
+    for (address, down) in hosts.iter() {
+        let is_needed = down.until > now || !down.waiting.is_empty();
+        let is_own = down.probe_target.as_ref().is_some_and(|target| target.is_own);
+        by_importance.push((is_needed, is_own, down.until, *address));
+    }
+    by_importance.sort_unstable();
+    for (.., address) in &by_importance[..by_importance.len() / 2] {
+        hosts.remove(address);
+    }
+}
+
+impl DownHosts {
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, hosts: Mutex::default(), mail_to_retry: Mutex::default() }
+    }
+
+    /// Returns why a host is not asked now, and for how long.
+    pub fn is_down(&self, address: SocketAddr) -> Option<(Cause, Duration)> {
+        let now = self.clock.instant();
+        let hosts = self.hosts.locked();
+        let down = hosts.get(&address).filter(|down| down.until > now)?;
+        Some((down.cause, down.until.saturating_duration_since(now)))
+    }
+
+    /// Records that a delivery or a probe could not reach a host. It is left alone for no longer than `most`.
+    pub fn mark_down(&self, target: ProbeTarget, cause: Cause, most: Duration) {
+        self.record_failure(target.connection.to, cause, |down, now| {
+            let flapping = (PAUSE_MIN * (1 << down.repeated_failures.min(5))).min(PAUSE_SHORT_MAX);
+            let time = now.saturating_duration_since(down.since);
+            let early = (time / 60).min(OWN_PROBE_PAUSE_MAX).max(flapping);
+            down.early_probe_at = if target.is_own { Some(now + early) } else { None };
+            down.probe_target = Some(target);
+            if down.is_probed && now < down.until {
+                // Early probes must not keep deliveries, which may take a new route, off for ever.
+                return down.until.saturating_duration_since(now);
+            }
+            probe_interval(time).max(flapping).min(most)
+        });
+    }
+
+    /// Records that a host could not be reached, and leaves it alone for `wait`.
+    pub(crate) fn mark_down_for(&self, address: SocketAddr, cause: Cause, wait: Duration) {
+        self.record_failure(address, cause, |_, _| wait);
+    }
+
+    fn record_failure(
+        &self,
+        address: SocketAddr,
+        cause: Cause,
+        wait: impl FnOnce(&mut DownHost, Instant) -> Duration,
+    ) {
+        let now = self.clock.instant();
+        let mut hosts = self.hosts.locked();
+        if hosts.len() >= HOSTS_KNOWN_MAX && !hosts.contains_key(&address) {
+            forget_half(&mut hosts, now);
+        }
+        let down = hosts.entry(address).or_insert_with(|| DownHost::new(cause, now));
+        if !down.is_current(now) {
+            let repeated_failures =
+                if now < down.until + RELAPSE_TIME { down.repeated_failures + 1 } else { 0 };
+            *down = DownHost { repeated_failures, ..DownHost::new(cause, now) };
+        }
+        down.until = now + wait(down, now);
+        down.cause = cause;
+    }
+
+    pub fn mark_up(&self, address: SocketAddr) {
+        if let Some(down) = self.hosts.locked().get_mut(&address).filter(|down| !down.is_back) {
+            down.is_back = true;
+            down.until = self.clock.instant();
+            self.mail_to_retry.locked().extend(std::mem::take(&mut down.waiting));
+        }
+    }
+
+    /// Whether a host was down, and has answered again since a moment.
+    pub fn is_back_since(&self, address: SocketAddr, since: Instant) -> bool {
+        self.hosts.locked().get(&address).is_some_and(|down| down.is_back && down.until >= since)
+    }
+
+    /// Has the mail of a host that is down tried again, because another node can reach it.
+    pub fn retry_waiting_mail(&self, address: SocketAddr) {
+        if let Some(down) = self.hosts.locked().get_mut(&address) {
+            self.mail_to_retry.locked().extend(std::mem::take(&mut down.waiting));
+        }
+    }
+
+    /// Notes that a deferred message should follow when this host is back, if it is down.
+    pub fn add_waiting_message(&self, address: SocketAddr, message: MessageKey) {
+        if let Some(down) = self.hosts.locked().get_mut(&address).filter(|down| !down.is_back) {
+            down.waiting.insert(message);
+        }
+    }
+
+    /// Takes the mail of the hosts that are back.
+    pub fn take_mail_to_retry(&self) -> Vec<MessageKey> {
+        std::mem::take(&mut *self.mail_to_retry.locked())
+    }
+
+    /// Returns the hosts that must be probed now, because mail still waits for them. The caller ends each probe with
+    /// [`Self::note_probe_end`].
+    pub fn begin_probes(&self, is_queued: impl Fn(MessageKey) -> bool) -> Vec<ProbeTarget> {
+        let now = self.clock.instant();
+        let mut hosts = self.hosts.locked();
+        let mut running = [0; 2];
+        let mut due = Vec::new();
+        for down in hosts.values_mut() {
+            let is_time = down.until <= now || down.early_probe_at.is_some_and(|at| at <= now);
+            if down.is_probed {
+                if let Some(target) = &down.probe_target {
+                    running[usize::from(target.is_own)] += 1;
+                }
+            } else if is_time && !down.waiting.is_empty() {
+                due.push(down);
+            }
+        }
+        // A host that has just failed is the likeliest to be back.
+        due.sort_by_key(|down| std::cmp::Reverse(down.since));
+        let mut probes = Vec::new();
+        for down in due {
+            let Some(target) = &down.probe_target else {
+                // The attempt of a message tells how to reach the host.
+                self.mail_to_retry.locked().extend(down.waiting.pop_first());
+                continue;
+            };
+            let running = &mut running[usize::from(target.is_own)];
+            while *running < PROBES_MAX
+                && down.waiting.first().is_some_and(|first| !is_queued(*first))
+            {
+                down.waiting.pop_first();
+            }
+            if *running < PROBES_MAX && !down.waiting.is_empty() {
+                *running += 1;
+                down.is_probed = true;
+                probes.push(target.clone());
+            }
+        }
+        probes
+    }
+
+    pub fn note_probe_end(&self, address: SocketAddr) {
+        if let Some(down) = self.hosts.locked().get_mut(&address) {
+            down.is_probed = false;
+        }
+    }
+
+    /// Returns the hosts that concern a name, or all if it is empty. A host that is forgotten is asked again at once.
+    pub fn list_or_clear_hints(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+        let now = self.clock.instant();
+        let mut found = Vec::new();
+        for (address, down) in
+            self.hosts.locked().iter_mut().filter(|(_, down)| down.is_current(now))
+        {
+            let (host, domain) = down
+                .probe_target
+                .as_ref()
+                .map_or(("", ""), |target| (&target.name, &target.domain));
+            let ip = address.ip().to_string();
+            if !name.is_empty()
+                && ![host, domain, &ip].iter().any(|it| it.eq_ignore_ascii_case(name))
+            {
+                continue;
+            }
+            let time = Duration::from_secs(now.saturating_duration_since(down.since).as_secs());
+            found.push(pb::Remembered {
+                kind: "down".to_owned(),
+                subject: format!("{host} [{ip}]:{}", address.port()).trim_start().to_owned(),
+                reason: format!("{}, first {} ago", down.cause, format_duration(time)),
+                seconds_left: down.until.saturating_duration_since(now).as_secs(),
+                node: 0,
+            });
+            if recall == Recall::Forget {
+                // Its mail still follows if the next probe succeeds.
+                down.since = now;
+                down.until = now;
+                down.repeated_failures = 0;
+            }
+        }
+        found
+    }
+
+    /// Returns the hosts for a store that outlives this process.
+    pub fn dump(&self) -> Vec<Record> {
+        let now = self.clock.instant();
+        let unix_now = self.clock.now();
+        let hosts = self.hosts.locked();
+        let mut records = Vec::new();
+        for (address, down) in hosts.iter().filter(|(_, down)| down.is_current(now)) {
+            let Some((word, _)) = KEPT_CAUSES.iter().find(|(_, cause)| *cause == down.cause) else {
+                continue;
+            };
+            let kept = StoredDownHost {
+                cause: (*word).to_owned(),
+                since: unix_now.0.saturating_sub(millis(now.saturating_duration_since(down.since))),
+                until: unix_now.plus(down.until.saturating_duration_since(now)).0,
+            };
+            if let Ok(json) = serde_json::to_vec(&kept) {
+                records.push((address.to_string().into_bytes(), json));
+            }
+        }
+        records
+    }
+
+    /// Takes what [`Self::dump`] returned before a restart.
+    pub fn load(&self, records: &[Record]) {
+        let now = self.clock.instant();
+        let unix_now = self.clock.now();
+        let mut hosts = self.hosts.locked();
+        for (address, kept) in records.iter().take(HOSTS_KNOWN_MAX) {
+            let address = std::str::from_utf8(address).ok().and_then(|text| text.parse().ok());
+            let Some(address) = address else { continue };
+            let Ok(kept) = serde_json::from_slice::<StoredDownHost>(kept) else { continue };
+            let cause = KEPT_CAUSES.iter().find(|(word, _)| *word == kept.cause);
+            let cause = cause.map_or(Cause::Other, |(_, cause)| *cause);
+            let age = unix_now.since(UnixMs(kept.since));
+            // A clock that was ahead must not keep a host down for ever.
+            let wait = UnixMs(kept.until).since(unix_now).min(probe_interval(age));
+            let since = now.checked_sub(age).unwrap_or(now);
+            hosts
+                .entry(address)
+                .or_insert(DownHost { until: now + wait, ..DownHost::new(cause, since) });
+        }
+    }
+}
+
+/// A host that is down, as the store has it. Times are those of the wall clock.
+#[derive(Serialize, Deserialize)]
+struct StoredDownHost {
+    cause: String,
+    since: u64,
+    until: u64,
+}
+
+/// Causes that are kept over a restart, with their names in the store.
+const KEPT_CAUSES: [(&str, Cause); 7] = [
+    ("refused", Cause::Refused),
+    ("timeout-connect", Cause::TimeoutConnect),
+    ("timeout", Cause::Timeout),
+    ("lost-connection", Cause::LostConnection),
+    ("tls", Cause::Tls),
+    ("no-route", Cause::NoRoute),
+    ("other", Cause::Other),
+];
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_policy::route::Tls;
+
+    use super::*;
+
+    /// A monotonic clock that the test advances.
+    struct StillClock(Mutex<Instant>);
+
+    impl Default for StillClock {
+        fn default() -> Self {
+            Self(Mutex::new(ppsw_base::SystemClock.instant()))
+        }
+    }
+
+    impl StillClock {
+        fn advance(&self, by: Duration) {
+            *self.0.lock().unwrap() += by;
+        }
+    }
+
+    impl Clock for StillClock {
+        fn now(&self) -> UnixMs {
+            UnixMs(0)
+        }
+        fn instant(&self) -> Instant {
+            *self.0.lock().unwrap()
+        }
+    }
+
+    #[test]
+    fn dead_hosts_of_strangers_do_not_push_out_our_own() {
+        let down = DownHosts::new(Arc::new(StillClock::default()));
+        let own = "192.0.2.1:25".parse().unwrap();
+        let minute = Duration::from_secs(60);
+        let connection = ConnectionKey::anonymous(own, Tls::May);
+        let target =
+            ProbeTarget { name: "mx".into(), connection, domain: "d".into(), is_own: true };
+        down.mark_down(target, Cause::Refused, minute);
+        for number in 0..2 * HOSTS_KNOWN_MAX as u32 {
+            let address = SocketAddr::from((number.to_be_bytes(), 25));
+            down.mark_down_for(address, Cause::Refused, minute);
+        }
+        assert!(down.is_down(own).is_some());
+        assert!((HOSTS_KNOWN_MAX / 2..=HOSTS_KNOWN_MAX).contains(&down.hosts.locked().len()));
+    }
+
+    #[test]
+    fn host_is_probed_less_and_less_often_until_its_mail_follows() {
+        let clock = Arc::new(StillClock::default());
+        let down = DownHosts::new(Arc::clone(&clock) as _);
+        let address = "192.0.2.1:25".parse().unwrap();
+        let second = Duration::from_secs(1);
+        let connection = ConnectionKey::anonymous(address, Tls::May);
+        let target =
+            ProbeTarget { name: "mx".into(), connection, domain: "d".into(), is_own: false };
+        let fail = || {
+            down.mark_down(target.clone(), Cause::Refused, 900 * second);
+            down.is_down(address).unwrap().1
+        };
+        let message = (1, MessageId { second: 1, counter: 1, node: 1 });
+        assert_eq!(fail(), 2 * second);
+        down.add_waiting_message(address, message);
+        assert!(down.begin_probes(|_| true).is_empty());
+        let mut pauses = vec![2 * second];
+        for _ in 0..400 {
+            clock.advance(pauses[pauses.len() - 1]);
+            assert_eq!(down.begin_probes(|_| true).len(), 1);
+            assert!(down.begin_probes(|_| true).is_empty(), "the probe is running");
+            pauses.push(fail());
+            down.note_probe_end(address);
+        }
+        assert!(
+            pauses.is_sorted() && pauses[4] < 3 * second && pauses[400] == 900 * second,
+            "{pauses:?}"
+        );
+
+        let again = DownHosts::new(Arc::clone(&clock) as _);
+        again.load(&down.dump());
+        again.load(&[(b"x".to_vec(), b"{".to_vec())]);
+        assert_eq!(again.is_down(address).unwrap().0, Cause::Refused);
+
+        down.mark_up(address);
+        assert_eq!((down.is_down(address), down.take_mail_to_retry()), (None, vec![message]));
+        assert_eq!(fail(), 4 * second, "it is flapping");
+        down.add_waiting_message(address, message);
+        clock.advance(4 * second);
+        assert!(down.begin_probes(|_| false).is_empty(), "its mail has left the queue");
+    }
+}

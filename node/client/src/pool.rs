@@ -1,0 +1,139 @@
+//! Idle sessions, kept a few seconds for the next message to the same address.
+
+use std::{
+    collections::VecDeque,
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use ppsw_base::{Cache, Clock, MutexExt as _, lru_cache};
+use ppsw_sys::limits::{HOSTS_KNOWN_MAX, IDLE_CONNECTION_TIME};
+
+use super::{
+    connections::ConnectionCounter,
+    session::{ConnectionKey, Session},
+};
+
+/// Idle connections kept on a node for the next message to the same address.
+const IDLE_CONNECTIONS_MAX: usize = 100;
+
+/// How long a host's limit is remembered. It may have been raised, or the refusal may have had
+/// another reason. To find out costs one connection.
+const LIMIT_BELIEVED: Duration = Duration::from_secs(3600);
+
+fn is_surplus(session: &Session) -> bool {
+    session.connection_counter.as_ref().is_some_and(ConnectionCounter::are_too_many)
+}
+
+fn is_counted_by(session: &Session, counter: &ConnectionCounter) -> bool {
+    session.connection_counter.as_ref().is_some_and(|own| own.is_same(counter))
+}
+
+pub struct SessionPool {
+    clock: Arc<dyn Clock>,
+    /// Oldest first.
+    idle: Mutex<VecDeque<(Instant, Session)>>,
+    /// Hosts that limit the transactions over one connection: the limit, and when it was noticed.
+    transaction_limits: Cache<SocketAddr, (u32, Instant)>,
+}
+
+impl SessionPool {
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        Self {
+            clock,
+            idle: Mutex::default(),
+            transaction_limits: lru_cache(HOSTS_KNOWN_MAX as u64),
+        }
+    }
+
+    /// Takes the youngest idle session of this kind that still works.
+    pub async fn take(&self, connection: &ConnectionKey) -> Option<Session> {
+        loop {
+            let mut session = self.remove(connection)?;
+            if session.is_quiet().await {
+                return Some(session);
+            }
+        }
+    }
+
+    /// Whether there is an idle session with an address.
+    pub fn has_idle_session(&self, address: SocketAddr) -> bool {
+        self.idle.locked().iter().any(|(_, session)| session.connection.to == address)
+    }
+
+    /// Takes an idle session with a destination that has too many. The caller ends it.
+    pub fn take_surplus(&self, of: &ConnectionCounter) -> Option<Session> {
+        if !of.are_too_many() {
+            return None;
+        }
+        let mut idle = self.idle.locked();
+        let found = idle.iter().position(|(_, session)| is_counted_by(session, of))?;
+        idle.remove(found).map(|(_, session)| session)
+    }
+
+    /// Keeps a session that may carry up to `messages_max` messages. Returns a session that the
+    /// caller must end: this one if it has reached its limit, or the oldest if there are too many.
+    pub fn put(&self, session: Session, messages_max: u32) -> Option<Session> {
+        let limit = messages_max.min(self.transaction_limit(session.connection.to));
+        if session.transaction_count >= limit || is_surplus(&session) {
+            return Some(session);
+        }
+        let mut idle = self.idle.locked();
+        idle.push_back((self.clock.instant(), session));
+        if idle.len() > IDLE_CONNECTIONS_MAX {
+            return idle.pop_front().map(|(_, session)| session);
+        }
+        None
+    }
+
+    /// Records that a host accepted only `most` transactions over one connection, so that later
+    /// ones end in time.
+    pub fn learn_limit(&self, host: SocketAddr, most: u32) {
+        let now = self.clock.instant();
+        self.transaction_limits.insert(host, (most, now));
+    }
+
+    fn transaction_limit(&self, host: SocketAddr) -> u32 {
+        // Few hosts have a limit, and `get` keeps books even about a miss.
+        if !self.transaction_limits.contains_key(&host) {
+            return u32::MAX;
+        }
+        let now = self.clock.instant();
+        match self.transaction_limits.get(&host) {
+            Some((most, since)) if now.saturating_duration_since(since) < LIMIT_BELIEVED => most,
+            _ => u32::MAX,
+        }
+    }
+
+    /// Removes sessions that were idle for too long, or that another node needs. The caller ends them.
+    pub fn take_expired(&self) -> Vec<Session> {
+        let now = self.clock.instant();
+        let mut idle = self.idle.locked();
+        let mut out = Vec::new();
+        while let Some((since, _)) = idle.front()
+            && now.saturating_duration_since(*since) > IDLE_CONNECTION_TIME
+        {
+            out.extend(idle.pop_front().map(|(_, session)| session));
+        }
+        while let Some(found) = idle.iter().position(|(_, session)| is_surplus(session)) {
+            out.extend(idle.remove(found).map(|(_, session)| session));
+        }
+        out
+    }
+
+    /// Removes all sessions. The caller ends them.
+    pub fn drain(&self) -> Vec<Session> {
+        let mut idle = self.idle.locked();
+        idle.drain(..).map(|(_, session)| session).collect()
+    }
+
+    fn remove(&self, connection: &ConnectionKey) -> Option<Session> {
+        let limit = self.transaction_limit(connection.to);
+        let mut idle = self.idle.locked();
+        let found = idle.iter().rposition(|(_, session)| {
+            session.connection == *connection && session.transaction_count < limit
+        })?;
+        idle.remove(found).map(|(_, session)| session)
+    }
+}

@@ -1,0 +1,341 @@
+//! Applies what domains publish about TLS with their servers: MTA-STS (RFC 8461) and DANE (RFC 7672).
+//! Each domain decides for its own mail only, also if others have the same hosts. A sender may demand
+//! more (RFC 8689).
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use ppsw_mail::{AddrSpec, message::Status};
+use ppsw_policy::{
+    dns::{Dane, Dns, DnsError, concurrently},
+    route::{Destination, Host, Protocol, RouteResult, Sts, Target, Tls},
+};
+use tokio::time::{Instant, timeout_at};
+
+use crate::{
+    dane::is_trust_anchor_record,
+    sts::{PublishedPolicy, StsPolicies, Unavailable},
+    tls_failure::{PolicyFailure, TlsResultType},
+};
+
+/// Domains or hosts of one message about which the DNS is asked at the same time.
+const AT_ONCE: usize = 32;
+
+/// Where domains publish their requirements.
+#[derive(Clone, Copy)]
+pub struct TlsPolicySources<'a> {
+    pub dns: &'a dyn Dns,
+    pub sts: &'a StsPolicies,
+}
+
+/// Publications of one domain.
+struct DomainTlsPolicy {
+    policy: Result<Option<PublishedPolicy>, Unavailable>,
+    /// See [`Dns::signed_mx`]. Only asked if it matters.
+    signed_mx: Result<Option<String>, DnsError>,
+}
+
+/// TLSA records by name and port of a host.
+type TlsaRecords = BTreeMap<(String, u16), Result<Dane, DnsError>>;
+
+/// Reasons why a host gets no mail.
+enum HostRejection {
+    /// Its TLSA records cannot be read now (RFC 7672 §2.1.2).
+    Unread(String),
+    /// The MTA-STS policy does not list it.
+    Unlisted,
+    /// The sender requires TLS, and nothing proves that the host belongs to the domain.
+    Unproven,
+    /// The same, but the DNS may prove it later.
+    Unknown(DnsError),
+    /// The same, but an MTA-STS policy may prove it later.
+    Unavailable(Unavailable),
+}
+
+impl TlsPolicySources<'_> {
+    /// Restricts destinations to the hosts and certificates that their domains allow. `required`:
+    /// the message must not be sent without verified TLS (RFC 8689 §4.2.1). Returns the failures
+    /// that the domains should hear of.
+    pub async fn apply_tls_policies(
+        self,
+        routed: &mut [Vec<Target>],
+        requires_tls: bool,
+    ) -> BTreeSet<PolicyFailure> {
+        let records = self.records(routed).await;
+        let known = self.domains(routed, &records, requires_tls).await;
+        let mut failures = BTreeSet::new();
+        for (domain, known) in &known {
+            if let Err(Unavailable::File(Some(failure))) = known.policy {
+                let domain = domain.clone();
+                let host = String::new();
+                failures.insert(PolicyFailure { domain, host, failure });
+            }
+        }
+        let mut check = TlsPolicyCheck { records, known, requires_tls, failures };
+        for target in routed.iter_mut().flatten() {
+            if let RouteResult::Deliver(to) = &mut target.result
+                && let Err(result) = check.restrict(to, AddrSpec::new(&target.address).domain())
+            {
+                target.result = result;
+            }
+        }
+        check.failures
+    }
+
+    /// Like [`Self::apply_tls_policies`], but defers the addresses whose domains do not answer within `limit`.
+    pub async fn apply_tls_policies_within(
+        self,
+        routed: &mut [Vec<Target>],
+        required: bool,
+        limit: Duration,
+    ) {
+        let deadline = Instant::now() + limit;
+        let mut domains: BTreeMap<String, Vec<&mut Target>> = BTreeMap::new();
+        for target in routed.iter_mut().flatten() {
+            let domain = AddrSpec::new(&target.address).domain().to_owned();
+            domains.entry(domain).or_default().push(target);
+        }
+        let domains = Vec::from_iter(domains.into_values());
+        let copies: Vec<Vec<Target>> = domains
+            .iter()
+            .map(|targets| targets.iter().map(|it| (**it).clone()).collect())
+            .collect();
+        let secured = concurrently(copies, AT_ONCE, |targets| async move {
+            let mut routed = [targets];
+            timeout_at(deadline, self.apply_tls_policies(&mut routed, required)).await.ok()?;
+            routed.into_iter().next()
+        });
+        for (targets, secured) in domains.into_iter().zip(secured.await) {
+            let mut secured = secured.into_iter().flatten();
+            for target in targets {
+                target.result = match secured.next() {
+                    Some(copy) => copy.result,
+                    None => RouteResult::Defer("the domain has not answered yet".to_owned()),
+                };
+            }
+        }
+    }
+
+    /// Like [`Self::apply_tls_policies`], for one address and a sender without demands.
+    ///
+    /// # Errors
+    /// No host remains, for this reason.
+    pub(crate) async fn apply_tls_policy(
+        self,
+        address: String,
+        to: Destination,
+    ) -> Result<Box<Destination>, String> {
+        let result = RouteResult::Deliver(Box::new(to));
+        let parents = Vec::new();
+        let target = Target {
+            address,
+            copy: None,
+            is_blind: false,
+            parents,
+            errors_to: None,
+            result,
+            status: None,
+        };
+        let mut routed = [vec![target]];
+        self.apply_tls_policies(&mut routed, false).await;
+        match routed.into_iter().flatten().next().map(|target| target.result) {
+            Some(RouteResult::Deliver(to)) => Ok(to),
+            Some(RouteResult::Defer(why) | RouteResult::Fail(why)) => Err(why),
+            Some(RouteResult::Expand(_)) | None => Err("the address has no host".to_owned()),
+        }
+    }
+
+    async fn records(self, routed: &[Vec<Target>]) -> TlsaRecords {
+        let hosts =
+            hosts_with_policy_domains(routed).map(|(_, host)| (host.name.clone(), host.port));
+        let found = concurrently(hosts.collect::<BTreeSet<_>>(), AT_ONCE, |host| async move {
+            let found = self.dns.tlsa(&host.0, host.1).await;
+            (host, found)
+        });
+        found.await.into_iter().collect()
+    }
+
+    async fn domains(
+        self,
+        routed: &[Vec<Target>],
+        records: &TlsaRecords,
+        required: bool,
+    ) -> BTreeMap<String, DomainTlsPolicy> {
+        let mut domains = BTreeMap::new();
+        for (domain, host) in hosts_with_policy_domains(routed) {
+            let dane = records.get(&(host.name.clone(), host.port));
+            let has_names = matches!(dane, Some(Ok(dane)) if needs_name_check(dane));
+            *domains.entry(domain.to_owned()).or_insert(required) |= has_names;
+        }
+        let known = concurrently(domains, AT_ONCE, |(domain, needs_signed)| async move {
+            let signed =
+                async { if needs_signed { self.dns.signed_mx(&domain).await } else { Ok(None) } };
+            let (policy, signed_mx) = tokio::join!(self.sts.look_up(&domain), signed);
+            (domain, DomainTlsPolicy { policy, signed_mx })
+        });
+        known.await.into_iter().collect()
+    }
+}
+
+/// Applies the publications to the destinations of one message.
+struct TlsPolicyCheck {
+    records: TlsaRecords,
+    known: BTreeMap<String, DomainTlsPolicy>,
+    requires_tls: bool,
+    failures: BTreeSet<PolicyFailure>,
+}
+
+impl TlsPolicyCheck {
+    /// Removes the hosts that may get no mail. If none is left, returns the result for the address.
+    fn restrict(&mut self, to: &mut Destination, recipient: &str) -> Result<(), RouteResult> {
+        let mut domains = Vec::with_capacity(to.hosts.len());
+        for host in &to.hosts {
+            let domain = policy_domain(to, host, recipient);
+            domains.push(domain.map(str::to_owned));
+        }
+        if self.requires_tls && to.obeys_requiretls() {
+            to.tls = Tls::Verify;
+        }
+        let mut reason = None;
+        for (mut host, domain) in std::mem::take(&mut to.hosts).into_iter().zip(domains) {
+            let Some((domain, known)) = domain.and_then(|it| self.known.get_key_value(&it)) else {
+                to.hosts.push(host);
+                continue;
+            };
+            if let Ok(Some(policy)) = &known.policy
+                && to.client.tls_ca_file.is_none()
+            {
+                to.client.tls_ca_file.clone_from(&policy.ca_file);
+            }
+            let Err(rejection) = self.add_demands(&mut host, domain, known) else {
+                to.hosts.push(host);
+                continue;
+            };
+            // A host is not missed if a better one remains.
+            let is_missed = to.hosts.first().is_none_or(|best| best.preference >= host.preference);
+            if is_missed && let Some(failure) = rejection.failure() {
+                let domain = domain.clone();
+                let host = host.name;
+                self.failures.insert(PolicyFailure { domain, host, failure });
+            }
+            // Mail fails only if no host may become fit.
+            if matches!(reason, None | Some(HostRejection::Unproven)) {
+                reason = Some(rejection);
+            }
+        }
+        match reason {
+            Some(rejection) if to.hosts.is_empty() => Err(rejection.into_result()),
+            _ => Ok(()),
+        }
+    }
+
+    fn add_demands(
+        &self,
+        host: &mut Host,
+        domain: &str,
+        known: &DomainTlsPolicy,
+    ) -> Result<(), HostRejection> {
+        host.demands.sts = match &known.policy {
+            // A policy that is only tested counts if the sender wants protection.
+            Ok(Some(policy)) if policy.is_enforced() || self.requires_tls => {
+                if !policy.allows(&host.name) {
+                    return Err(HostRejection::Unlisted);
+                }
+                Sts::Enforced
+            }
+            Ok(Some(_)) => Sts::Tested,
+            _ if !self.requires_tls => Sts::None,
+            policy => match (&known.signed_mx, policy) {
+                (Ok(Some(_)), _) => Sts::None,
+                (Ok(None), Ok(_)) => return Err(HostRejection::Unproven),
+                (Ok(None), Err(why)) => return Err(HostRejection::Unavailable(why.clone())),
+                (Err(error), _) => return Err(HostRejection::Unknown(error.clone())),
+            },
+        };
+        let mut dane = match self.records.get(&(host.name.clone(), host.port)) {
+            Some(Ok(dane)) => dane.clone(),
+            Some(Err(error)) => {
+                return Err(HostRejection::Unread(format!(
+                    "TLSA records of {}: {error}",
+                    host.name
+                )));
+            }
+            None => Dane::default(),
+        };
+        // Only then do domains differ here, so that others can share transactions and connections.
+        if needs_name_check(&dane) {
+            dane.domains = match &known.signed_mx {
+                _ if !host.mx => vec![domain.to_owned()],
+                Ok(Some(owner)) => vec![domain.to_owned(), owner.clone()],
+                Ok(None) | Err(_) => Vec::new(),
+            };
+        }
+        host.demands.dane = dane;
+        Ok(())
+    }
+}
+
+impl HostRejection {
+    const fn failure(&self) -> Option<TlsResultType> {
+        match self {
+            Self::Unread(_) => Some(TlsResultType::Dnssec),
+            Self::Unlisted => Some(TlsResultType::Validation),
+            Self::Unproven | Self::Unknown(_) | Self::Unavailable(_) => None,
+        }
+    }
+
+    fn into_result(self) -> RouteResult {
+        match self {
+            Self::Unread(why) => tls_deferral(&why),
+            Self::Unlisted => {
+                tls_deferral("the MTA-STS policy of the domain lists none of its mail servers")
+            }
+            Self::Unknown(error) => tls_deferral(&format!("is the domain signed? {error}")),
+            Self::Unavailable(why) => tls_deferral(&format!("the sender requires TLS; {why}")),
+            Self::Unproven => {
+                let why = "the sender requires TLS, but neither DNSSEC nor MTA-STS authenticates \
+                           the domain's MX records";
+                RouteResult::Fail(format!("{} {why}", Status::NO_REQUIRETLS))
+            }
+        }
+    }
+}
+
+fn tls_deferral(why: &str) -> RouteResult {
+    RouteResult::Defer(format!("{} {why}", Status::NO_TLS))
+}
+
+/// Whether the names in a server's certificate may decide (RFC 7672 §3.2.2).
+fn needs_name_check(dane: &Dane) -> bool {
+    dane.records.iter().any(is_trust_anchor_record)
+}
+
+/// Returns the hosts that come from the DNS, each with the domain whose publications apply.
+fn hosts_with_policy_domains(routed: &[Vec<Target>]) -> impl Iterator<Item = (&str, &Host)> {
+    let destinations = routed.iter().flatten().filter_map(|target| match &target.result {
+        RouteResult::Deliver(to) => Some((AddrSpec::new(&target.address).domain(), &**to)),
+        _ => None,
+    });
+    destinations.flat_map(|(recipient, to)| {
+        to.hosts.iter().filter_map(move |host| Some((policy_domain(to, host, recipient)?, host)))
+    })
+}
+
+/// Returns the domain whose publications apply to a host, if it comes from the DNS. A domain without
+/// MX records is its own host: otherwise, hiding the records would hide the policy.
+fn policy_domain<'a>(to: &Destination, host: &'a Host, recipient: &'a str) -> Option<&'a str> {
+    if to.protocol != Protocol::Smtp || !matches!(to.tls, Tls::May | Tls::Must) {
+        return None;
+    }
+    let is_public =
+        host.mx || to.hosts.iter().all(|it| it.mx || it.name.eq_ignore_ascii_case(recipient));
+    if !is_public {
+        return None;
+    }
+    Some(host.demands.gateway.as_deref().unwrap_or(recipient))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,674 @@
+//! One connection to a server, as an SMTP (RFC 5321) or LMTP (RFC 2033) client.
+//!
+//! This is our own code because the client crates support neither pipelining nor LMTP, and hold a
+//! whole message in memory.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use metrics::counter;
+use ppsw_mail::smtp::scope::Step;
+use ppsw_observe::trace::{Direction, Tap, Tracer};
+use ppsw_policy::{
+    retry::Cause,
+    route::{Destination, Protocol, Tls},
+};
+use ppsw_sys::limits::{QUIT_TIMEOUT, REMOTE_REPLY_TIMEOUT};
+use rustls::sign::SingleCertAndKey;
+use tokio::{io::AsyncWriteExt, time::timeout};
+use tracing::info;
+
+use super::{
+    connect::{Connector, ExitNode, Stream},
+    diagnostic::Diagnostic,
+    extensions::{Extensions, extensions},
+    hosts::HostAddress,
+    identity::{FileError, Identity, Login},
+    reply::{Reply, ReplyBuffer, ReplyError},
+    sasl::{self, SaslExchange},
+    tls::{self, Encryption, Trust},
+    tls_fault::TlsFault,
+};
+
+/// Time for one write of data (RFC 5321 §4.5.3.2.5).
+const DATA_WRITE_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Ends a message that `DATA` began (RFC 5321 §4.1.1.4).
+pub(crate) const FINAL_DOT: &[u8] = b".\r\n";
+
+/// The stage in which a session waits for the greeting.
+pub(crate) const GREETING: &str = "initial connection";
+
+/// The stage in which a session waits for the reply to the content. Other stages have the name of their command.
+pub(crate) const END_OF_DATA: &str = "end of data";
+
+fn step_of(stage: &str) -> Step {
+    match stage {
+        "MAIL" => Step::Mail,
+        "RCPT" => Step::Rcpt,
+        "DATA" | END_OF_DATA => Step::Data,
+        _ => Step::Connect,
+    }
+}
+
+/// Why a session cannot go on. The text names the command.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SessionError {
+    /// The connection failed.
+    #[error("{text}")]
+    Connect { text: String, cause: Cause },
+    /// The server refused the session as a whole: greeting, EHLO, or 421 at any time.
+    #[error("SMTP error from remote mail server after {stage}: {}", .reply.text())]
+    Refused { stage: &'static str, reply: Reply },
+    #[error("no answer from remote mail server after {stage} within {limit:?}")]
+    Timeout { stage: &'static str, limit: Duration },
+    #[error("{error} after {stage}")]
+    Broken { stage: &'static str, error: ReplyError },
+    /// TLS was begun or is required, and failed.
+    #[error("TLS with remote mail server: {0}")]
+    Tls(TlsFault),
+    /// The server refused our authentication, or we cannot authenticate.
+    #[error("AUTH with remote mail server: {text}")]
+    Auth { text: String, reply: Option<Reply> },
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// This node cannot read the content of the message.
+    #[error("message cannot be read from the spool: {0}")]
+    Spool(String),
+    /// This node may no longer deliver from the partition. The server did not get the final dot.
+    #[error("the partition moved during the transaction")]
+    Fenced,
+}
+
+impl SessionError {
+    pub fn diagnostic(&self) -> Diagnostic {
+        match self {
+            Self::Refused { stage, reply } => {
+                Diagnostic::with_reply(reply.to_server_reply(step_of(stage)), self.to_string())
+            }
+            // The reply is about our login, so nothing may take it for a verdict on the mail or on our address.
+            Self::Auth { reply: Some(reply), .. } => Diagnostic {
+                status: Some(reply.to_server_reply(Step::Connect).status),
+                ..self.to_string().into()
+            },
+            _ => self.to_string().into(),
+        }
+    }
+
+    /// Whether no server has spoken. A firewall's proxy may accept the connection before it closes it.
+    pub fn is_unreached(&self) -> bool {
+        matches!(self, Self::Connect { .. } | Self::Broken { stage: GREETING, .. })
+    }
+
+    /// Returns the cause in the terms of retry rules.
+    pub fn cause(&self) -> Cause {
+        match self {
+            Self::Connect { cause, .. } => *cause,
+            Self::Refused { stage, reply } => reply.cause(step_of(stage)),
+            Self::Timeout { .. } => Cause::Timeout,
+            Self::Broken { error: ReplyError::Closed | ReplyError::Io(_), .. } => {
+                Cause::LostConnection
+            }
+            Self::Tls(_) => Cause::Tls,
+            Self::Broken { .. }
+            | Self::Auth { .. }
+            | Self::File(_)
+            | Self::Spool(_)
+            | Self::Fenced => Cause::Other,
+        }
+    }
+}
+
+/// Everything that a session was opened for. Sessions with equal values are interchangeable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConnectionKey {
+    /// Source address; `None`: the operating system chooses it.
+    pub from: Option<IpAddr>,
+    pub to: SocketAddr,
+    /// If set, the connection goes to this Unix socket, and `to` only identifies it.
+    pub socket: Option<Arc<str>>,
+    pub protocol: Protocol,
+    pub tls: Tls,
+    pub trust: Trust,
+    /// TLS begins before the greeting.
+    pub(crate) implicit_tls: bool,
+    pub identity: Identity,
+    /// See [`ppsw_policy::route::ClientOptions::via`].
+    pub via: Option<String>,
+    /// If set, `from` does not apply.
+    pub exit: Option<Box<ExitNode>>,
+}
+
+/// The server that a session is opened to.
+#[derive(Clone, Copy, Debug)]
+pub struct RemoteServer<'a> {
+    pub connection: &'a ConnectionKey,
+    /// Its host name, by which it chooses its certificate.
+    pub name: &'a str,
+    /// For [`Login::Token`].
+    pub token: Option<&'a str>,
+    /// Shows the session to operators.
+    pub tracer: &'a Tracer,
+}
+
+/// Time limits for opening a session. The steps that are not named here have the usual ones.
+#[derive(Clone, Copy, Debug)]
+pub struct OpenLimits {
+    pub connect: Duration,
+    /// Time from `STARTTLS` to the first reply under TLS, after which opportunistic TLS is given up.
+    /// A caller with a deadline needs this to leave time for plaintext.
+    pub(crate) optional_tls: Duration,
+}
+
+impl From<Duration> for OpenLimits {
+    fn from(connect: Duration) -> Self {
+        Self { connect, optional_tls: Duration::MAX }
+    }
+}
+
+impl ConnectionKey {
+    /// Whether TLS is opportunistic, so that plaintext may replace it.
+    fn may_fall_back(&self) -> bool {
+        self.tls == Tls::May && !self.implicit_tls && self.identity.login.is_none()
+    }
+
+    /// Describes a session for mail from `sender` to a host of a destination.
+    pub fn new(
+        connector: &dyn Connector,
+        destination: &Destination,
+        host: &HostAddress,
+        from: Option<IpAddr>,
+        sender: &str,
+    ) -> Result<Self, FileError> {
+        let Destination { protocol, tls, ref client, .. } = *destination;
+        if connector.sink(protocol).is_some() {
+            // The site's keys and passwords may be absent, and the sink must not get them anyway.
+            return Ok(Self { protocol, ..Self::anonymous(host.address, Tls::Never) });
+        }
+        let trust = Trust::of(destination, host);
+        let identity = Identity::new(client, host, sender)?;
+        let has_password = matches!(identity.login, Some(Login::Password { .. }));
+        let tls = host.demands.raise(if has_password { tls.max(Tls::Must) } else { tls });
+        let implicit_tls = client.implicit_tls;
+        let via = client.via.clone();
+        Ok(Self {
+            from,
+            to: host.address,
+            socket: client.socket.clone(),
+            protocol,
+            tls,
+            trust,
+            implicit_tls,
+            identity,
+            via,
+            exit: None,
+        })
+    }
+
+    /// Describes an SMTP session in which neither end proves who it is.
+    pub fn anonymous(to: SocketAddr, tls: Tls) -> Self {
+        let protocol = Protocol::Smtp;
+        let trust = Trust::Anybody;
+        let identity = Identity::default();
+        Self {
+            from: None,
+            to,
+            socket: None,
+            protocol,
+            tls,
+            trust,
+            implicit_tls: false,
+            identity,
+            via: None,
+            exit: None,
+        }
+    }
+}
+
+fn connect_error(connection: &ConnectionKey, error: &io::Error) -> SessionError {
+    let cause = match error.kind() {
+        io::ErrorKind::ConnectionRefused => Cause::Refused,
+        io::ErrorKind::TimedOut => Cause::TimeoutConnect,
+        io::ErrorKind::NetworkUnreachable => Cause::NoRoute,
+        _ => Cause::Other,
+    };
+    let peer = match connection.socket.as_deref() {
+        Some(path) => path.to_owned(),
+        None => connection.to.to_string(),
+    };
+    SessionError::Connect { text: format!("{peer}: {error}"), cause }
+}
+
+/// An open session, between transactions.
+pub struct Session {
+    stream: Box<dyn Stream>,
+    buffer: ReplyBuffer,
+    tap: Tap,
+    /// Host name of the other end, for traces.
+    host: String,
+    pub protocol: Protocol,
+    /// Requirements that it was opened with.
+    pub connection: ConnectionKey,
+    /// How the connection is encrypted.
+    pub encryption: Encryption,
+    /// Fault of TLS that does not end the session.
+    pub tls_fault: Option<TlsFault>,
+    pub extensions: Extensions,
+    /// Mechanisms of AUTH that the server offers.
+    mechanisms: Vec<String>,
+    /// The first line of the greeting.
+    pub greeting: String,
+    /// Number of transactions begun.
+    pub transaction_count: u32,
+    /// Counts the session against the limit of its destination.
+    pub connection_counter: Option<super::connections::ConnectionCounter>,
+}
+
+impl Session {
+    /// Connects, and introduces itself as `name`, unless its identity has one. If TLS is not
+    /// required, and fails before the first reply under it, connects once more without it.
+    pub async fn open(
+        connector: &dyn Connector,
+        remote: RemoteServer<'_>,
+        name: &str,
+        limits: impl Into<OpenLimits>,
+    ) -> Result<Self, SessionError> {
+        let limits = limits.into();
+        let result = match Self::connect(connector, remote, name, limits).await {
+            Err(SessionError::Tls(why)) if remote.connection.may_fall_back() => {
+                info!(peer = %remote.connection.to, %why, "STARTTLS failed, retrying in plaintext");
+                let connection = ConnectionKey { tls: Tls::Never, ..remote.connection.clone() };
+                let plain = RemoteServer { connection: &connection, ..remote };
+                let mut opened = Self::connect(connector, plain, name, limits).await;
+                if let Ok(session) = &mut opened {
+                    session.tls_fault = Some(why);
+                    session.connection.tls = Tls::May;
+                }
+                counter!("ppsw_delivery_connections_total", "tls" => "failed").increment(1);
+                return opened;
+            }
+            result => result,
+        };
+        if let Ok(session) = &result {
+            let tls = if session.encryption.is_none() { "no" } else { "yes" };
+            counter!("ppsw_delivery_connections_total", "tls" => tls).increment(1);
+        }
+        result
+    }
+
+    async fn connect(
+        connector: &dyn Connector,
+        remote: RemoteServer<'_>,
+        name: &str,
+        limits: OpenLimits,
+    ) -> Result<Self, SessionError> {
+        let connection = remote.connection;
+        let limit = limits.connect;
+        let own = connection.identity.load_certificate(connector).await?;
+        let mut tap = Tap::new(remote.tracer.clone(), Direction::Out, connection.to.ip());
+        if tap.is_on() {
+            tap.note([Some(remote.name), None], &format!("connecting to {}", connection.to));
+        }
+        let mut name_of_exit = None;
+        let opened = match (connector.sink(connection.protocol), &connection.via, &connection.exit)
+        {
+            (Some(sink), ..) => connector.connect(None, sink, limit).await,
+            (None, Some(node), _) => connector.connect_via(node, connection.to, limit).await,
+            (None, None, None) => match &connection.socket {
+                Some(path) => connector.connect_to_socket(path).await,
+                None => connector.connect(connection.from, connection.to, limit).await,
+            },
+            (None, None, Some(exit)) => match connector.connect_from(exit, connection.to).await {
+                Ok((stream, name)) => {
+                    name_of_exit = Some(name);
+                    Ok(stream)
+                }
+                Err(error) => Err(error),
+            },
+        };
+        let name =
+            connection.identity.helo_name.as_deref().or(name_of_exit.as_deref()).unwrap_or(name);
+        let stream = match opened {
+            Ok(stream) => stream,
+            Err(error) => {
+                if tap.is_on() {
+                    tap.note([Some(remote.name), None], &format!("connection failed: {error}"));
+                }
+                return Err(connect_error(connection, &error));
+            }
+        };
+        let mut session = Self {
+            stream,
+            buffer: ReplyBuffer::default(),
+            tap,
+            host: remote.name.to_owned(),
+            protocol: connection.protocol,
+            connection: connection.clone(),
+            encryption: Encryption::default(),
+            tls_fault: None,
+            extensions: Extensions::default(),
+            mechanisms: Vec::new(),
+            greeting: String::new(),
+            transaction_count: 0,
+            connection_counter: None,
+        };
+        if connection.implicit_tls {
+            session = session.encrypted(remote, own.clone()).await?;
+        }
+        let stage = GREETING;
+        let greeting = session.read_reply(stage, REMOTE_REPLY_TIMEOUT).await;
+        let greeting = greeting.map_err(|error| session.after_handshake(error))?;
+        if !greeting.is_positive() {
+            return Err(SessionError::Refused { stage, reply: greeting });
+        }
+        session.greeting = greeting.lines.into_iter().next().unwrap_or_default();
+        session.send_greeting(name).await?;
+        let mut session = match (connection.tls, session.extensions.starttls) {
+            _ if connection.implicit_tls => session,
+            (Tls::Never, _) => session,
+            (Tls::May, false) => Self { tls_fault: Some(TlsFault::NotOffered), ..session },
+            (Tls::Must | Tls::Verify, false) => {
+                return Err(SessionError::Tls(TlsFault::NotOffered));
+            }
+            (Tls::May | Tls::Must | Tls::Verify, true) => {
+                let limit =
+                    if connection.may_fall_back() { limits.optional_tls } else { Duration::MAX };
+                let Ok(started) = timeout(limit, session.starttls(remote, name, own)).await else {
+                    let text = format!("no reply under TLS within {limit:?}");
+                    return Err(SessionError::Tls(TlsFault::Handshake(text)));
+                };
+                started?
+            }
+        };
+        if let Some(login) = &connection.identity.login {
+            session.authenticate(login, remote.token).await?;
+        }
+        Ok(session)
+    }
+
+    /// Authenticates (RFC 4954 §4).
+    async fn authenticate(
+        &mut self,
+        login: &Login,
+        token: Option<&str>,
+    ) -> Result<(), SessionError> {
+        let exchange =
+            SaslExchange::new(login, token, &self.mechanisms, !self.encryption.is_none())
+                .map_err(|unable| SessionError::Auth { text: unable.to_string(), reply: None })?;
+        let mut reply = self.command("AUTH", &exchange.command).await?;
+        for response in &exchange.responses {
+            if reply.code != 334 {
+                break;
+            }
+            if self.tap.is_on() {
+                self.tap.said_secret([Some(&self.host), None]);
+            }
+            self.write("AUTH", response.as_bytes()).await?;
+            reply = self.read_reply("AUTH", REMOTE_REPLY_TIMEOUT).await?;
+        }
+        let (text, reply) = match reply.code {
+            235 => return Ok(()),
+            334 if exchange.has_error_challenge => {
+                let last = self.command("AUTH", "\r\n").await?;
+                (format!("{} ({})", last.text(), sasl::challenge(&reply)), last)
+            }
+            // The server wants more than the mechanism has to say. "*" cancels the exchange.
+            334 => {
+                let last = self.command("AUTH", "*\r\n").await?;
+                (format!("unexpected challenge, then {}", last.text()), last)
+            }
+            _ => (reply.text(), reply),
+        };
+        Err(SessionError::Auth { text, reply: Some(reply) })
+    }
+
+    /// Starts TLS. Nothing that the server said before the handshake counts after it (RFC 3207).
+    async fn starttls(
+        mut self,
+        remote: RemoteServer<'_>,
+        name: &str,
+        own: Option<Arc<SingleCertAndKey>>,
+    ) -> Result<Self, SessionError> {
+        let reply = self.command("STARTTLS", "STARTTLS\r\n").await;
+        let reply = reply.map_err(|error| self.during_starttls(error))?;
+        if reply.code != 220 {
+            // The server refuses TLS, but the session can go on in plaintext.
+            let fault = TlsFault::Refused(reply.text());
+            return match remote.connection.tls {
+                Tls::Must | Tls::Verify => Err(SessionError::Tls(fault)),
+                Tls::Never | Tls::May => Ok(Self { tls_fault: Some(fault), ..self }),
+            };
+        }
+        if !self.buffer.is_empty() {
+            return Err(SessionError::Tls(TlsFault::Injected));
+        }
+        let mut session = self.encrypted(remote, own).await?;
+        let greeted = session.send_greeting(name).await;
+        greeted.map_err(|error| session.during_starttls(error))?;
+        Ok(session)
+    }
+
+    /// Blames TLS for a session that ends between `STARTTLS` and the first reply under TLS. With
+    /// TLS 1.3, a server's objections arrive only after our part of the handshake.
+    fn during_starttls(&self, error: SessionError) -> SessionError {
+        let may_fall_back = self.connection.may_fall_back();
+        let error = if may_fall_back { error } else { self.after_handshake(error) };
+        match &error {
+            // HELO follows only after a reply to EHLO.
+            SessionError::Broken { stage, .. } | SessionError::Timeout { stage, .. }
+                if *stage != "HELO" =>
+            {
+                SessionError::Tls(TlsFault::Handshake(error.to_string()))
+            }
+            SessionError::Refused { stage: "STARTTLS", reply } if may_fall_back => {
+                SessionError::Tls(TlsFault::Refused(reply.text()))
+            }
+            _ => error,
+        }
+    }
+
+    async fn encrypted(
+        self,
+        remote: RemoteServer<'_>,
+        own: Option<Arc<SingleCertAndKey>>,
+    ) -> Result<Self, SessionError> {
+        let to = remote.connection.to.ip();
+        let trust = &remote.connection.trust;
+        let handshake = tls::handshake(self.stream, remote.name, to, trust, own).await;
+        let (stream, encryption, tls_fault) = handshake.map_err(SessionError::Tls)?;
+        let extensions = Extensions::default();
+        let mechanisms = Vec::new();
+        let mut session = Self { stream, encryption, tls_fault, extensions, mechanisms, ..self };
+        if session.tap.is_on() {
+            let text = format!("TLS: {}", session.encryption.cipher);
+            session.tap.note([Some(&session.host), None], &text);
+        }
+        Ok(session)
+    }
+
+    /// With TLS 1.3, a server refuses our certificate only after the handshake. Such a host is not
+    /// down: it may well serve other transports.
+    fn after_handshake(&self, error: SessionError) -> SessionError {
+        match error {
+            SessionError::Broken { error: error @ ReplyError::Io(_), .. }
+                if self.connection.identity.certificate.is_some() && !self.encryption.is_none() =>
+            {
+                let text = format!("{error} after our client certificate");
+                SessionError::Auth { text, reply: None }
+            }
+            error => error,
+        }
+    }
+
+    async fn send_greeting(&mut self, name: &str) -> Result<(), SessionError> {
+        let (stage, verb) = match self.protocol {
+            Protocol::Smtp | Protocol::Pipe | Protocol::List | Protocol::Discard => {
+                ("EHLO", "EHLO")
+            }
+            Protocol::Lmtp => ("LHLO", "LHLO"),
+        };
+        let reply = self.command(stage, &format!("{verb} {name}\r\n")).await?;
+        if reply.is_positive() {
+            let (offered, mechanisms) = extensions(&reply);
+            self.extensions = offered;
+            self.mechanisms = mechanisms;
+            // The promise counts only over TLS (RFC 8689 §2).
+            self.extensions.requiretls &= !self.encryption.is_none();
+            return Ok(());
+        }
+        // RFC 5321 §3.2: a server that does not know EHLO gets HELO. LMTP has no older form.
+        if self.protocol == Protocol::Lmtp || !reply.is_permanent() {
+            return Err(SessionError::Refused { stage, reply });
+        }
+        let stage = "HELO";
+        let reply = self.command(stage, &format!("HELO {name}\r\n")).await?;
+        if reply.is_positive() { Ok(()) } else { Err(SessionError::Refused { stage, reply }) }
+    }
+
+    /// Sends one command and reads its reply.
+    pub async fn command(
+        &mut self,
+        stage: &'static str,
+        line: &str,
+    ) -> Result<Reply, SessionError> {
+        self.send_commands(stage, line.as_bytes()).await?;
+        self.read_reply(stage, REMOTE_REPLY_TIMEOUT).await
+    }
+
+    /// Sends one or more commands.
+    pub(crate) async fn send_commands(
+        &mut self,
+        stage: &'static str,
+        commands: &[u8],
+    ) -> Result<(), SessionError> {
+        if self.tap.is_on() {
+            self.tap.said([Some(&self.host), None], commands);
+        }
+        self.write(stage, commands).await
+    }
+
+    /// Sends a piece of a message, which traces do not show. With `chunk`, its `BDAT` command
+    /// precedes it in the same write.
+    pub(crate) async fn send_content(
+        &mut self,
+        mut content: Vec<u8>,
+        chunk: bool,
+    ) -> Result<(), SessionError> {
+        if chunk {
+            self.announce_chunk(&mut content, "");
+        } else {
+            self.tap.count(content.len());
+        }
+        self.write("DATA", &content).await
+    }
+
+    /// Sends the rest of a message, which may be empty, and its end in one write. So a small
+    /// message fits into one packet.
+    pub(crate) async fn send_end(
+        &mut self,
+        mut content: Vec<u8>,
+        chunk: bool,
+    ) -> Result<(), SessionError> {
+        if chunk {
+            self.announce_chunk(&mut content, " LAST");
+        } else {
+            self.tap.count(content.len());
+            self.end_of_content();
+            if self.tap.is_on() {
+                self.tap.said([Some(&self.host), None], FINAL_DOT);
+            }
+            content.extend_from_slice(FINAL_DOT);
+        }
+        self.write("end of data", &content).await
+    }
+
+    /// Tells the trace that the message was sent or cut off.
+    pub fn end_of_content(&mut self) {
+        self.tap.end_of_content([Some(&self.host), None]);
+    }
+
+    /// Puts the `BDAT` command before a chunk (RFC 3030 §2).
+    fn announce_chunk(&mut self, content: &mut Vec<u8>, last: &str) {
+        let octets = content.len();
+        let command = format!("BDAT {octets}{last}\r\n").into_bytes();
+        if self.tap.is_on() {
+            self.tap.said([Some(&self.host), None], &command);
+        }
+        self.tap.count(octets);
+        self.end_of_content();
+        content.splice(..0, command);
+    }
+
+    /// Writes and flushes.
+    async fn write(&mut self, stage: &'static str, bytes: &[u8]) -> Result<(), SessionError> {
+        let write = async {
+            self.stream.write_all(bytes).await?;
+            self.stream.flush().await
+        };
+        match timeout(DATA_WRITE_TIMEOUT, write).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(error)) => {
+                Err(SessionError::Broken { stage, error: ReplyError::Io(error.to_string()) })
+            }
+            Err(_) => Err(SessionError::Timeout { stage, limit: DATA_WRITE_TIMEOUT }),
+        }
+    }
+
+    /// Reads one reply. 421 ends the session, whatever command it answers (RFC 5321 §3.8).
+    pub(crate) async fn read_reply(
+        &mut self,
+        stage: &'static str,
+        limit: Duration,
+    ) -> Result<Reply, SessionError> {
+        let read = timeout(limit, self.buffer.read(&mut self.stream)).await;
+        if self.tap.is_on() {
+            let host = [Some(self.host.as_str()), None];
+            match &read {
+                Ok(Ok(reply)) => self.tap.answered(host, reply.code, &reply.lines),
+                Ok(Err(error)) => self.tap.note(host, &error.to_string()),
+                Err(_) => self.tap.note(host, &format!("no answer within {limit:?}")),
+            }
+        }
+        match read {
+            Ok(Ok(reply)) if reply.code == 421 => Err(SessionError::Refused { stage, reply }),
+            Ok(Ok(reply)) => Ok(reply),
+            Ok(Err(error)) => Err(SessionError::Broken { stage, error }),
+            Err(_) => Err(SessionError::Timeout { stage, limit }),
+        }
+    }
+
+    /// Whether the session can carry another transaction: the server has sent nothing since the
+    /// last one.
+    pub(crate) async fn is_quiet(&mut self) -> bool {
+        if !self.buffer.is_empty() {
+            return false;
+        }
+        // If the server has closed the connection or sent something, the read is ready at once.
+        let reply = timeout(Duration::ZERO, self.buffer.read(&mut self.stream)).await;
+        reply.is_err() && self.buffer.is_empty()
+    }
+
+    /// Ends the session with QUIT. Nothing depends on its success.
+    pub async fn quit(mut self) {
+        let goodbye = async {
+            self.send_commands("QUIT", b"QUIT\r\n").await?;
+            self.read_reply("QUIT", QUIT_TIMEOUT).await
+        };
+        let _ = timeout(QUIT_TIMEOUT, goodbye).await;
+    }
+}
+
+impl std::fmt::Debug for Session {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Session").field("peer", &self.connection.to).finish_non_exhaustive()
+    }
+}
+
+/// Ends sessions with QUIT.
+pub async fn quit_all(sessions: Vec<Session>) {
+    futures::future::join_all(sessions.into_iter().map(Session::quit)).await;
+}

@@ -1,0 +1,223 @@
+//! TLS with other mail servers. Like nearly all of them, this client encrypts without verifying the
+//! server (RFC 7435): even with a certificate that anybody can make, nobody can simply read along.
+//! A transport may require more.
+
+use std::{
+    net::IpAddr,
+    path::{Path, PathBuf},
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
+
+use ppsw_policy::{
+    dns::Dane,
+    route::{CertificateName, Destination, Sts, Tls},
+};
+use ppsw_sys::{files, tls::description};
+use rustls::{
+    ClientConfig, ConfigBuilder, RootCertStore,
+    client::{WantsClientCert, WebPkiServerVerifier, danger::ServerCertVerifier},
+    crypto::{CryptoProvider, aws_lc_rs},
+    pki_types::{CertificateDer, ServerName, pem::PemObject as _},
+    sign::SingleCertAndKey,
+};
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+
+use super::{
+    connect::Stream,
+    dane::{self, TlsaVerifier},
+    hosts::HostAddress,
+    key_exchange,
+    named::NameListVerifier,
+    opportunistic::OpportunisticVerifier,
+    tls_fault::TlsFault,
+};
+
+/// Time for the TLS handshake with another server, which takes a few round trips.
+const REMOTE_TLS_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Largest file of certificate authorities. All public ones take about 250 KiB.
+const AUTHORITIES_BYTES_MAX: u64 = 4 << 20;
+
+/// Shared by all connections without a client certificate, so that TLS sessions are resumed.
+static ANYBODY: LazyLock<Arc<ClientConfig>> = LazyLock::new(unverified_config);
+
+/// A configuration that lacks only the client certificate.
+type Builder = ConfigBuilder<ClientConfig, WantsClientCert>;
+
+/// Which certificates are accepted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Trust {
+    Anybody,
+    /// All, but with a note if [`Self::Authorities`] would refuse it: the domain tests its policy.
+    Tested(String, Option<PathBuf>),
+    /// Those for this host name, signed by an authority in this file (PEM), or by a public one.
+    Authorities(String, Option<PathBuf>),
+    /// The same, but for any of these names.
+    Named(Arc<Vec<CertificateName>>, Option<PathBuf>),
+    /// Those that fit one of the host's records (DANE).
+    Records(Dane),
+}
+
+/// How a connection is encrypted. Without TLS, everything is empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Encryption {
+    /// Version and cipher.
+    pub cipher: String,
+    /// How the server's certificate was verified: `no`, `yes`, or `dane`, as in Exim's log.
+    pub verified: &'static str,
+}
+
+impl Encryption {
+    pub fn is_none(&self) -> bool {
+        self.cipher.is_empty()
+    }
+}
+
+impl Trust {
+    const fn label(&self) -> &'static str {
+        match self {
+            Self::Anybody | Self::Tested(..) => "no",
+            Self::Authorities(..) | Self::Named(..) => "yes",
+            Self::Records(..) => "dane",
+        }
+    }
+
+    /// Returns what a host must prove. Its own records say more than any authority (RFC 8461 §2).
+    pub fn of(destination: &Destination, host: &HostAddress) -> Self {
+        if host.demands.dane.records.iter().any(dane::is_usable) {
+            Self::Records(host.demands.dane.clone())
+        } else if let (Tls::Verify, Some(names)) = (destination.tls, &host.demands.names) {
+            Self::Named(Arc::clone(names), destination.client.tls_ca_file.clone())
+        } else if host.demands.raise(destination.tls) == Tls::Verify {
+            Self::Authorities(host.name.clone(), destination.client.tls_ca_file.clone())
+        } else if host.demands.sts == Sts::Tested {
+            Self::Tested(host.name.clone(), destination.client.tls_ca_file.clone())
+        } else {
+            Self::Anybody
+        }
+    }
+}
+
+/// Returns the encrypted stream, and what is wrong with the certificate although it is accepted. An
+/// error says why there is no such stream. `own` is the client certificate.
+pub(super) async fn handshake(
+    stream: Box<dyn Stream>,
+    host: &str,
+    address: IpAddr,
+    trust: &Trust,
+    own: Option<Arc<SingleCertAndKey>>,
+) -> Result<(Box<dyn Stream>, Encryption, Option<TlsFault>), TlsFault> {
+    // With DANE, the server is asked for the name that has the records (RFC 7672 §8.1).
+    let host = if let Trust::Records(dane) = trust { &dane.base } else { host };
+    // If the name is not valid in a handshake, the server is not told which of its names is meant.
+    let name = ServerName::try_from(host.trim_end_matches('.').to_owned())
+        .unwrap_or_else(|_| ServerName::IpAddress(address.into()));
+    let trial = match trust {
+        Trust::Tested(_, file) => Some(testing_verifier(file.as_deref())),
+        _ => None,
+    };
+    let is_anonymous = own.is_none();
+    // Each of these configurations has its own cache, so no session is resumed under another identity.
+    let config = match (trust, &trial) {
+        (_, Some(Ok(trial))) => configuration(verified_by(Arc::clone(trial) as _), own),
+        (Trust::Anybody | Trust::Tested(..), _) if is_anonymous => Arc::clone(&ANYBODY),
+        (Trust::Anybody | Trust::Tested(..), _) => {
+            configuration(verified_by(Arc::new(OpportunisticVerifier::default())), own)
+        }
+        (Trust::Authorities(_, file), _) => {
+            let builder = builder_with_cas(file.as_deref()).map_err(TlsFault::Local)?;
+            configuration(builder, own)
+        }
+        (Trust::Named(names, file), _) => {
+            let authorities = verifier(file.as_deref()).map_err(TlsFault::Local)?;
+            let name_verifier = NameListVerifier { names: Arc::clone(names), authorities };
+            configuration(verified_by(Arc::new(name_verifier)), own)
+        }
+        (Trust::Records(dane), _) => {
+            configuration(verified_by(Arc::new(TlsaVerifier(dane.clone()))), own)
+        }
+    };
+    let connect = TlsConnector::from(config).connect(name, stream);
+    let Ok(connected) = timeout(REMOTE_TLS_TIMEOUT, connect).await else {
+        return Err(TlsFault::Handshake(format!("no handshake within {REMOTE_TLS_TIMEOUT:?}")));
+    };
+    let stream = connected?;
+    let encryption =
+        Encryption { cipher: description(stream.get_ref().1), verified: trust.label() };
+    let fault = match trial {
+        Some(Ok(trial)) => trial.fault().map(TlsFault::from),
+        Some(Err(why)) => Some(TlsFault::Local(why)),
+        None => None,
+    };
+    Ok((Box::new(stream), encryption, fault))
+}
+
+/// Returns a verifier that accepts any certificate, but notes why these authorities would not.
+fn testing_verifier(file: Option<&Path>) -> Result<Arc<OpportunisticVerifier>, String> {
+    Ok(Arc::new(OpportunisticVerifier::testing(verifier(file)?)))
+}
+
+pub fn verifier(file: Option<&Path>) -> Result<Arc<WebPkiServerVerifier>, String> {
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots(file)?), provider);
+    builder.build().map_err(|error| error.to_string())
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(CryptoProvider { kx_groups: key_exchange::groups(), ..aws_lc_rs::default_provider() })
+}
+
+fn builder_with_cas(file: Option<&Path>) -> Result<Builder, String> {
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .map_err(|e| e.to_string())?;
+    Ok(builder.with_root_certificates(roots(file)?))
+}
+
+/// Reads the authorities for each connection, because the file may change, and few connections need
+/// it.
+fn roots(file: Option<&Path>) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    let Some(file) = file else {
+        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
+        return Ok(roots);
+    };
+    let pem =
+        files::read(file, AUTHORITIES_BYTES_MAX).map_err(|error| ca_file_error(file, error))?;
+    for certificate in CertificateDer::pem_slice_iter(&pem) {
+        let certificate = certificate.map_err(|error| ca_file_error(file, error))?;
+        roots.add(certificate).map_err(|error| ca_file_error(file, error))?;
+    }
+    if roots.is_empty() {
+        return Err(ca_file_error(file, "expected certificates in PEM"));
+    }
+    Ok(roots)
+}
+
+fn ca_file_error(file: &Path, why: impl std::fmt::Display) -> String {
+    format!("cannot read CA certificates in {}: {why}", file.display())
+}
+
+pub fn unverified_config() -> Arc<ClientConfig> {
+    configuration(verified_by(Arc::new(OpportunisticVerifier::default())), None)
+}
+
+fn configuration(builder: Builder, own: Option<Arc<SingleCertAndKey>>) -> Arc<ClientConfig> {
+    let mut config = match own {
+        Some(own) => builder.with_client_cert_resolver(own),
+        None => builder.with_no_client_auth(),
+    };
+    config.kx_selector = &key_exchange::OneKeyShare;
+    Arc::new(config)
+}
+
+#[allow(clippy::expect_used, reason = "the provider of this program has both versions of TLS")]
+fn verified_by(verifier: Arc<dyn ServerCertVerifier>) -> Builder {
+    ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect("TLS 1.2 and 1.3")
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+}

@@ -1,0 +1,210 @@
+//! The requests to a token endpoint and its responses (RFC 6749 §4.4, §5 and §6).
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use ppsw_sys::files;
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+use url::form_urlencoded::Serializer;
+use zeroize::Zeroizing;
+
+use crate::{reply::printable, traits::FormAnswer};
+
+/// Largest file that describes a grant.
+const GRANT_BYTES_MAX: u64 = 64 << 10;
+
+/// Largest file of CAs.
+const CA_BYTES_MAX: u64 = 4 << 20;
+
+/// Lifetime of a token if the server does not say (RFC 6749 §5.1).
+const USUAL_LIFETIME: u64 = 3_600;
+
+/// No token is used for longer than this, whatever the server says.
+const LIFETIME_MAX: u64 = 86_400;
+
+/// Longest part of a provider's explanation that is shown.
+const EXPLANATION_BYTES_MAX: usize = 400;
+
+/// Shorter secrets are not removed from an explanation, because ordinary words would match.
+const REDACTED_BYTES_MIN: usize = 8;
+
+/// Reasons why there is no access token.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TokenError {
+    #[error("{}: {why}", file.display())]
+    File { file: PathBuf, why: String },
+    #[error("no access token: {0}")]
+    Unreachable(String),
+    #[error("no access token: {url} answered {answer}")]
+    Refused { url: String, answer: String },
+    #[error("no access token: the cluster's refresh token is not available: {0}")]
+    Cluster(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum GrantType {
+    RefreshToken,
+    ClientCredentials,
+}
+
+/// The instructions for getting an access token, as the operator wrote them.
+#[derive(Deserialize)]
+pub(super) struct Grant {
+    pub(super) token_url: String,
+    grant_type: Option<GrantType>,
+    client_id: String,
+    #[serde(default, deserialize_with = "secret")]
+    client_secret: Zeroizing<String>,
+    #[serde(default, deserialize_with = "secret")]
+    refresh_token: Zeroizing<String>,
+    scope: Option<String>,
+    /// CAs to trust instead of the public ones.
+    ca_file: Option<PathBuf>,
+}
+
+/// A successful response.
+pub(super) struct TokenResponse {
+    pub(super) access_token: Zeroizing<String>,
+    pub(super) lifetime: Duration,
+    /// Replaces the one that was used. Empty if that one stays valid.
+    pub(super) refresh_token: Zeroizing<String>,
+}
+
+/// The fields of both kinds of responses. Providers disagree about their types.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Fields {
+    #[serde(deserialize_with = "secret")]
+    access_token: Zeroizing<String>,
+    #[serde(deserialize_with = "secret")]
+    refresh_token: Zeroizing<String>,
+    expires_in: Value,
+    error: Value,
+    error_description: Value,
+}
+
+fn secret<'de, D: Deserializer<'de>>(text: D) -> Result<Zeroizing<String>, D::Error> {
+    Option::<String>::deserialize(text).map(|text| Zeroizing::new(text.unwrap_or_default()))
+}
+
+fn unusable_file(file: &Path, why: impl ToString) -> TokenError {
+    TokenError::File { file: file.to_owned(), why: why.to_string() }
+}
+
+impl Grant {
+    pub(super) fn read(file: &Path) -> Result<Self, TokenError> {
+        const EXPECTED: &str =
+            "expected JSON with token_url, client_id, and refresh_token or client_secret";
+        let text =
+            files::read(file, GRANT_BYTES_MAX).map_err(|error| unusable_file(file, error))?;
+        let grant: Self = serde_json::from_slice(&Zeroizing::new(text))
+            .map_err(|error| unusable_file(file, format!("{EXPECTED}: {error}")))?;
+        let (name, needed) = match grant.grant_type() {
+            GrantType::RefreshToken => ("refresh_token", &grant.refresh_token),
+            GrantType::ClientCredentials => ("client_secret", &grant.client_secret),
+        };
+        if needed.is_empty() {
+            return Err(unusable_file(file, format!("{EXPECTED}: {name} is missing")));
+        }
+        Ok(grant)
+    }
+
+    fn grant_type(&self) -> GrantType {
+        self.grant_type.unwrap_or(if self.refresh_token.is_empty() {
+            GrantType::ClientCredentials
+        } else {
+            GrantType::RefreshToken
+        })
+    }
+
+    /// Returns the name under which the successors of the refresh token are stored, if the grant has
+    /// one. When the operator puts a new token into the file, the name changes, and that token is used.
+    pub(super) fn id(&self) -> Option<String> {
+        if self.grant_type() != GrantType::RefreshToken {
+            return None;
+        }
+        let mut hash = Sha256::new();
+        for part in [&self.token_url, &self.client_id, &*self.refresh_token] {
+            hash.update(part);
+            hash.update([0_u8]);
+        }
+        Some(BASE64_URL_SAFE_NO_PAD.encode(hash.finalize()))
+    }
+
+    /// Returns the CAs of the token endpoint in PEM. Empty: the public ones.
+    pub(super) fn authorities(&self) -> Result<String, TokenError> {
+        let Some(file) = &self.ca_file else { return Ok(String::new()) };
+        let pem = files::read(file, CA_BYTES_MAX).map_err(|error| unusable_file(file, error))?;
+        String::from_utf8(pem).map_err(|error| unusable_file(file, error))
+    }
+
+    /// Returns the request as a form. `newest` replaces the refresh token of the file, unless it is
+    /// empty.
+    pub(super) fn request_form(&self, newest: &str) -> Zeroizing<String> {
+        let mut form = Serializer::new(String::new());
+        match self.grant_type() {
+            GrantType::RefreshToken => form
+                .append_pair("grant_type", "refresh_token")
+                .append_pair("client_id", &self.client_id)
+                .append_pair(
+                    "refresh_token",
+                    if newest.is_empty() { self.refresh_token.as_str() } else { newest },
+                ),
+            GrantType::ClientCredentials => form
+                .append_pair("grant_type", "client_credentials")
+                .append_pair("client_id", &self.client_id),
+        };
+        if !self.client_secret.is_empty() {
+            form.append_pair("client_secret", &self.client_secret);
+        }
+        if let Some(scope) = &self.scope {
+            form.append_pair("scope", scope);
+        }
+        Zeroizing::new(form.finish())
+    }
+
+    /// Interprets the response to [`Self::request_form`].
+    pub(super) fn parse_response(
+        &self,
+        newest: &str,
+        answer: &FormAnswer,
+    ) -> Result<TokenResponse, TokenError> {
+        let fields: Fields = serde_json::from_slice(&answer.content).unwrap_or_default();
+        if answer.status.is_success() && !fields.access_token.is_empty() {
+            let Fields { access_token, refresh_token, expires_in, .. } = fields;
+            let seconds = match &expires_in {
+                Value::String(text) => text.parse::<u64>().ok(),
+                other => other.as_u64(),
+            };
+            let lifetime = Duration::from_secs(seconds.unwrap_or(USUAL_LIFETIME).min(LIFETIME_MAX));
+            return Ok(TokenResponse { access_token, lifetime, refresh_token });
+        }
+        let mut parts = Vec::new();
+        for field in [&fields.error, &fields.error_description] {
+            match field {
+                Value::Null => {}
+                Value::String(text) => parts.push(text.clone()),
+                other => parts.push(other.to_string()),
+            }
+        }
+        let mut why = parts.join(": ");
+        if why.is_empty() {
+            why.push_str("expected JSON with access_token or error");
+        }
+        // The text goes into the log and into bounces.
+        for secret in [self.client_secret.as_str(), self.refresh_token.as_str(), newest] {
+            if secret.len() >= REDACTED_BYTES_MIN {
+                why = why.replace(secret, "(secret)");
+            }
+        }
+        why.truncate(why.floor_char_boundary(EXPLANATION_BYTES_MAX));
+        let answer = format!("{}: {}", answer.status, printable(&why));
+        Err(TokenError::Refused { url: self.token_url.clone(), answer })
+    }
+}

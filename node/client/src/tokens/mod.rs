@@ -1,0 +1,203 @@
+//! Access tokens for servers that accept no passwords (OAuth 2.0). A token is valid for about an
+//! hour; a file on each node says how to get the next one. If the provider replaces the refresh token
+//! of that file, the cluster stores the new one for all nodes.
+
+mod grant;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::HashMap,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use async_trait::async_trait;
+use ppsw_base::{Clock, MutexExt as _};
+use ppsw_control::{
+    PlaneError,
+    secrets::grants::{Grants, RefreshToken},
+};
+use tokio::time::sleep;
+use tracing::warn;
+use zeroize::Zeroizing;
+
+use super::traits::SendForm;
+pub(crate) use grant::TokenError;
+use grant::{Grant, TokenResponse};
+
+/// A token is replaced this long before it expires, so that it does not expire on its way.
+const RESERVE: Duration = Duration::from_secs(60);
+
+/// Pause before a refresh token that the cluster did not store is offered to it again.
+const STORE_PAUSE: Duration = Duration::from_secs(5);
+
+/// Number of such attempts. After them, the next renewal stores its own token.
+const STORE_TRIES: u32 = 720;
+
+/// The refresh tokens that all nodes share. See [`Grants`].
+#[async_trait]
+pub trait SharedGrants: Send + Sync + 'static {
+    async fn claim(&self, id: &str) -> Result<RefreshToken, PlaneError>;
+    async fn release(&self, id: &str, next: &str, replaces: u64) -> Result<(), PlaneError>;
+}
+
+#[async_trait]
+impl SharedGrants for Grants {
+    async fn claim(&self, id: &str) -> Result<RefreshToken, PlaneError> {
+        Self::claim(self, id).await
+    }
+
+    async fn release(&self, id: &str, next: &str, replaces: u64) -> Result<(), PlaneError> {
+        Self::release(self, id, next, replaces).await
+    }
+}
+
+type Token = Arc<Zeroizing<String>>;
+
+/// The access tokens of this node. Clones share them.
+#[derive(Clone)]
+pub struct Tokens {
+    form_sender: Arc<dyn SendForm>,
+    shared: Arc<dyn SharedGrants>,
+    clock: Arc<dyn Clock>,
+    /// Each is locked during a request, so that many connections need only one token.
+    by_grant_file: Arc<Mutex<HashMap<PathBuf, Arc<tokio::sync::Mutex<CachedToken>>>>>,
+    /// The last refresh token that this node has received for each grant. It is needed while the
+    /// cluster cannot store it. The lock also keeps two files with one grant from using it at once.
+    latest_refresh_tokens: Arc<Mutex<HashMap<String, Arc<tokio::sync::Mutex<RefreshToken>>>>>,
+}
+
+/// The result of the last request for one file.
+#[derive(Default)]
+enum CachedToken {
+    #[default]
+    Nothing,
+    Token {
+        token: Token,
+        until: Instant,
+    },
+    Failure {
+        error: TokenError,
+        at: Instant,
+    },
+}
+
+impl Tokens {
+    pub fn new(
+        form_sender: Arc<dyn SendForm>,
+        shared: Arc<dyn SharedGrants>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Self {
+            form_sender,
+            shared,
+            clock,
+            by_grant_file: Arc::default(),
+            latest_refresh_tokens: Arc::default(),
+        }
+    }
+
+    /// Returns a valid token.
+    pub async fn get(&self, file: &Path) -> Result<Token, TokenError> {
+        let asked = self.clock.instant();
+        let mut known = self.cache_entry(file).lock_owned().await;
+        match &*known {
+            CachedToken::Token { token, until } if self.clock.instant() < *until => {
+                return Ok(Arc::clone(token));
+            }
+            // Those who have waited for a request share its failure, instead of repeating it in turn.
+            CachedToken::Failure { error, at } if *at > asked => return Err(error.clone()),
+            _ => {}
+        }
+        let grant = Grant::read(file)?;
+        let tokens = self.clone();
+        // The caller may give up, but a new refresh token must be stored in any case.
+        let renewal = tokio::spawn(async move {
+            let granted = tokens.renew(&grant).await;
+            let now = tokens.clock.instant();
+            match granted {
+                Ok(TokenResponse { access_token, lifetime, .. }) => {
+                    let token = Arc::new(access_token);
+                    let until = now + lifetime.saturating_sub(RESERVE);
+                    *known = CachedToken::Token { token: Arc::clone(&token), until };
+                    Ok(token)
+                }
+                Err(error) => {
+                    *known = CachedToken::Failure { error: error.clone(), at: now };
+                    Err(error)
+                }
+            }
+        });
+        renewal.await.map_err(|error| TokenError::Unreachable(error.to_string()))?
+    }
+
+    /// Does not use a token again, because a server has refused it.
+    pub async fn discard(&self, file: &Path, refused: &Token) {
+        let mut known = self.cache_entry(file).lock_owned().await;
+        if matches!(&*known, CachedToken::Token { token, .. } if Arc::ptr_eq(token, refused)) {
+            *known = CachedToken::Nothing;
+        }
+    }
+
+    fn cache_entry(&self, file: &Path) -> Arc<tokio::sync::Mutex<CachedToken>> {
+        Arc::clone(self.by_grant_file.locked().entry(file.to_owned()).or_default())
+    }
+
+    async fn renew(&self, grant: &Grant) -> Result<TokenResponse, TokenError> {
+        let Some(id) = grant.id() else { return self.request_token(grant, "").await };
+        let received =
+            Arc::clone(self.latest_refresh_tokens.locked().entry(id.clone()).or_default());
+        let mut received = received.lock().await;
+        let stored = self.shared.claim(&id).await;
+        let stored = stored.map_err(|error| TokenError::Cluster(error.to_string()))?;
+        let is_ahead = received.serial > stored.serial;
+        let newest = if is_ahead { &received.text } else { &stored.text };
+        let granted = self.request_token(grant, newest).await;
+        let next = match &granted {
+            Ok(it) if !it.refresh_token.is_empty() && it.refresh_token != *newest => {
+                it.refresh_token.clone()
+            }
+            _ if is_ahead => newest.clone(),
+            _ => Zeroizing::default(),
+        };
+        // Counting on from our own token keeps its late predecessor from replacing this one.
+        let replaces = stored.serial.max(received.serial);
+        if !next.is_empty() {
+            *received = RefreshToken { text: next.clone(), serial: replaces + 1 };
+        }
+        self.release(id, next, replaces).await;
+        granted
+    }
+
+    async fn request_token(
+        &self,
+        grant: &Grant,
+        newest: &str,
+    ) -> Result<TokenResponse, TokenError> {
+        let form = grant.request_form(newest);
+        let authorities = grant.authorities()?;
+        let answer = self.form_sender.send_form(&grant.token_url, &form, &authorities).await;
+        grant.parse_response(newest, &answer.map_err(TokenError::Unreachable)?)
+    }
+
+    /// Ends the claim. If the cluster does not store the new token now, keeps trying in the background.
+    async fn release(&self, id: String, next: Zeroizing<String>, replaces: u64) {
+        let Err(error) = self.shared.release(&id, &next, replaces).await else { return };
+        if next.is_empty() {
+            // The claim ends by itself.
+            return;
+        }
+        warn!(%error, "the new refresh token is only in this node's memory until the cluster can store it");
+        let shared = Arc::clone(&self.shared);
+        tokio::spawn(async move {
+            for _ in 0..STORE_TRIES {
+                sleep(STORE_PAUSE).await;
+                if shared.release(&id, &next, replaces).await.is_ok() {
+                    return;
+                }
+            }
+        });
+    }
+}

@@ -1,0 +1,546 @@
+//! One mail transaction: MAIL, RCPT, DATA, the content, the final dot, and the answer for each
+//! recipient.
+
+use std::time::Duration;
+
+use ppsw_mail::{
+    message::{LineFolder, Status},
+    smtp::scope::Step,
+};
+use ppsw_policy::{
+    retry::Cause,
+    route::{ClientOptions, Protocol},
+};
+use ppsw_sys::limits::{QUIT_TIMEOUT, REMOTE_REPLY_TIMEOUT};
+
+use super::{
+    answer::{result_of_refusal, result_of_reply},
+    commands,
+    diagnostic::Diagnostic,
+    dot::DotStuffer,
+    envelope::{Mail, Rcpt, RecipientResult, RequireTls},
+    reply::Reply,
+    session::{END_OF_DATA, FINAL_DOT, Session, SessionError},
+    surplus::{self, NextTransaction, RcptReplies},
+    traits::{BodySource, Fence},
+    utf8::{self, FittedEnvelope, PeekableBody, Utf8Support},
+};
+
+/// Content that is held back, so that its end can go with it. Each write costs a system call here
+/// and a wake-up at the other end, and most messages fit into one write. Longer content does not
+/// wait for the attempt mark.
+pub const CONTENT_HELD_BYTES: usize = 32 * 1024;
+
+/// Time for the reply to DATA (RFC 5321 §4.5.3.2.4).
+const DATA_REPLY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Time for the reply to the final dot. A shorter one causes duplicates (RFC 5321 §4.5.3.2.6).
+const FINAL_REPLY_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Result of a transaction.
+#[derive(Debug)]
+pub struct Outcome {
+    /// One for each recipient, in their order.
+    pub answers: Vec<RecipientResult>,
+    pub session_state: SessionState,
+    /// A further transaction for which the same host may be asked now; `None`: it would not help.
+    pub next_transaction: Option<NextTransaction>,
+}
+
+/// State of the connection after a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SessionState {
+    /// It can carry another transaction.
+    Reusable,
+    /// It is over.
+    Over,
+    /// It ended before any content was sent. If it had been used before, a new one may work.
+    Stale,
+    /// `MAIL` was refused temporarily. If the connection had been used before, it may have reached
+    /// the server's limit, and a new one may work.
+    Spent,
+}
+
+/// Runs one transaction. In the end every recipient has an answer, whatever happened. Recipients
+/// beyond the announced limits of the server are left for a further one.
+pub async fn send(
+    session: &mut Session,
+    client: &ClientOptions,
+    mail: &Mail,
+    recipients: &[Rcpt],
+    body: &mut dyn BodySource,
+    fence: &dyn Fence,
+) -> Outcome {
+    let room = surplus::announced_recipient_limit(session.extensions.limits, recipients);
+    let (now, later) = recipients.split_at(room);
+    let mut outcome = send_all(session, client, mail, now, body, fence).await;
+    if later.is_empty() {
+        return outcome;
+    }
+    let why = "the server accepts fewer recipients at once".into();
+    let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Other };
+    outcome.answers.resize(recipients.len(), answer);
+    if outcome.session_state == SessionState::Reusable {
+        let further =
+            outcome.next_transaction.get_or_insert_with(|| NextTransaction::with_room(room));
+        further.recipients.extend(room..recipients.len());
+    }
+    outcome
+}
+
+async fn send_all(
+    session: &mut Session,
+    client: &ClientOptions,
+    mail: &Mail,
+    recipients: &[Rcpt],
+    body: &mut dyn BodySource,
+    fence: &dyn Fence,
+) -> Outcome {
+    if mail.require_tls == RequireTls::Always && !session.extensions.requiretls {
+        let text = "the sender requires TLS on every hop, and the remote mail server does not offer REQUIRETLS";
+        let why = Diagnostic::local(Status::NO_REQUIRETLS, text);
+        let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::RequireTls };
+        let answers = vec![answer; recipients.len()];
+        return Outcome { answers, session_state: SessionState::Reusable, next_transaction: None };
+    }
+    if let Some(limit) = session.extensions.size_max
+        && mail.size > limit
+    {
+        // Some servers hang up at their limit, which would look like a temporary fault.
+        let text = format!(
+            "the message is too large: it has {} bytes, and the remote mail server accepts at most {limit}",
+            mail.size
+        );
+        let why = Diagnostic::local(Status::TOO_LARGE, &text);
+        let answer = RecipientResult::Deferred { why, elsewhere: true, cause: Cause::Size };
+        let answers = vec![answer; recipients.len()];
+        return Outcome { answers, session_state: SessionState::Reusable, next_transaction: None };
+    }
+    let mut body = PeekableBody::new(body);
+    let utf8_header = if mail.smtputf8 {
+        tokio::select! {
+            found = body.has_utf8_header() => found.map_err(|e| SessionError::Spool(e.to_string())),
+            () = fence.broken() => Err(SessionError::Fenced),
+        }
+    } else {
+        Ok(false)
+    };
+    let utf8_header = match utf8_header {
+        Ok(found) => found,
+        Err(error) => {
+            let answers = vec![outcome_of_error(&error, fence); recipients.len()];
+            return Outcome {
+                answers,
+                session_state: SessionState::Reusable,
+                next_transaction: None,
+            };
+        }
+    };
+    let support = Utf8Support::of(session.extensions.smtputf8, session.protocol, client);
+    let FittedEnvelope { mail, recipients: fitting, sendable_recipients } =
+        FittedEnvelope::new(mail, recipients, utf8_header, support);
+    let Some(sendable) = sendable_recipients else {
+        return send_supported_recipients(session, client, &mail, &fitting, &mut body, fence).await;
+    };
+    let mut answers = vec![utf8::smtputf8_refusal(); recipients.len()];
+    if sendable.is_empty() {
+        return Outcome { answers, session_state: SessionState::Reusable, next_transaction: None };
+    }
+    let sent = send_supported_recipients(session, client, &mail, &fitting, &mut body, fence).await;
+    for (number, answer) in sendable.iter().zip(sent.answers) {
+        answers[*number] = answer;
+    }
+    let mut further = sent.next_transaction;
+    if let Some(next) = &mut further {
+        next.recipients =
+            next.recipients.iter().filter_map(|at| sendable.get(*at).copied()).collect();
+    }
+    Outcome { answers, session_state: sent.session_state, next_transaction: further }
+}
+
+/// Runs the transaction for everything that the server can accept.
+async fn send_supported_recipients(
+    session: &mut Session,
+    client: &ClientOptions,
+    mail: &Mail,
+    recipients: &[Rcpt],
+    body: &mut dyn BodySource,
+    fence: &dyn Fence,
+) -> Outcome {
+    session.transaction_count += 1;
+    let offered = session.extensions;
+    let mut run = Transaction {
+        session,
+        mail,
+        recipients,
+        answers: vec![None; recipients.len()],
+        rcpt_replies: RcptReplies::default(),
+        has_replied: false,
+        was_mail_deferred: false,
+        chunking: client.chunking && offered.chunking && offered.pipelining,
+        pending_chunk_replies: 0,
+        unsent_content: Vec::new(),
+        has_sent_content: false,
+        line_folder: if client.fold_long_lines { Some(LineFolder::default()) } else { None },
+    };
+    if mail.eight_bit && client.eight_bit_strict && !offered.eight_bit {
+        // RFC 6152 §3. It also allows a conversion, which would break signatures.
+        let text = "the message has 8-bit content, which the remote mail server does not accept";
+        run.answer_remaining(&RecipientResult::Failed(Diagnostic::local(
+            Status::NO_CONVERSION,
+            text,
+        )));
+        return run.outcome(SessionState::Reusable);
+    }
+    let prepared = tokio::select! {
+        prepared = run.send_until_final_dot(body) => prepared,
+        () = fence.broken() => Err(SessionError::Fenced),
+    };
+    let ready = match prepared {
+        Ok(ready) => ready,
+        Err(error) => return run.abort(&error, fence),
+    };
+    if !ready {
+        return run.reset().await;
+    }
+    let begun = tokio::select! {
+        begun = fence.begun() => begun,
+        () = fence.broken() => false,
+    };
+    if !begun || !fence.is_open() || !fence.holds() {
+        return run.abort(&SessionError::Fenced, fence);
+    }
+    run.send_final_dot(fence).await
+}
+
+/// Returns the answer for all recipients after an error before the final dot.
+fn outcome_of_error(error: &SessionError, fence: &dyn Fence) -> RecipientResult {
+    match error {
+        SessionError::Fenced => RecipientResult::Fenced,
+        // The log was closed, because the lease has ended: the new leader has a whole copy and
+        // delivers it.
+        SessionError::Spool(_) if !fence.holds() => RecipientResult::Fenced,
+        SessionError::Spool(_) => RecipientResult::Unread(error.to_string()),
+        // During the data, a permanent refusal is about the message, not about the session.
+        SessionError::Refused { stage: stage @ "DATA", reply } if reply.is_permanent() => {
+            result_of_reply(Step::Data, stage, reply)
+        }
+        _ => RecipientResult::Deferred {
+            why: error.diagnostic(),
+            elsewhere: true,
+            cause: error.cause(),
+        },
+    }
+}
+
+fn no_answer() -> RecipientResult {
+    RecipientResult::deferred("no answer from remote mail server")
+}
+
+struct Transaction<'a> {
+    session: &'a mut Session,
+    mail: &'a Mail,
+    recipients: &'a [Rcpt],
+    answers: Vec<Option<RecipientResult>>,
+    rcpt_replies: RcptReplies,
+    /// The server has sent a reply.
+    has_replied: bool,
+    /// `MAIL` was refused temporarily.
+    was_mail_deferred: bool,
+    /// Uses `BDAT` instead of `DATA`.
+    chunking: bool,
+    /// Number of chunks whose replies are still to come.
+    pending_chunk_replies: usize,
+    /// Encoded content that is not sent yet.
+    unsent_content: Vec<u8>,
+    /// Some of the content was sent.
+    has_sent_content: bool,
+    /// For transports that fold long lines.
+    line_folder: Option<LineFolder>,
+}
+
+impl Transaction<'_> {
+    /// Does everything before the final dot. Returns false if all answers are known and nothing
+    /// more must be sent.
+    async fn send_until_final_dot(
+        &mut self,
+        body: &mut dyn BodySource,
+    ) -> Result<bool, SessionError> {
+        if let Some(client) = &self.mail.xforward {
+            let stage = "XFORWARD";
+            for command in client.commands(self.session.extensions.xforward) {
+                let reply = self.session.command(stage, &command).await?;
+                // The filter would take this node for the client, and might trust the message.
+                if !reply.is_positive() {
+                    return Err(SessionError::Refused { stage, reply });
+                }
+            }
+        }
+        if self.chunking {
+            // With `BDAT`, no command announces the data (RFC 3030), so all replies to the envelope
+            // come first. Servers with `CHUNKING` but without pipelining get `DATA`.
+            self.envelope_replies("").await?;
+            if self.answers.iter().all(Option::is_some) {
+                return Ok(false);
+            }
+            self.send_content(body).await?;
+            return Ok(true);
+        }
+        let data = if self.session.extensions.pipelining {
+            self.send_envelope_pipelined().await?
+        } else {
+            self.send_envelope_unpipelined().await?
+        };
+        let Some(data) = data else { return Ok(false) };
+        if data.code != 354 {
+            self.answer_remaining(&result_of_refusal(self.session, Step::Data, "DATA", &data));
+            if data.is_permanent() {
+                self.rcpt_replies.refused_at_data();
+            }
+            return Ok(false);
+        }
+        if self.answers.iter().all(Option::is_some) {
+            // The server waits for data although it accepted no recipient (RFC 2920 §3.1). It gets
+            // an empty message.
+            self.session.send_commands(END_OF_DATA, FINAL_DOT).await?;
+            self.session.read_reply(END_OF_DATA, REMOTE_REPLY_TIMEOUT).await?;
+            return Ok(false);
+        }
+        self.send_content(body).await?;
+        Ok(true)
+    }
+
+    async fn send_envelope_pipelined(&mut self) -> Result<Option<Reply>, SessionError> {
+        self.envelope_replies("DATA\r\n").await?;
+        let reply = self.read_reply("DATA", DATA_REPLY_TIMEOUT).await?;
+        // If everything else was refused, a refusal of DATA says nothing new.
+        if self.answers.iter().all(Option::is_some) && reply.code != 354 {
+            return Ok(None);
+        }
+        Ok(Some(reply))
+    }
+
+    /// Sends the commands in one write, and reads the replies to all but `last` (RFC 2920).
+    async fn envelope_replies(&mut self, last: &str) -> Result<(), SessionError> {
+        let mut lines = commands::mail_command(self.mail, self.session.extensions);
+        for recipient in self.recipients {
+            lines.push_str(&commands::rcpt_command(recipient, self.session.extensions));
+        }
+        lines.push_str(last);
+        self.session.send_commands("MAIL", lines.as_bytes()).await?;
+        let reply = self.read_reply("MAIL", REMOTE_REPLY_TIMEOUT).await?;
+        self.mail_reply(&reply);
+        for index in 0..self.recipients.len() {
+            let reply = self.read_reply("RCPT", REMOTE_REPLY_TIMEOUT).await?;
+            self.recipient_reply(index, &reply);
+        }
+        Ok(())
+    }
+
+    async fn send_envelope_unpipelined(&mut self) -> Result<Option<Reply>, SessionError> {
+        let command = commands::mail_command(self.mail, self.session.extensions);
+        self.session.send_commands("MAIL", command.as_bytes()).await?;
+        let reply = self.read_reply("MAIL", REMOTE_REPLY_TIMEOUT).await?;
+        self.mail_reply(&reply);
+        if !reply.is_positive() {
+            return Ok(None);
+        }
+        for (index, recipient) in self.recipients.iter().enumerate() {
+            let command = commands::rcpt_command(recipient, self.session.extensions);
+            self.session.send_commands("RCPT", command.as_bytes()).await?;
+            let reply = self.read_reply("RCPT", REMOTE_REPLY_TIMEOUT).await?;
+            self.recipient_reply(index, &reply);
+        }
+        if self.answers.iter().all(Option::is_some) {
+            return Ok(None);
+        }
+        self.session.send_commands("DATA", b"DATA\r\n").await?;
+        self.read_reply("DATA", DATA_REPLY_TIMEOUT).await.map(Some)
+    }
+
+    /// Sends the content except for its end: the rest in `unsent_content` goes with the final dot
+    /// or in the last chunk.
+    async fn send_content(&mut self, body: &mut dyn BodySource) -> Result<(), SessionError> {
+        let strip_nul = self.mail.strip_nul;
+        let mut stuffer = if self.chunking {
+            DotStuffer::for_bdat(strip_nul)
+        } else {
+            DotStuffer::new(strip_nul)
+        };
+        loop {
+            let chunk = body.next().await.map_err(|e| SessionError::Spool(e.to_string()))?;
+            let Some(chunk) = chunk else {
+                if let Some(folder) = &mut self.line_folder {
+                    stuffer.encode(&folder.finish(), &mut self.unsent_content);
+                }
+                stuffer.finish(&mut self.unsent_content);
+                return Ok(());
+            };
+            if let Some(folder) = &mut self.line_folder {
+                let (made, rest) = folder.feed(&chunk);
+                stuffer.encode(&made, &mut self.unsent_content);
+                stuffer.encode(rest, &mut self.unsent_content);
+            } else {
+                stuffer.encode(&chunk, &mut self.unsent_content);
+            }
+            if self.unsent_content.len() < CONTENT_HELD_BYTES {
+                continue;
+            }
+            if self.chunking {
+                self.pending_chunk_replies += 1;
+            }
+            self.has_sent_content = true;
+            let content = std::mem::take(&mut self.unsent_content);
+            if let Err(error) = self.session.send_content(content, self.chunking).await {
+                self.session.end_of_content();
+                return Err(self.early_reply(error).await);
+            }
+        }
+    }
+
+    /// Prefers a reply to the error of a write: a server that refuses during the data may have said
+    /// why before it closed the connection.
+    async fn early_reply(&mut self, error: SessionError) -> SessionError {
+        match self.session.read_reply("DATA", QUIT_TIMEOUT).await {
+            Ok(reply) if !reply.is_positive() => SessionError::Refused { stage: "DATA", reply },
+            Err(refusal @ SessionError::Refused { .. }) => refusal,
+            Ok(_) | Err(_) => error,
+        }
+    }
+
+    /// Sends the final dot, and reads the replies. From here on, a lost connection leaves the
+    /// result unknown.
+    async fn send_final_dot(mut self, fence: &dyn Fence) -> Outcome {
+        let stage = END_OF_DATA;
+        let rest = std::mem::take(&mut self.unsent_content);
+        self.has_sent_content = true;
+        // If the server reads slowly, the data and the dot behind them may wait here for longer
+        // than any lease. A dot that is not completely written when the fence breaks does not end
+        // the message.
+        let end = tokio::select! {
+            biased;
+            written = self.session.send_end(rest, self.chunking) => written,
+            () = fence.broken() => return self.abort(&SessionError::Fenced, fence),
+        };
+        if let Err(error) = end {
+            // The server does not have the whole message.
+            let why = self.early_reply(error).await;
+            return self.abort(&why, fence);
+        }
+        if let Err(error) = self.final_replies(stage).await {
+            // Without a reply, no other host may be asked, because this one may have the message (RFC 5321
+            // §4.5.3.2.6, RFC 1047).
+            self.answer_remaining(&RecipientResult::Deferred {
+                why: error.diagnostic(),
+                elsewhere: matches!(error, SessionError::Refused { .. }),
+                cause: error.cause(),
+            });
+            return self.outcome(SessionState::Over);
+        }
+        self.outcome(SessionState::Reusable)
+    }
+
+    async fn final_replies(&mut self, stage: &'static str) -> Result<(), SessionError> {
+        // The first chunk that was refused says why. The replies to later chunks do not.
+        let mut refusal = None;
+        for _ in 0..std::mem::take(&mut self.pending_chunk_replies) {
+            let reply = self.read_reply(stage, FINAL_REPLY_TIMEOUT).await?;
+            if refusal.is_none() && !reply.is_positive() {
+                refusal = Some(reply);
+            }
+        }
+        if let Some(reply) = refusal {
+            self.answer_remaining(&result_of_reply(Step::Data, stage, &reply));
+            // LMTP servers may send one reply for each recipient here, or one for all, so the
+            // session cannot be used again.
+            if self.session.protocol == Protocol::Lmtp {
+                return Err(SessionError::Refused { stage, reply });
+            }
+            self.read_reply(stage, FINAL_REPLY_TIMEOUT).await?;
+            return Ok(());
+        }
+        match self.session.protocol {
+            Protocol::Smtp | Protocol::Pipe | Protocol::List | Protocol::Discard => {
+                let reply = self.read_reply(stage, FINAL_REPLY_TIMEOUT).await?;
+                self.answer_remaining(&result_of_reply(Step::Data, stage, &reply));
+            }
+            Protocol::Lmtp => {
+                // RFC 2033 §4.2: one reply for each recipient that was accepted, in their order.
+                let accepted: Vec<usize> =
+                    (0..self.answers.len()).filter(|i| self.answers[*i].is_none()).collect();
+                for index in accepted {
+                    let reply = self.read_reply(stage, FINAL_REPLY_TIMEOUT).await?;
+                    self.answers[index] = Some(result_of_reply(Step::Data, stage, &reply));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Resets a transaction that sent nothing, so that the session can be used again.
+    async fn reset(self) -> Outcome {
+        if self.was_mail_deferred {
+            return self.outcome(SessionState::Spent);
+        }
+        let reset = self.session.command("RSET", "RSET\r\n").await;
+        let reusable = reset.is_ok_and(|reply| reply.is_positive());
+        self.outcome(if reusable { SessionState::Reusable } else { SessionState::Over })
+    }
+
+    /// Ends a transaction whose session failed before the final dot.
+    fn abort(mut self, error: &SessionError, fence: &dyn Fence) -> Outcome {
+        self.answer_remaining(&outcome_of_error(error, fence));
+        let after = match error {
+            SessionError::Fenced | SessionError::Spool(_) => SessionState::Over,
+            SessionError::Refused { stage: "MAIL", .. } => SessionState::Spent,
+            _ if self.has_sent_content => SessionState::Over,
+            // A server that was silent for five minutes is not asked again at once, unless only the
+            // connection may be at fault.
+            SessionError::Timeout { .. } if self.has_replied => SessionState::Over,
+            _ => SessionState::Stale,
+        };
+        self.outcome(after)
+    }
+
+    async fn read_reply(
+        &mut self,
+        stage: &'static str,
+        limit: Duration,
+    ) -> Result<Reply, SessionError> {
+        let reply = self.session.read_reply(stage, limit).await?;
+        self.has_replied = true;
+        Ok(reply)
+    }
+
+    fn mail_reply(&mut self, reply: &Reply) {
+        if !reply.is_positive() {
+            self.answer_remaining(&result_of_refusal(self.session, Step::Mail, "MAIL", reply));
+            self.was_mail_deferred = !reply.is_permanent();
+        }
+    }
+
+    fn recipient_reply(&mut self, index: usize, reply: &Reply) {
+        if self.answers[index].is_some() {
+            return;
+        }
+        self.rcpt_replies.note_reply(index, reply);
+        if !reply.is_positive() {
+            let stage = format!("RCPT TO:<{}>", self.recipients[index].address);
+            self.answers[index] = Some(result_of_refusal(self.session, Step::Rcpt, &stage, reply));
+        }
+    }
+
+    /// Gives this answer to all recipients that have none.
+    fn answer_remaining(&mut self, answer: &RecipientResult) {
+        for slot in self.answers.iter_mut().filter(|slot| slot.is_none()) {
+            *slot = Some(answer.clone());
+        }
+    }
+
+    fn outcome(self, after: SessionState) -> Outcome {
+        let mut answers: Vec<RecipientResult> =
+            self.answers.into_iter().map(|answer| answer.unwrap_or_else(no_answer)).collect();
+        let further = self.rcpt_replies.next_transaction(&mut answers);
+        Outcome { answers, session_state: after, next_transaction: further }
+    }
+}

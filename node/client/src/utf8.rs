@@ -1,0 +1,270 @@
+//! Internationalised mail (RFC 6531): which parts of a message a server without `SMTPUTF8` can
+//! accept.
+//!
+//! Many clients declare `SMTPUTF8` for all their mail if it is offered, so their declaration says
+//! nothing. As in Postfix, only the presence of characters that are not ASCII counts.
+
+use std::{borrow::Cow, collections::VecDeque};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use ppsw_mail::{
+    AddrSpec, ascii_address,
+    local_part::{quoted, unquoted},
+    message::Status,
+};
+use ppsw_policy::{
+    retry::Cause,
+    route::{ClientOptions, Protocol},
+};
+use ppsw_spool::log::LogError;
+use ppsw_sys::limits::HEADER_BYTES_MAX;
+
+use super::{
+    diagnostic::Diagnostic,
+    envelope::{Mail, Rcpt, RecipientResult},
+    traits::BodySource,
+};
+
+/// How far to search for the end of the header: the largest header that is accepted, and as much
+/// again for added fields.
+const LOOKED_THROUGH_MAX: usize = 2 * HEADER_BYTES_MAX;
+
+/// Answer for a recipient that needs `SMTPUTF8`, from a server without it. Another host may offer
+/// it, so the recipient fails only after all have been asked.
+pub(super) fn smtputf8_refusal() -> RecipientResult {
+    let text = "the message needs SMTPUTF8, which the remote mail server does not offer";
+    RecipientResult::Deferred {
+        why: Diagnostic::local(Status::NO_UTF8.in_class(5), text),
+        elsewhere: true,
+        cause: Cause::Utf8,
+    }
+}
+
+/// Returns the value of `ORCPT` for a server without `SMTPUTF8` (RFC 6533 §3); empty if there is
+/// none.
+fn ascii_original(original: &str) -> String {
+    if !original.is_ascii() && !original.to_ascii_lowercase().starts_with("utf-8;") {
+        return String::new();
+    }
+    let mut out = String::with_capacity(original.len());
+    for character in original.chars() {
+        match character {
+            '\0'..='\x7f' => out.push(character),
+            other => out.push_str(&format!("\\x{{{:X}}}", u32::from(other))),
+        }
+    }
+    out
+}
+
+fn is_ascii_recipient(recipient: &Rcpt) -> bool {
+    recipient.address.is_ascii() && recipient.original.is_ascii()
+}
+
+/// The extent to which a server can take internationalized mail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Utf8Support {
+    /// Everything, because it offers `SMTPUTF8`.
+    Offered,
+    /// Only what has an ASCII form.
+    Missing,
+    /// It lacks the extension, but is the end of the way: it stores any header, and needs no sender.
+    Store,
+}
+
+impl Utf8Support {
+    pub(super) fn of(is_offered: bool, protocol: Protocol, client: &ClientOptions) -> Self {
+        // A filter returns the envelope that it gets, so the message would lose its own for good.
+        let is_store = client.downgrades_utf8.unwrap_or(protocol == Protocol::Lmtp)
+            && !client.is_content_filter;
+        if is_offered {
+            Self::Offered
+        } else if is_store {
+            Self::Store
+        } else {
+            Self::Missing
+        }
+    }
+
+    /// Returns the sender in ASCII. An invented address could be somebody else's, so a store gets the
+    /// null sender, which also keeps it from answering. Our own reports still go to the real one.
+    fn ascii_sender(self, sender: &str, in_header: bool) -> Option<String> {
+        let ascii = ascii_address(sender).map(Cow::into_owned);
+        if self == Self::Store {
+            return Some(ascii.unwrap_or_default());
+        }
+        if in_header { None } else { ascii }
+    }
+
+    /// Returns a recipient in ASCII. A store finds the mailbox without the subaddress (RFC 5233).
+    fn ascii_recipient(self, address: &str) -> Option<String> {
+        if let Some(ascii) = ascii_address(address) {
+            return Some(ascii.into_owned());
+        }
+        if self != Self::Store {
+            return None;
+        }
+        let (local, domain) = AddrSpec::new(address).parts()?;
+        let local = unquoted(local);
+        let (user, _) = local.split_once('+')?;
+        if user.is_empty() {
+            return None;
+        }
+        ascii_address(&format!("{}@{domain}", quoted(user))).map(Cow::into_owned)
+    }
+}
+
+/// Sender and recipients in a form that one server can accept.
+pub(super) struct FittedEnvelope<'a> {
+    pub(super) mail: Cow<'a, Mail>,
+    pub(super) recipients: Cow<'a, [Rcpt]>,
+    /// Indexes of these recipients, if not all can be sent there.
+    pub(super) sendable_recipients: Option<Vec<usize>>,
+}
+
+impl<'a> FittedEnvelope<'a> {
+    /// `in_header`: the header is not all ASCII.
+    pub(super) fn new(
+        mail: &'a Mail,
+        recipients: &'a [Rcpt],
+        in_header: bool,
+        support: Utf8Support,
+    ) -> Self {
+        let needed =
+            in_header || !mail.sender.is_ascii() || !recipients.iter().all(is_ascii_recipient);
+        let mail = if needed == mail.smtputf8 {
+            Cow::Borrowed(mail)
+        } else {
+            Cow::Owned(Mail { smtputf8: needed, ..mail.clone() })
+        };
+        if !needed || support == Utf8Support::Offered {
+            return Self { mail, recipients: Cow::Borrowed(recipients), sendable_recipients: None };
+        }
+        let Some(sender) = support.ascii_sender(&mail.sender, in_header) else {
+            return Self {
+                mail,
+                recipients: Cow::Borrowed(&[]),
+                sendable_recipients: Some(Vec::new()),
+            };
+        };
+        let mail = Cow::Owned(Mail { smtputf8: false, sender, ..mail.into_owned() });
+        let mut sendable = Vec::new();
+        let mut fitted = Vec::new();
+        for (index, recipient) in recipients.iter().enumerate() {
+            let Some(address) = support.ascii_recipient(&recipient.address) else { continue };
+            let original = ascii_original(&recipient.original);
+            sendable.push(index);
+            fitted.push(Rcpt { address, original, notify: recipient.notify.clone() });
+        }
+        Self { mail, recipients: Cow::Owned(fitted), sendable_recipients: Some(sendable) }
+    }
+}
+
+/// A message whose beginning can be read before it is sent.
+pub(super) struct PeekableBody<'a> {
+    body: &'a mut dyn BodySource,
+    /// Chunks that were read in advance.
+    buffered_chunks: VecDeque<Bytes>,
+}
+
+impl<'a> PeekableBody<'a> {
+    pub(super) fn new(body: &'a mut dyn BodySource) -> Self {
+        Self { body, buffered_chunks: VecDeque::new() }
+    }
+
+    /// Whether a field of the message's header contains characters that are not ASCII. Headers of
+    /// MIME parts do not count, because servers have always accepted them.
+    pub(super) async fn has_utf8_header(&mut self) -> Result<bool, LogError> {
+        let mut at = HeaderPosition::LineStart;
+        let mut looked_through = 0;
+        while looked_through < LOOKED_THROUGH_MAX {
+            let Some(chunk) = self.body.next().await? else { break };
+            looked_through += chunk.len();
+            at = at.advance(&chunk);
+            self.buffered_chunks.push_back(chunk);
+            if matches!(at, HeaderPosition::Body | HeaderPosition::Utf8) {
+                break;
+            }
+        }
+        Ok(at == HeaderPosition::Utf8)
+    }
+}
+
+#[async_trait]
+impl BodySource for PeekableBody<'_> {
+    async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
+        match self.buffered_chunks.pop_front() {
+            Some(chunk) => Ok(Some(chunk)),
+            None => self.body.next().await,
+        }
+    }
+}
+
+/// Position in a header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum HeaderPosition {
+    LineStart,
+    /// In a possible field name.
+    Name,
+    Value,
+    /// After the header.
+    Body,
+    /// At a character in a value that is not ASCII.
+    Utf8,
+}
+
+impl HeaderPosition {
+    fn advance(mut self, text: &[u8]) -> Self {
+        for byte in text {
+            self = match (self, byte) {
+                (Self::Body | Self::Utf8, _) => return self,
+                (_, b'\r') => self,
+                (Self::LineStart, b' ' | b'\t') | (Self::LineStart | Self::Name, b':') => {
+                    Self::Value
+                }
+                // An empty line, or one that is not a field, belongs to the body.
+                (Self::LineStart | Self::Name, b'\n' | 0x80..) => Self::Body,
+                (Self::LineStart | Self::Name, _) => Self::Name,
+                (Self::Value, b'\n') => Self::LineStart,
+                (Self::Value, 0x80..) => Self::Utf8,
+                (Self::Value, _) => Self::Value,
+            };
+        }
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn original_recipients_are_escaped() {
+        assert_eq!(ascii_original("rfc822;a@b"), "rfc822;a@b");
+        assert_eq!(ascii_original("UTF-8;pelé@b"), r"UTF-8;pel\x{E9}@b");
+        assert_eq!(ascii_original("rfc822;pelé@b"), "");
+    }
+
+    #[test]
+    fn only_values_of_the_header_count() {
+        for (text, expected) in [
+            ("A: b\r\nSubject: é\r\n", HeaderPosition::Utf8),
+            ("A: b\r\n é\r\n", HeaderPosition::Utf8),
+            ("A: b\r\n\r\né: é", HeaderPosition::Body),
+            ("A: b\n\né: é", HeaderPosition::Body),
+            ("A: b\r\nno field é\r\n", HeaderPosition::Body),
+            ("A: b\r\nno field\r\nB: é\r\n", HeaderPosition::Body),
+            ("\r\nA: é", HeaderPosition::Body),
+            ("A: b\r\nB", HeaderPosition::Name),
+        ] {
+            // As one piece, and byte by byte.
+            assert_eq!(HeaderPosition::LineStart.advance(text.as_bytes()), expected, "{text:?}");
+            let bytes = text.as_bytes().chunks(1);
+            assert_eq!(
+                bytes.fold(HeaderPosition::LineStart, HeaderPosition::advance),
+                expected,
+                "{text:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Connections to mail servers, directly or through another node.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use ppsw_control::{Lenders, Plane};
+use rustls::sign::SingleCertAndKey;
+use tokio::sync::watch;
+
+use crate::connect::{Connector, Dialler, ExitNode, Stream, TcpConnector};
+
+/// Finds the certificate that this node has for a name.
+type FindCertificate = Box<dyn Fn(&str) -> Option<Arc<SingleCertAndKey>> + Send + Sync>;
+
+pub struct ClusterConnector {
+    plane: Plane,
+    direct: TcpConnector,
+    find_certificate: FindCertificate,
+    /// Turns true when the node has tried to load the certificates of the cluster.
+    certificates_loaded: watch::Receiver<bool>,
+}
+
+impl ClusterConnector {
+    pub fn new(
+        plane: Plane,
+        find_certificate: FindCertificate,
+        has_certificates: watch::Receiver<bool>,
+    ) -> Self {
+        Self {
+            plane,
+            direct: TcpConnector::default(),
+            find_certificate,
+            certificates_loaded: has_certificates,
+        }
+    }
+}
+
+#[async_trait]
+impl Dialler for ClusterConnector {
+    async fn connect(
+        &self,
+        from: Option<IpAddr>,
+        to: SocketAddr,
+        limit: Duration,
+    ) -> io::Result<Box<dyn Stream>> {
+        self.direct.connect(from, to, limit).await
+    }
+
+    async fn connect_to_socket(&self, path: &str) -> io::Result<Box<dyn Stream>> {
+        self.direct.connect_to_socket(path).await
+    }
+
+    async fn look_up(&self, server: &str) -> io::Result<Vec<SocketAddr>> {
+        self.direct.look_up(server).await
+    }
+}
+
+#[async_trait]
+impl Connector for ClusterConnector {
+    async fn certificate(&self, name: &str) -> Option<Arc<SingleCertAndKey>> {
+        // The first deliveries after a start must not be deferred, or present an old file.
+        self.certificates_loaded.clone().wait_for(|has| *has).await.ok()?;
+        (self.find_certificate)(name)
+    }
+
+    fn lenders(&self) -> Lenders {
+        self.plane.lenders()
+    }
+
+    async fn connect_from(
+        &self,
+        exit: &ExitNode,
+        to: SocketAddr,
+    ) -> io::Result<(Box<dyn Stream>, String)> {
+        let (stream, name) = self.plane.connect_from(exit.node, exit.egress.clone(), to).await?;
+        Ok((Box::new(stream), name))
+    }
+
+    async fn connect_via(
+        &self,
+        node: &str,
+        to: SocketAddr,
+        limit: Duration,
+    ) -> io::Result<Box<dyn Stream>> {
+        if self.plane.is_here(node) {
+            return self.direct.connect(None, to, limit).await;
+        }
+        Ok(Box::new(self.plane.reach(node, to, limit).await?))
+    }
+}

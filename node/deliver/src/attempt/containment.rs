@@ -1,0 +1,261 @@
+//! Runs attempts so that their bugs harm only their own message: defers a message after a panic,
+//! and holds it if it causes crashes.
+
+use std::{
+    pin::{Pin, pin},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use metrics::counter;
+use ppsw_base::{Cache, MessageId, Quarantine, Reason, Status, lru_cache};
+use ppsw_control::Verb;
+use ppsw_observe::maillog::{AddressEvent, OperatorEvent};
+use ppsw_spool::queue::{Delivered, MessageState, Outcome, QueuedMessage, Replica, Verdict};
+use ppsw_sys::{
+    blocking,
+    contain::{Panicked, Reasons, Suspects, Task, Work, faults},
+    limits::{FENCE_POLL, OPERATE_TIMEOUT},
+};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::{error, warn};
+
+use super::{attempt, saved_plan::SavedPlan};
+use crate::{
+    context::{AttemptEnd, DeliveryContext},
+    operations::actions::into_result,
+};
+
+/// Delay after the first panic. It doubles with each further one.
+const PANIC_DELAY: Duration = Duration::from_secs(60);
+
+/// A message is held after this number of panics in a row. Each attempt may have delivered it
+/// without recording that, so it must not be repeated for ever.
+const PANICS_MAX: u32 = 5;
+
+/// Messages whose panics are counted. Beyond this number, the oldest counts are forgotten.
+const PANICKED_MAX: u64 = 100_000;
+
+/// How long the check of a suspect waits for its turn. Otherwise it is left to the next round.
+const RECHECK_WAIT: Duration = Duration::from_secs(5);
+
+/// The last error of a recipient after a panic.
+const PANIC_TEXT: &str = "4.3.0 internal error: the delivery attempt has panicked";
+
+/// Reasons for which a message is held.
+const FOR_CRASHES: &str =
+    "a node crashed while working on this message, and twice more while it was tried alone";
+const FOR_PANICS: &str = "the work on this message crashed with a panic five times";
+
+/// The name under which the mail log shows these holds.
+const BY: &str = "ppswd";
+
+/// A deliverer's record of messages that trigger bugs.
+pub(crate) struct Containment {
+    pub(crate) suspects: Suspects,
+    /// Panics in a row, by message.
+    panic_counts: Cache<MessageId, u32>,
+}
+
+impl Containment {
+    pub(crate) fn new(suspects: Suspects) -> Self {
+        Self { suspects, panic_counts: lru_cache(PANICKED_MAX) }
+    }
+
+    /// Makes one attempt.
+    pub(crate) async fn attempt(
+        &self,
+        context: &DeliveryContext,
+        replica: &Arc<Replica>,
+        message: &Arc<QueuedMessage>,
+        work: Work,
+        cancellation: &CancellationToken,
+        saved_plan: &mut Option<Box<SavedPlan>>,
+    ) -> AttemptEnd {
+        let attempt = pin!(async {
+            let sender = message.envelope.sender.as_bytes();
+            faults::provoke("delivery", sender);
+            if let Some(bug) = faults::bug("computation", sender) {
+                blocking::run(bug).await;
+            }
+            attempt(context, replica, message, cancellation, saved_plan).await
+        });
+        match work.scope(Task::Delivery).catch(attempt).await {
+            Ok(AttemptEnd::Done) => {
+                // An attempt that was given up early proves nothing.
+                if work.is_trial()
+                    && !cancellation.is_cancelled()
+                    && replica.may_deliver()
+                    && !context.is_stopping.load(Ordering::Acquire)
+                {
+                    self.suspects.settle(message.id);
+                }
+                if self.panic_counts.contains_key(&message.id) {
+                    self.panic_counts.invalidate(&message.id);
+                }
+                AttemptEnd::Done
+            }
+            Ok(ended) => ended,
+            Err(Panicked) => {
+                drop(work);
+                context.logged_deliveries.forget(message.id);
+                let deferred = match self.count_panic(context, replica, message.id).await {
+                    Some(delay) => defer(context, replica, message.id, delay).await,
+                    None => Ok(()),
+                };
+                let Err(why) = deferred else { return AttemptEnd::Done };
+                warn!(id = %message.id, "cannot defer a message after a panic: {why}");
+                AttemptEnd::Postponed
+            }
+        }
+    }
+
+    /// Runs a check of a held message.
+    pub(crate) async fn recheck<F: Future>(
+        &self,
+        context: &DeliveryContext,
+        replica: &Arc<Replica>,
+        id: MessageId,
+        check: Pin<&mut F>,
+    ) -> Option<F::Output> {
+        let clock = &context.deps.clock;
+        let until = clock.instant() + RECHECK_WAIT;
+        let work = loop {
+            match self.suspects.begin(id, clock.instant()) {
+                Some(work) => break work,
+                None if clock.instant() >= until => return None,
+                None => sleep(FENCE_POLL).await,
+            }
+        };
+        self.suspects.write_journal().await;
+        let checked = work.scope(Task::Recheck).catch(check).await;
+        drop(work);
+        match checked {
+            Ok(_) => self.clear_crash_record(id),
+            // The pause between two rounds is its delay.
+            Err(Panicked) => _ = self.count_panic(context, replica, id).await,
+        }
+        checked.ok()
+    }
+
+    /// Counts a panic. Returns how long the message should wait, or `None` if it is held now.
+    async fn count_panic(
+        &self,
+        context: &DeliveryContext,
+        replica: &Arc<Replica>,
+        id: MessageId,
+    ) -> Option<Duration> {
+        let earlier = self.panic_counts.get(&id).unwrap_or(0);
+        let count = (earlier + 1).min(PANICS_MAX);
+        self.panic_counts.insert(id, count);
+        if count == PANICS_MAX && self.hold(context, replica, id, FOR_PANICS).await {
+            return None;
+        }
+        Some(PANIC_DELAY * (1 << (count - 1)))
+    }
+
+    /// Holds a message that was tried alone during two crashes. Returns false if that has failed.
+    pub(crate) async fn hold_poison_message(
+        &self,
+        context: &DeliveryContext,
+        replica: &Arc<Replica>,
+        id: MessageId,
+    ) -> bool {
+        self.hold(context, replica, id, FOR_CRASHES).await
+    }
+
+    async fn hold(
+        &self,
+        context: &DeliveryContext,
+        replica: &Arc<Replica>,
+        id: MessageId,
+        why: &str,
+    ) -> bool {
+        let Some(message) = replica.get(id) else { return true };
+        let before = message.envelope.quarantine.clone().unwrap_or_default();
+        // Whoever releases it must know if filters have not checked it. They are not asked again.
+        let reason = match before.reason.as_str() {
+            before if before.is_empty() || message.state != MessageState::Held => why.to_owned(),
+            before if before.starts_with(why) => before.to_owned(),
+            before => format!("{why}; it was already held: {before}"),
+        };
+        let quarantine = Quarantine { reason, score: before.score, ..Quarantine::default() };
+        let held = match self.suspects.reasons() {
+            Reasons::Stored => replica.judge(id, &quarantine, OPERATE_TIMEOUT).await,
+            Reasons::Unsupported => replica.hold(id, OPERATE_TIMEOUT).await,
+            // The caller tries again.
+            Reasons::Unknown => return false,
+        };
+        if let Err(error) = into_result(held) {
+            warn!(%id, "cannot hold a message although {why}: {error}");
+            return false;
+        }
+        self.clear_crash_record(id);
+        error!(%id, "message held: {why}; see PpswMessageHeldForCrashes in the runbook");
+        counter!("ppsw_crash_holds_total").increment(1);
+        let verb = Verb::Hold.past();
+        let reason = quarantine.reason.as_str();
+        let event = OperatorEvent { id, verb, by: BY, reason, addresses: &[], to: None };
+        context.deps.log.operated(&event);
+        true
+    }
+
+    /// Gives a message a fresh start.
+    pub(crate) fn clear_crash_record(&self, id: MessageId) {
+        self.suspects.settle(id);
+        self.panic_counts.invalidate(&id);
+    }
+}
+
+/// Defers the recipients that are due, without any of the code that has just failed.
+async fn defer(
+    context: &DeliveryContext,
+    replica: &Arc<Replica>,
+    id: MessageId,
+    delay: Duration,
+) -> Result<(), String> {
+    // The attempt may have recorded a part of its results.
+    let Some(message) = replica.get(id) else { return Ok(()) };
+    let now = context.deps.clock.now();
+    let next_due = now.plus(delay);
+    let recipients = (0_u32..).zip(&message.recipients);
+    let due = recipients.filter(|(_, attempt)| attempt.is_open() && attempt.next_due < next_due);
+    let results = due.map(|(recipient, attempt)| Delivered {
+        recipient,
+        address: attempt.recipient.address.clone(),
+        verdict: Verdict::Deferred { next_due },
+        text: PANIC_TEXT.to_owned(),
+        reason: Reason::Local { status: Status::SYSTEM.in_class(4) },
+        host: String::new(),
+    });
+    let results: Vec<Delivered> = results.collect();
+    let outcome = Outcome {
+        message: id,
+        results: results.clone(),
+        finished: Vec::new(),
+        creates: Vec::new(),
+        warned: false,
+        partial: false,
+    };
+    replica.record(outcome, OPERATE_TIMEOUT).await.map_err(|error| error.to_string())?;
+    let sender = message.envelope.sender.as_str();
+    for result in &results {
+        let event = AddressEvent {
+            id,
+            address: &result.address,
+            parents: &[],
+            sender,
+            return_path: sender,
+            router: "",
+            transport: "",
+            host: None,
+            cipher: "",
+            verified: "",
+            text: PANIC_TEXT,
+            discarded: false,
+        };
+        context.deps.log.deferred(&event, next_due);
+    }
+    Ok(())
+}

@@ -1,0 +1,210 @@
+//! How the sender's request for notifications follows a recipient through aliases (RFC 3461 §5.2.7).
+//! Pure.
+
+use ppsw_base::Recipient;
+use ppsw_client::envelope::Rcpt;
+use ppsw_mail::{
+    AddrSpec,
+    message::{
+        bounce::{Event, ReturnPath, asks, passed_notify},
+        orcpt,
+    },
+};
+use ppsw_policy::route::Target;
+use ppsw_spool::queue::QueuedMessage;
+
+use crate::traits::Routing;
+
+/// A recipient who is reported as a success when a certain one of its final addresses is delivered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SuccessRecipient {
+    pub(crate) recipient: u32,
+    /// It leads to other addresses too, so it is reported even if that one fails.
+    pub(crate) is_expanded: bool,
+}
+
+/// A recipient as the reader of a report knows it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReportedName<'a> {
+    pub(crate) address: &'a str,
+    /// `ORCPT`, as the client has given it.
+    pub(crate) orcpt: &'a str,
+}
+
+/// Returns the recipient that has led to this one: an address that the sender has used, or the member
+/// of a list that has a return path of its own.
+fn named_recipient(message: &QueuedMessage, mut number: u32) -> u32 {
+    // An expansion always comes from an earlier recipient, so this ends.
+    while let Some(from) = message.expansion_of(number).filter(|from| from.recipient < number) {
+        if from.errors_to.is_some() {
+            break;
+        }
+        number = from.recipient;
+    }
+    number
+}
+
+/// Returns the name of the [`named_recipient`].
+pub(crate) fn reported_name(message: &QueuedMessage, number: u32) -> ReportedName<'_> {
+    let number = named_recipient(message, number);
+    // The envelope still has the address after an operator has redirected it.
+    let mut recipient = message.envelope.recipients.get(number as usize);
+    if recipient.is_none() {
+        recipient = message.recipients.get(number as usize).map(|attempt| &attempt.recipient);
+    }
+    ReportedName {
+        address: recipient.map_or("", Recipient::as_given),
+        orcpt: recipient.map_or("", |recipient| &recipient.original),
+    }
+}
+
+/// Returns the address by which the sender has reached the mailbox `own`, to which these recipients
+/// lead. It is `own` itself where any other could disclose a second recipient.
+pub(crate) fn original_recipient<'a>(
+    message: &'a QueuedMessage,
+    recipients: &[u32],
+    own: &'a str,
+) -> &'a str {
+    let [number] = *recipients else { return own };
+    let number = named_recipient(message, number);
+    if shares_given_address(message, number) { own } else { reported_name(message, number).address }
+}
+
+/// Returns the sender for a recipient: `errors-to` of the nearest list that it comes from, or the
+/// sender of the message.
+pub(crate) fn sender_for(message: &QueuedMessage, number: u32) -> String {
+    let sender = &message.envelope.sender;
+    if sender.is_empty() {
+        return String::new();
+    }
+    let mut number = number;
+    // An expansion always comes from an earlier recipient, so this ends.
+    while let Some(from) = message.expansion_of(number).filter(|from| from.recipient < number) {
+        if let Some(errors_to) = &from.errors_to {
+            return errors_to.clone();
+        }
+        number = from.recipient;
+    }
+    sender.clone()
+}
+
+/// Returns the recipient's `NOTIFY`.
+pub(crate) fn notify_of(message: &QueuedMessage, number: u32) -> &str {
+    message.recipients.get(number as usize).map_or("", |attempt| &attempt.recipient.notify)
+}
+
+/// Whether the sender has asked for anything that a forger must not get.
+pub(crate) fn has_dsn_requests(message: &QueuedMessage) -> bool {
+    message.envelope.ret == Some(ppsw_base::Ret::Full)
+        || message
+            .envelope
+            .recipients
+            .iter()
+            .any(|to| !to.notify.is_empty() && to.notify != "NEVER")
+}
+
+/// Whether routers have left the recipient as it is.
+const fn is_unchanged(target: &Target) -> bool {
+    target.parents.is_empty() && target.copy.is_none()
+}
+
+/// Whether the address by which reports name this recipient leads to more than one final address.
+pub(crate) fn has_sibling_addresses(
+    message: &QueuedMessage,
+    number: u32,
+    targets: &[Target],
+) -> bool {
+    let mut visible = targets.iter().filter(|target| !target.is_blind).map(|it| &it.address);
+    let first = visible.next();
+    if visible.any(|address| Some(address) != first) {
+        return true;
+    }
+    if let Some(from) = message.expansion_of(number) {
+        return from.errors_to.is_none();
+    }
+    shares_given_address(message, number)
+}
+
+/// Whether a rule or a filter has changed or added this recipient, and another has the same given address.
+fn shares_given_address(message: &QueuedMessage, number: u32) -> bool {
+    let accepted = &message.envelope.recipients;
+    let given = accepted.get(number as usize).map_or("", |recipient| &recipient.given);
+    !given.is_empty() && accepted.iter().filter(|other| other.as_given() == given).count() > 1
+}
+
+/// Chooses the one target whose delivery counts as the success of a recipient, and returns its index.
+/// So the sender gets one report, however many members an alias has.
+pub(crate) fn target_for_success_report(
+    message: &QueuedMessage,
+    number: u32,
+    targets: &[Target],
+) -> Option<(usize, SuccessRecipient)> {
+    if !asks(notify_of(message, number), Event::Success) {
+        return None;
+    }
+    let visible = targets.iter().enumerate().filter(|(_, target)| !target.is_blind);
+    let (index, chosen) = visible.min_by_key(|(_, it)| (!is_unchanged(it), it.copy.is_some()))?;
+    let has_others = !is_unchanged(chosen)
+        && targets.iter().any(|it| !it.is_blind && it.address != chosen.address);
+    let is_expanded = has_others || message.expansion_of(number).is_some();
+    Some((index, SuccessRecipient { recipient: number, is_expanded }))
+}
+
+/// The facts that decide what the next hop may report about a recipient.
+#[derive(Clone, Copy)]
+pub(crate) struct NextHopDsn<'a> {
+    pub(crate) message: &'a QueuedMessage,
+    pub(crate) routing: &'a dyn Routing,
+    pub(crate) path: ReturnPath,
+    pub(crate) recipient_index: u32,
+    /// See [`has_sibling_addresses`].
+    pub(crate) has_several: bool,
+}
+
+impl NextHopDsn<'_> {
+    /// Returns the command for a final address with this return path.
+    pub(crate) fn rcpt_for(
+        self,
+        target: &Target,
+        return_path: &str,
+        confirmed: Option<SuccessRecipient>,
+    ) -> Rcpt {
+        let Self { message, recipient_index, .. } = self;
+        let address = target.address.clone();
+        if target.is_blind {
+            return Rcpt { address, notify: "NEVER".to_owned(), original: String::new() };
+        }
+        let named = reported_name(message, recipient_index);
+        let is_changed = !AddrSpec::new(named.address).is_same(&address);
+        let original = match named.orcpt {
+            // An added recipient has borrowed the name of another, who may be a blind copy.
+            "" if is_changed && !shares_given_address(message, recipient_index) => {
+                orcpt(named.address)
+            }
+            given => given.to_owned(),
+        };
+        if return_path != message.envelope.sender {
+            // The sender's options do not apply to another return path (RFC 3461 §5.2.7.3).
+            let is_member = return_path == sender_for(message, recipient_index);
+            let original = if is_member { original } else { String::new() };
+            return Rcpt { address, notify: String::new(), original };
+        }
+        // The next hop would name the final address in its report.
+        let is_private = is_changed && !self.is_same_mailbox(named.address, &address);
+        let success = !is_private && confirmed.is_some_and(|it| !it.is_expanded);
+        let notify = passed_notify(
+            notify_of(message, recipient_index),
+            success,
+            &message.envelope,
+            self.path,
+        );
+        Rcpt { address, notify, original }
+    }
+
+    /// Whether an address has only moved to another one of our domains, such as that of a mail store.
+    fn is_same_mailbox(self, given: &str, now: &str) -> bool {
+        let now = AddrSpec::new(now);
+        AddrSpec::new(given).local().eq_ignore_ascii_case(now.local())
+            && self.routing.is_own_domain(now.domain())
+    }
+}

@@ -1,0 +1,214 @@
+//! Ends mail loops: through aliases, and to this cluster under another name.
+//!
+//! A redirected message leaves with a mark for each redirection. If it returns and would be redirected in the same way
+//! again, it is in a loop. This is the method of `Delivered-To` (RFC 9228), but that field would show blind copies to the
+//! other recipients of a transaction, and anybody could forge it. So a mark is a keyed hash.
+//!
+//! A mark proves no loop if the copy also went to other recipients, who may forward it to the alias, or if somebody has
+//! resent the message. It then takes two marks.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use aws_lc_rs::hmac;
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use bytes::Bytes;
+use ppsw_base::SenderKind;
+use ppsw_mail::message::{Status, field_texts};
+use ppsw_policy::route::Protocol;
+use ppsw_signing::{provenance::kind_of, sign::read_header};
+use ppsw_spool::queue::{BodyReader, QueuedMessage, Replica};
+
+use super::plan::{Address, Delivery, Plan, UnsentAddress, UnsentReason};
+
+const FIELD: &str = "Ppswitch-Passed";
+
+/// The newest fields that are compared.
+const FIELDS_MAX: usize = 20;
+
+/// The weight of marks that proves a loop.
+const PROOF: u32 = 2;
+
+const MARK_BYTES: usize = 6;
+
+/// The marks of a message with several recipients are padded to a multiple of this, so that nobody can count them.
+const MARKS_STEP: usize = 8;
+
+#[derive(Clone)]
+pub struct LoopGuard {
+    key: hmac::Key,
+}
+
+impl LoopGuard {
+    /// The id of the cluster is random, and appears in no mail.
+    pub fn new(cluster: &str) -> Self {
+        Self { key: hmac::Key::new(hmac::HMAC_SHA256, cluster.as_bytes()) }
+    }
+
+    /// Returns the word in the greeting by which the nodes of this cluster recognise each other.
+    pub fn greeting_tag(&self) -> String {
+        format!("({})", self.loop_mark(["greeting", "", ""]))
+    }
+
+    fn loop_mark(&self, parts: [&str; 3]) -> String {
+        let mut text = parts.join("\0");
+        text.make_ascii_lowercase();
+        URL_SAFE_NO_PAD.encode(&hmac::sign(&self.key, text.as_bytes()).as_ref()[..MARK_BYTES])
+    }
+
+    /// Puts the marks of a delivery before its other added fields.
+    pub(crate) fn add_loop_marks(
+        &self,
+        message: &QueuedMessage,
+        delivery: &Delivery,
+        fields: Bytes,
+    ) -> Bytes {
+        let is_marked = matches!(delivery.destination.protocol, Protocol::Smtp | Protocol::Lmtp);
+        let mut steps =
+            delivery.addresses.iter().flat_map(|it| redirections(message, it)).peekable();
+        if !is_marked || steps.peek().is_none() {
+            return fields;
+        }
+        let salt = message.id.to_string();
+        let mut seen = BTreeSet::new();
+        let numbers = delivery.addresses.iter().flat_map(|address| &address.recipients);
+        let mut originals = numbers.map(|number| original_address(message, *number));
+        let first = originals.next();
+        let is_shared = originals.any(|other| Some(other) != first);
+        let seed = if is_shared { &salt_for_shared_copy(&salt) } else { &salt };
+        // One step of each recipient is enough to recognise it.
+        let mut marks: BTreeSet<String> = BTreeSet::new();
+        for (recipient, to) in steps {
+            if seen.insert(recipient) {
+                marks.insert(self.loop_mark([seed, recipient, to]));
+            }
+        }
+        while message.envelope.recipients.len() > 1 && !marks.len().is_multiple_of(MARKS_STEP) {
+            marks.insert(URL_SAFE_NO_PAD.encode(rand::random::<[u8; MARK_BYTES]>()));
+        }
+        let mut field = format!("{FIELD}: {salt}");
+        for (number, mark) in marks.iter().enumerate() {
+            field.push_str(if number % MARKS_STEP == 1 { "\r\n " } else { " " });
+            field.push_str(mark);
+        }
+        [field.as_bytes(), b"\r\n", &fields].concat().into()
+    }
+
+    /// Fails the addresses of a plan to which a recipient has already sent this message.
+    pub(crate) async fn fail_looping_addresses(
+        &self,
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+        plan: &mut Plan,
+    ) {
+        if message.envelope.received_count == 0 || all_redirections(message, plan).next().is_none()
+        {
+            return;
+        }
+        // If the message cannot be read, its delivery is deferred for that reason.
+        let Ok(header) =
+            Box::pin(read_header(&mut BodyReader::new(Arc::clone(replica), message))).await
+        else {
+            return;
+        };
+        let is_resent = !field_texts(&header, "Resent-From").is_empty();
+        let mut evidence: BTreeMap<&str, u32> = BTreeMap::new();
+        for field in field_texts(&header, FIELD).iter().take(FIELDS_MAX) {
+            let Some((salt, marks)) = field.trim_start().split_once(char::is_whitespace) else {
+                continue;
+            };
+            let marks: BTreeSet<&str> = marks.split_whitespace().collect();
+            let own_weight = if is_resent { 1 } else { PROOF };
+            for (seed, weight) in [(salt, own_weight), (&salt_for_shared_copy(salt), 1)] {
+                let mut repeated: BTreeSet<&str> = BTreeSet::new();
+                for (recipient, to) in all_redirections(message, plan) {
+                    if marks.contains(&*self.loop_mark([seed, recipient, to])) {
+                        repeated.insert(recipient);
+                    }
+                }
+                for recipient in repeated {
+                    *evidence.entry(recipient).or_default() += weight;
+                }
+            }
+        }
+        evidence.retain(|_, weight| *weight >= PROOF);
+        let looping: BTreeSet<&str> = evidence.into_keys().collect();
+        // A recipient who keeps a copy gets this one too, so there is no failure to report.
+        let mut reported = BTreeSet::new();
+        if !looping.is_empty() {
+            for address in addresses_of(plan) {
+                reported.insert(address.rcpt.address.to_ascii_lowercase());
+            }
+        }
+        let Plan { deliveries, unsent, .. } = plan;
+        deliveries.retain_mut(|delivery| {
+            let failed =
+                delivery.addresses.extract_if(.., |address| is_looping(message, address, &looping));
+            for mut address in failed {
+                let recipient = address
+                    .recipients
+                    .first()
+                    .map_or("", |number| original_address(message, *number));
+                address.is_blind = !reported.insert(recipient.to_ascii_lowercase());
+                let text =
+                    format!("mail forwarding loop: the message has already passed {recipient}");
+                unsent.push(UnsentAddress {
+                    address,
+                    text,
+                    decision: UnsentReason::Failed(Some(Status::LOOP)),
+                });
+            }
+            !delivery.addresses.is_empty()
+        });
+    }
+}
+
+/// Whether all recipients that lead to an address are among those that are in a loop.
+fn is_looping(message: &QueuedMessage, address: &Address, looping: &BTreeSet<&str>) -> bool {
+    let steps =
+        redirections(message, address).filter(|(recipient, _)| looping.contains(*recipient));
+    steps.count() == address.recipients.len()
+}
+
+/// The difference is inside the hash, so that it does not disclose other recipients.
+fn salt_for_shared_copy(salt: &str) -> String {
+    format!("{salt} shared")
+}
+
+fn addresses_of(plan: &Plan) -> impl Iterator<Item = &Address> {
+    plan.deliveries.iter().flat_map(|delivery| &delivery.addresses)
+}
+
+/// Returns the [`redirections`] to all addresses that a plan delivers.
+fn all_redirections<'m, 'a>(
+    message: &'m QueuedMessage,
+    plan: &'a Plan,
+) -> impl Iterator<Item = (&'m str, &'a str)> {
+    addresses_of(plan).flat_map(move |address| redirections(message, address))
+}
+
+/// Returns the recipients that were redirected to an address, each with that address. Lists have their own guard.
+fn redirections<'m, 'a>(
+    message: &'m QueuedMessage,
+    address: &'a Address,
+) -> impl Iterator<Item = (&'m str, &'a str)> {
+    let counts = !address.is_blind && kind_of(&message.envelope) != SenderKind::ListPost;
+    let to = address.rcpt.address.as_str();
+    address.recipients.iter().filter_map(move |number| {
+        if !counts || (address.parents.is_empty() && message.expansion_of(*number).is_none()) {
+            return None;
+        }
+        let recipient = original_address(message, *number);
+        if recipient.eq_ignore_ascii_case(to) { None } else { Some((recipient, to)) }
+    })
+}
+
+/// Returns the address with which the message arrived for a recipient.
+fn original_address(message: &QueuedMessage, mut number: u32) -> &str {
+    while let Some(from) = message.expansion_of(number).filter(|from| from.recipient < number) {
+        number = from.recipient;
+    }
+    message.recipients.get(number as usize).map_or("", |attempt| &attempt.recipient.address)
+}

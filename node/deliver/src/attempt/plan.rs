@@ -1,0 +1,609 @@
+//! Plan of one attempt: the route of each open recipient, the transactions that result, and the
+//! expansions that must be recorded first.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, HashMap, HashSet},
+    time::Duration,
+};
+
+use ppsw_base::{Expansion, Recipient, Ret, UnixMs};
+use ppsw_client::{commands::is_sendable, envelope::Rcpt};
+use ppsw_mail::{
+    AddrSpec, canonical_address,
+    message::{
+        Status,
+        bounce::{Event, ReturnPath, asks, passed_notify, passed_ret},
+    },
+};
+use ppsw_policy::{
+    limits::ROUTE_CHILDREN_MAX,
+    route::{Destination, Protocol, RouteResult, Target},
+};
+use ppsw_signing::provenance;
+use ppsw_spool::{
+    limits::{EXPANDED_BYTES_MAX, RECIPIENT_OVERHEAD},
+    queue::{Expand, QueuedMessage},
+};
+use tokio::task::coop::consume_budget;
+
+use super::{
+    dsn_options::{
+        NextHopDsn, SuccessRecipient, has_dsn_requests, has_sibling_addresses, sender_for,
+        target_for_success_report,
+    },
+    grace::ProtectedAddresses,
+};
+use crate::traits::Routing;
+
+/// Maximum message size of a list of which each member gets an own copy, so that bounces name the member and one click ends a
+/// subscription. Larger ones go to many members at once.
+const PERSONAL_BYTES_MAX: u64 = 256 << 10;
+
+/// The work of one attempt.
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    /// Expansions to record. While there are any, the attempt does nothing else.
+    pub(crate) expansions: Vec<Expand>,
+    /// One for each destination and sender.
+    pub(crate) deliveries: Vec<Delivery>,
+    /// Addresses that routing decided without a transaction.
+    pub(crate) unsent: Vec<UnsentAddress>,
+    /// For each recipient that was routed: the keys of all addresses that it leads to.
+    pub(crate) keys_by_recipient: BTreeMap<u32, Vec<String>>,
+    /// Keys that are finished for any recipient of the message.
+    pub(crate) finished_keys: HashSet<String>,
+    pub(crate) protected: Option<ProtectedAddresses>,
+}
+
+/// The addresses that get the message at one destination, normally in one transaction.
+#[derive(Debug)]
+pub(crate) struct Delivery {
+    pub(crate) destination: Destination,
+    /// Sender of the transaction.
+    pub(crate) return_path: String,
+    pub(crate) addresses: Vec<Address>,
+    /// `RET` for the next hop.
+    pub(crate) ret: Option<Ret>,
+}
+
+impl Delivery {
+    /// Whether a redirection has led to another mail server.
+    pub(crate) fn is_forwarded(&self, message: &QueuedMessage) -> bool {
+        self.destination.protocol == Protocol::Smtp
+            && self.addresses.iter().any(|address| address.is_redirected(message))
+    }
+
+    /// Returns the return path without a VERP tag, which would make each copy of a newsletter look like unrelated mail.
+    pub(crate) fn sender_without_verp(&self) -> Cow<'_, str> {
+        let path = self.addresses.first().map_or("", |address| &address.return_path);
+        let spec = AddrSpec::new(path);
+        let local = spec.local();
+        let tag = local.find('+').or_else(|| local[..local.find('=')?].find('-'));
+        match tag {
+            Some(tag) => format!("{}@{}", &local[..tag], spec.domain()).into(),
+            None => path.into(),
+        }
+    }
+}
+
+/// One final address and the recipients that lead to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Address {
+    pub(crate) rcpt: Rcpt,
+    /// Identifies the address in outcomes: its text, with the name of the router if it is a copy.
+    pub key: String,
+    /// Indexes of recipients; never empty.
+    pub recipients: Vec<u32>,
+    pub parents: Vec<String>,
+    /// Receives bounces; empty: nobody does.
+    pub return_path: String,
+    /// The sender that the next hop gets, if it is a tagged form of `return_path`.
+    pub(crate) tagged_sender: Option<String>,
+    /// The sender must get no report about this address.
+    pub(crate) is_blind: bool,
+    /// The recipients for which its delivery is reported as a success.
+    pub(crate) success_recipients: Vec<SuccessRecipient>,
+    /// One of its recipients leads to other addresses too, so its failure says nothing about that recipient.
+    pub(crate) has_sibling_addresses: bool,
+}
+
+impl Address {
+    fn is_redirected(&self, message: &QueuedMessage) -> bool {
+        !self.parents.is_empty()
+            || self.recipients.iter().any(|number| message.expansion_of(*number).is_some())
+    }
+
+    /// Returns the sender that the next hop gets.
+    pub fn sender(&self) -> &str {
+        self.tagged_sender.as_ref().unwrap_or(&self.return_path)
+    }
+}
+
+/// An address that routing does not send anywhere now.
+#[derive(Debug)]
+pub(crate) struct UnsentAddress {
+    pub(crate) address: Address,
+    pub(crate) text: String,
+    pub(crate) decision: UnsentReason,
+}
+
+/// Decision about an address that is not sent anywhere now, with the status code of the reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum UnsentReason {
+    Failed(Option<Status>),
+    Deferred(Option<Status>),
+    /// An operator has suspended its destination.
+    Suspended {
+        rule: u64,
+        until: UnixMs,
+    },
+}
+
+impl Plan {
+    /// Removes the work of another plan for the same message.
+    pub(crate) fn subtract(&mut self, other: &Self) {
+        let delivered = other.deliveries.iter().flat_map(|delivery| &delivery.addresses);
+        let decided = other.unsent.iter().map(|decided| &decided.address);
+        // The plans may have chosen different spellings of an address.
+        let taken: HashSet<String> = delivered.chain(decided).map(normalised_key).collect();
+        for delivery in &mut self.deliveries {
+            delivery.addresses.retain(|address| !taken.contains(&normalised_key(address)));
+        }
+        self.deliveries.retain(|delivery| !delivery.addresses.is_empty());
+        self.unsent.retain(|decided| !taken.contains(&normalised_key(&decided.address)));
+    }
+}
+
+/// Returns the key of an address in a form that is the same for all its spellings.
+fn normalised_key(address: &Address) -> String {
+    let (spec, rest) = address.key.split_at(AddrSpec::leading(&address.key).len());
+    [&*AddrSpec::new(spec).meaning(), rest].concat()
+}
+
+/// Returns the numbers of the recipients that are due.
+pub(crate) fn due_recipients(message: &QueuedMessage, now: UnixMs) -> Vec<u32> {
+    let mut due = Vec::new();
+    for (number, attempt) in (0_u32..).zip(&message.recipients) {
+        if attempt.is_open() && attempt.next_due <= now {
+            due.push(number);
+        }
+    }
+    due
+}
+
+/// Routes the recipients that are due at `now`.
+pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, now: UnixMs) -> Plan {
+    let due = due_recipients(message, now);
+    let routed = routing.route(message, &due).await;
+    plan_from_targets(message, routing, due, routed).await
+}
+
+/// Plans the deliveries whose lookups are answered within `limit`. This plan finishes no recipient,
+/// because each may have further addresses.
+pub(crate) async fn partial_plan(
+    message: &QueuedMessage,
+    routing: &dyn Routing,
+    due: Vec<u32>,
+    limit: Duration,
+) -> Plan {
+    let routed = routing.route_within(message, &due, limit).await;
+    let plan = plan_from_targets(message, routing, due, routed).await;
+    // Only the whole plan can tell what is really deferred.
+    Plan { keys_by_recipient: BTreeMap::new(), unsent: Vec::new(), ..plan }
+}
+
+/// Makes a plan from the targets of the recipients with the numbers in `due`.
+async fn plan_from_targets(
+    message: &QueuedMessage,
+    routing: &dyn Routing,
+    due: Vec<u32>,
+    mut routed: Vec<Vec<Target>>,
+) -> Plan {
+    let path = match provenance::return_path(&message.envelope) {
+        Some(recorded) => recorded,
+        None if has_dsn_requests(message) => routing.return_path(&message.envelope).await,
+        None => ReturnPath::Plausible,
+    };
+    let mut plan = Plan { finished_keys: finished_keys(message), ..Plan::default() };
+    super::duplicates::unify_spellings(&mut routed, &plan.finished_keys);
+    if routing.grace_rule().is_some() {
+        plan.protected = routing.protected_addresses(message, &due).await;
+    }
+    let mut deliveries = DeliveryGrouper::default();
+    let mut expanded = Expansions::new(message);
+    for (recipient_index, targets) in due.into_iter().zip(routed) {
+        // A long list must not keep other tasks waiting.
+        consume_budget().await;
+        plan.keys_by_recipient.insert(recipient_index, targets.iter().map(Target::key).collect());
+        let has_several = has_sibling_addresses(message, recipient_index, &targets);
+        let onward = NextHopDsn { message, routing, path, recipient_index, has_several };
+        let confirming = target_for_success_report(message, recipient_index, &targets);
+        for (index, target) in targets.into_iter().enumerate() {
+            let confirmed = match confirming {
+                Some((chosen, recipient)) if chosen == index => Some(recipient),
+                _ => None,
+            };
+            let key = target.key();
+            if plan.finished_keys.contains(&key) {
+                continue;
+            }
+            let return_path = return_path(message, recipient_index, &target);
+            let target = match target {
+                Target {
+                    result: RouteResult::Expand(into), address, parents, errors_to, ..
+                } => {
+                    let from =
+                        Expansion { recipient: recipient_index, address, parents, errors_to };
+                    match expanded.add(from, into, confirmed.is_some()) {
+                        Ok(expand) => {
+                            plan.expansions.extend(expand);
+                            continue;
+                        }
+                        Err((from, why)) => Target {
+                            address: from.address,
+                            copy: None,
+                            is_blind: false,
+                            parents: from.parents,
+                            errors_to: from.errors_to,
+                            result: RouteResult::Defer(format!("{} {why}", Status::LIST)),
+                            status: Some(Status::LIST),
+                        },
+                    }
+                }
+                target => target,
+            };
+            let (address, result) = planned_address(onward, target, key, return_path, confirmed);
+            let (text, is_permanent) = match result {
+                _ if !is_sendable(&address.rcpt.address) || !is_sendable(&address.return_path) => {
+                    let why = "the address cannot be written in SMTP";
+                    (format!("{} {why}", Status::BAD_SYNTAX), true)
+                }
+                // The sender is tagged when the message has come back.
+                RouteResult::Deliver(filter) if filter.client.is_content_filter => {
+                    deliveries.add(filter, address);
+                    continue;
+                }
+                RouteResult::Deliver(destination) => {
+                    let tagged_sender = tagged_sender(message, recipient_index, routing, &address);
+                    deliveries.add(destination, Address { tagged_sender, ..address });
+                    continue;
+                }
+                RouteResult::Fail(text) => (text, true),
+                RouteResult::Defer(text) => (text, false),
+                RouteResult::Expand(_) => continue,
+            };
+            let (status, text) = Status::split(&text);
+            let decision = if is_permanent {
+                UnsentReason::Failed(status)
+            } else {
+                UnsentReason::Deferred(status)
+            };
+            plan.unsent.push(UnsentAddress { address, text: text.to_owned(), decision });
+        }
+    }
+    plan.deliveries = deliveries.into_deliveries(passed_ret(&message.envelope, path));
+    let order = &routing.options().remote_sort_domains;
+    if !order.is_empty() {
+        plan.deliveries.sort_by_key(|delivery| sort_position(order, delivery));
+    }
+    plan
+}
+
+/// Position of the first domain of a delivery in `remote_sort_domains`. Domains that are not listed
+/// come last.
+fn sort_position(order: &[String], delivery: &Delivery) -> usize {
+    let address = delivery.addresses.first().map_or("", |address| address.rcpt.address.as_str());
+    let domain = AddrSpec::new(address).domain().to_ascii_lowercase();
+    for (position, pattern) in order.iter().enumerate() {
+        let matches = match pattern.strip_prefix('*') {
+            Some(end) => domain.ends_with(end),
+            None => domain == *pattern,
+        };
+        if matches {
+            return position;
+        }
+    }
+    order.len()
+}
+
+/// Keys that are finished for any recipient, so that nobody gets a message twice when a second
+/// alias leads to the same address later.
+fn finished_keys(message: &QueuedMessage) -> HashSet<String> {
+    let mut done = HashSet::new();
+    for attempt in &message.recipients {
+        // Earlier versions recorded domains as they were written.
+        done.extend(attempt.done.iter().map(|key| canonical_key(key)));
+        // The queue does not keep the recipient's own address once it is finished, but only its copies.
+        if !attempt.is_open() && attempt.done.iter().all(|key| Target::is_key_of_copy(key)) {
+            done.insert(canonical_key(&attempt.recipient.address));
+        }
+    }
+    done
+}
+
+/// Groups addresses by destination and sender, each address once.
+#[derive(Default)]
+struct DeliveryGrouper {
+    list: Vec<Vec<Address>>,
+    /// By sender and destination: the index of the delivery.
+    by_destination: BTreeMap<(String, Box<Destination>), usize>,
+    /// By key: the index of the delivery, and the index of the address in it.
+    positions_by_address: HashMap<String, (usize, usize)>,
+}
+
+impl DeliveryGrouper {
+    /// Adds an address. Two recipients that lead to the same address get one copy.
+    fn add(&mut self, destination: Box<Destination>, address: Address) {
+        if let Some((delivery, at)) = self.positions_by_address.get(&address.key) {
+            let known = &mut self.list[*delivery][*at];
+            known.recipients.extend(address.recipients);
+            if !address.success_recipients.is_empty() && asks(&known.rcpt.notify, Event::Success) {
+                // The next hop can report only one of them, so we report all.
+                let others =
+                    known.rcpt.notify.split(',').filter(|word| !asks(word, Event::Success));
+                let others = others.collect::<Vec<_>>().join(",");
+                known.rcpt.notify = if others.is_empty() { "NEVER".to_owned() } else { others };
+            }
+            known.success_recipients.extend(address.success_recipients);
+            known.has_sibling_addresses |= address.has_sibling_addresses;
+            return;
+        }
+        let place = (address.sender().to_owned(), destination);
+        let delivery = *self.by_destination.entry(place).or_insert(self.list.len());
+        if delivery == self.list.len() {
+            self.list.push(Vec::new());
+        }
+        self.positions_by_address
+            .insert(address.key.clone(), (delivery, self.list[delivery].len()));
+        self.list[delivery].push(address);
+    }
+
+    /// Returns the deliveries in the order of their first addresses.
+    fn into_deliveries(self, ret: Option<Ret>) -> Vec<Delivery> {
+        let mut places = Vec::from_iter(self.by_destination);
+        places.sort_unstable_by_key(|(_, delivery)| *delivery);
+        let mut deliveries = Vec::with_capacity(places.len());
+        for (((return_path, destination), _), addresses) in places.into_iter().zip(self.list) {
+            // A program gets one address at a time, as in Exim, because its environment names the
+            // address.
+            let most = match destination.program {
+                Some(_) => 1,
+                None if destination.protocol == Protocol::List => 1,
+                None => destination.client.max_recipients.max(1).into(),
+            };
+            let mut rest = addresses.into_iter();
+            while rest.len() > most {
+                let destination = (*destination).clone();
+                let return_path = return_path.clone();
+                let addresses = rest.by_ref().take(most).collect();
+                deliveries.push(Delivery { destination, return_path, addresses, ret });
+            }
+            let addresses = rest.collect();
+            deliveries.push(Delivery { destination: *destination, return_path, addresses, ret });
+        }
+        deliveries
+    }
+}
+
+/// The expansions of one attempt.
+struct Expansions<'a> {
+    message: &'a QueuedMessage,
+    /// Addresses that are recipients already.
+    existing_addresses: HashSet<String>,
+    /// Addresses that this attempt expands.
+    newly_expanded: HashSet<String>,
+    /// Number of recipients that the message will have.
+    recipient_count: usize,
+    /// Bytes of the recipients that come from expansions.
+    bytes: usize,
+}
+
+impl<'a> Expansions<'a> {
+    fn new(message: &'a QueuedMessage) -> Self {
+        let from_expansions = message.recipients.iter().filter(|a| a.expansion.is_some());
+        let bytes = from_expansions.map(|a| a.recipient.address.len() + RECIPIENT_OVERHEAD).sum();
+        let existing_addresses = HashSet::new();
+        let now = HashSet::new();
+        Self {
+            message,
+            existing_addresses,
+            newly_expanded: now,
+            recipient_count: message.recipients.len(),
+            bytes,
+        }
+    }
+
+    /// Returns the entry to record, or `None` if another recipient leads to the same list. An error
+    /// says why the message cannot take the expansion. With `confirms`, the first member inherits the
+    /// request for a report of success.
+    fn add(
+        &mut self,
+        from: Expansion,
+        into: Vec<String>,
+        confirms: bool,
+    ) -> Result<Option<Expand>, (Expansion, String)> {
+        if self.newly_expanded.contains(&from.address) {
+            return Ok(None);
+        }
+        if self.existing_addresses.is_empty() {
+            self.existing_addresses = self
+                .message
+                .recipients
+                .iter()
+                .map(|a| canonical_key(&a.recipient.address))
+                .collect();
+        }
+        // An expansion may contain the address that it came from, or an ancestor. Keep these
+        // although they are known: they still need a route.
+        let number = from.recipient;
+        let parent = self.message.recipients.get(number as usize).map(|a| &a.recipient);
+        let mut own = HashSet::new();
+        for ancestor in self.message.ancestors(number) {
+            own.insert(canonical_key(ancestor));
+        }
+        for address in &from.parents {
+            own.insert(canonical_key(address));
+        }
+        own.insert(canonical_key(&from.address));
+        if let Some(parent) = parent {
+            own.insert(canonical_key(&parent.address));
+        }
+        let mut seen = HashSet::new();
+        let mut new = Vec::new();
+        for address in into {
+            let key = canonical_key(&address);
+            if seen.insert(key.clone())
+                && (own.contains(&key) || self.existing_addresses.insert(key))
+            {
+                // A mailing list sends its own notifications (RFC 3461 §5.2.7.3).
+                let inherited = if from.errors_to.is_none() { parent } else { None };
+                let notify = inherited.map_or("", |parent| &parent.notify);
+                let success = confirms && new.is_empty();
+                let envelope = &self.message.envelope;
+                new.push(Recipient {
+                    address,
+                    notify: passed_notify(notify, success, envelope, ReturnPath::Plausible),
+                    original: inherited.map(|parent| parent.original.clone()).unwrap_or_default(),
+                    ..Recipient::default()
+                });
+            }
+        }
+        let mut bytes = self.bytes;
+        for to in &new {
+            bytes += to.address.len() + to.notify.len() + to.original.len() + RECIPIENT_OVERHEAD;
+        }
+        let count = self.recipient_count + new.len();
+        if count > ROUTE_CHILDREN_MAX + self.message.envelope.recipients.len() + 1
+            || bytes > EXPANDED_BYTES_MAX
+        {
+            let why = format!(
+                "{} expands to {} addresses, more than a message can have; shorten its lists",
+                from.address,
+                new.len()
+            );
+            return Err((from, why));
+        }
+        let first = u32::try_from(self.recipient_count).unwrap_or(u32::MAX);
+        self.bytes = bytes;
+        self.recipient_count = count;
+        self.newly_expanded.insert(from.address.clone());
+        Ok(Some(Expand {
+            message: self.message.id,
+            from,
+            into: new,
+            due: self.message.envelope.received,
+            first,
+            partial: false,
+        }))
+    }
+}
+
+/// Canonical form of a key: texts that mean the same address become equal, because a domain has one
+/// canonical form. Text behind the address stays as it is.
+fn canonical_key(key: &str) -> String {
+    let (address, rest) = key.split_at(AddrSpec::leading(key).len());
+    [&*canonical_address(address), rest].concat()
+}
+
+/// Returns the sender for a target. A bounce keeps its null sender whatever `errors-to` says:
+/// otherwise it could be bounced in turn.
+fn return_path(message: &QueuedMessage, number: u32, target: &Target) -> String {
+    let sender = &message.envelope.sender;
+    if sender.is_empty() {
+        return String::new();
+    }
+    match &target.errors_to {
+        Some(errors_to) => errors_to.clone(),
+        None => sender_for(message, number),
+    }
+}
+
+/// Returns the sender for the next hop, if it is not the return path itself. Addresses of lists in
+/// `errors-to` are our own.
+fn tagged_sender(
+    message: &QueuedMessage,
+    number: u32,
+    routing: &dyn Routing,
+    address: &Address,
+) -> Option<String> {
+    let sender = &message.envelope.sender;
+    if message.size <= PERSONAL_BYTES_MAX
+        && let Some(member) = message.recipients.get(number as usize)
+        && let Some(path) =
+            routing.verp_sender_for_member(&address.return_path, &member.recipient.address)
+    {
+        return Some(path);
+    }
+    if sender.is_empty() || address.return_path != *sender {
+        return None;
+    }
+    let forwarded = !address.parents.is_empty() || message.expansion_of(number).is_some();
+    let user = &message.envelope.origin.authenticated;
+    routing.tagged_sender(sender, user, &address.rcpt.address, forwarded)
+}
+
+fn planned_address(
+    onward: NextHopDsn<'_>,
+    target: Target,
+    key: String,
+    return_path: String,
+    confirmed: Option<SuccessRecipient>,
+) -> (Address, RouteResult) {
+    let address = Address {
+        rcpt: onward.rcpt_for(&target, &return_path, confirmed),
+        key,
+        recipients: vec![onward.recipient_index],
+        parents: target.parents,
+        return_path,
+        tagged_sender: None,
+        is_blind: target.is_blind,
+        success_recipients: Vec::from_iter(confirmed),
+        has_sibling_addresses: onward.has_several,
+    };
+    (address, target.result)
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_policy::route::{ClientOptions, Tls};
+
+    use super::*;
+
+    #[test]
+    fn transactions_have_as_many_recipients_as_the_transport_allows() {
+        for (max_recipients, expected) in [(2, vec![2, 2, 1]), (100, vec![5])] {
+            let destination = Destination {
+                router: String::new(),
+                transport: String::new(),
+                protocol: Protocol::Smtp,
+                hosts: Vec::new(),
+                strip_nul: false,
+                tls: Tls::May,
+                client: ClientOptions { max_recipients, ..ClientOptions::default() },
+                program: None,
+            };
+            let mut deliveries = DeliveryGrouper::default();
+            for number in 0..5 {
+                let address = format!("{number}@a.example");
+                let address = Address {
+                    rcpt: Rcpt { address: address.clone(), ..Rcpt::default() },
+                    key: address,
+                    recipients: vec![number],
+                    parents: Vec::new(),
+                    return_path: "s@b.example".to_owned(),
+                    tagged_sender: None,
+                    is_blind: false,
+                    success_recipients: Vec::new(),
+                    has_sibling_addresses: false,
+                };
+                deliveries.add(Box::new(destination.clone()), address);
+            }
+            let divided = deliveries.into_deliveries(None);
+            let sizes: Vec<usize> = divided.iter().map(|d| d.addresses.len()).collect();
+            assert_eq!(sizes, expected);
+            let all = divided.iter().flat_map(|delivery| &delivery.addresses);
+            assert!(all.map(|address| address.recipients[0]).eq(0..5));
+        }
+    }
+}

@@ -1,0 +1,444 @@
+//! Turns the answers of an attempt into its outcome.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use ppsw_base::{PartitionId, Reason, UnixMs};
+use ppsw_client::{
+    diagnostic::Diagnostic, envelope::RecipientResult, hosts::HostAddress, reply::printable,
+    tls::Encryption,
+};
+use ppsw_control::ActiveRules;
+use ppsw_mail::{
+    message::{Status, bounce::Kind},
+    smtp::ServerReply,
+};
+use ppsw_policy::{
+    retry::{Cause, DeliveryError},
+    route::Protocol,
+};
+use ppsw_spool::queue::{Delivered, Outcome, QueuedMessage, Verdict};
+
+use super::{
+    grace::{expiry_extension, extra_wait_after_outage},
+    plan::{Address, Plan},
+};
+use crate::traits::Routing;
+
+/// Longest wait before suspended recipients are looked at again: a node that was away when the
+/// suspension ended does not know of its end.
+pub(crate) const SUSPENDED_RETRY: Duration = Duration::from_secs(15 * 60);
+
+/// Wait before a message that could not be read here is tried again, although its retry rules have
+/// ended.
+const UNREAD_RETRY: Duration = Duration::from_secs(15 * 60);
+
+/// After this many attempts, a throttled message follows the retry rules like any other.
+const THROTTLED_ATTEMPTS_MAX: u32 = 10;
+
+/// Shortest wait before an address is tried again that only soft bounce has kept from failing.
+const SOFTENED_RETRY: Duration = Duration::from_secs(15 * 60);
+
+/// Result of an attempt for one address.
+#[derive(Clone, Debug)]
+pub struct AddressResult {
+    pub address: Address,
+    pub verdict: Verdict,
+    pub text: String,
+    pub status: Status,
+    pub reason: Reason,
+    pub reply: Option<Arc<ServerReply>>,
+    pub router: String,
+    pub transport: String,
+    /// Its router discards mail.
+    pub(crate) is_discarded: bool,
+    pub host: Option<HostAddress>,
+    pub(crate) duration: Duration,
+    /// Whether an earlier address of the same transaction was delivered too.
+    pub(crate) shares_transaction: bool,
+    /// Kind of the report about a success; `None`: the next hop reports it.
+    pub(crate) success_report: Option<Kind>,
+    /// How the connection to the host was encrypted.
+    pub(crate) encryption: Encryption,
+    /// Output of a program that goes into the bounce.
+    pub(crate) program_output: String,
+    /// The answers of the other hosts that were asked.
+    pub(crate) other_host_replies: Vec<(HostAddress, String)>,
+}
+
+impl AddressResult {
+    /// Creates the result of an address that no host was asked about. Its status means that an
+    /// administrator decided so, unless the caller changes it.
+    pub(crate) fn without_host(address: Address, verdict: Verdict, text: String) -> Self {
+        Self {
+            address,
+            verdict,
+            text,
+            status: Status::REFUSED,
+            reason: Reason::Other,
+            reply: None,
+            router: String::new(),
+            transport: String::new(),
+            is_discarded: false,
+            host: None,
+            duration: Duration::ZERO,
+            shares_transaction: false,
+            success_report: None,
+            encryption: Encryption::default(),
+            program_output: String::new(),
+            other_host_replies: Vec::new(),
+        }
+    }
+
+    /// Creates the result of a judged answer, without the facts about its host.
+    pub(crate) fn from_decision(address: Address, judgement: RetryDecision) -> Self {
+        let RetryDecision { verdict, text, status, reason, reply } = judgement;
+        Self { status, reason, reply, ..Self::without_host(address, verdict, text) }
+    }
+}
+
+/// Meaning of an answer by the retry rules.
+#[derive(Clone, Debug)]
+pub(crate) struct RetryDecision {
+    pub(crate) verdict: Verdict,
+    pub(crate) text: String,
+    pub(crate) status: Status,
+    pub(crate) reason: Reason,
+    pub(crate) reply: Option<Arc<ServerReply>>,
+}
+
+/// The step of an attempt that has given an address its answer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum AnswerSource {
+    Routing,
+    Delivery,
+}
+
+/// An attempted message, with everything that judging its answers and writing reports need.
+pub struct AttemptContext<'a> {
+    pub message: &'a QueuedMessage,
+    pub(crate) routing: &'a dyn Routing,
+    pub now: UnixMs,
+    /// Whether other nodes have confirmed the clock. If not, the message counts as new, so that it does not expire.
+    pub(crate) knows_age: bool,
+    /// When this node was last unable to deliver. No mail expires soon afterwards.
+    pub(crate) outage_end: UnixMs,
+    /// For the end of soft bounce, until which no address fails.
+    pub active_rules: &'a (dyn Fn() -> Arc<ActiveRules> + Send + Sync),
+    /// See [`ppsw_control::Plane::stands_in_for`].
+    pub stands_in_for: &'a (dyn Fn(PartitionId) -> bool + Send + Sync),
+    /// Host name of this node.
+    pub own_hostname: &'a str,
+}
+
+/// Results that partial outcomes of an attempt have recorded.
+#[derive(Debug, Default)]
+pub(crate) struct RecordedEarly {
+    /// By recipient: the keys of the addresses that are finished.
+    pub(crate) finished_keys: BTreeMap<u32, BTreeSet<String>>,
+    pub(crate) finished_recipients: BTreeSet<u32>,
+}
+
+impl AttemptContext<'_> {
+    /// How old the message is.
+    pub(crate) fn age(&self) -> Duration {
+        self.now.since(self.message.envelope.received)
+    }
+
+    /// The age by which the message is retried, reported as delayed, or given up.
+    pub(crate) fn known_age(&self) -> Duration {
+        if self.knows_age { self.age() } else { Duration::ZERO }
+    }
+
+    fn soft_bounces(&self) -> bool {
+        self.routing.options().soft_bounce || self.soft_bounce_until().is_some()
+    }
+
+    fn soft_bounce_until(&self) -> Option<UnixMs> {
+        (self.active_rules)().soft_bounce_until(self.now)
+    }
+
+    /// Whether this node has the message only because the node that accepted it stands aside. Its address and its resolver are
+    /// then a borrowed path, on which no refusal is permanent.
+    fn is_standing_in(&self) -> bool {
+        (self.stands_in_for)(PartitionId::from(self.message.id.node))
+    }
+
+    /// Whether the message is itself a bounce, so that nobody is told of its failure.
+    pub(crate) fn is_bounce(&self) -> bool {
+        self.message.envelope.sender.is_empty()
+    }
+
+    /// Returns the short wait after a throttling reply, which is no fault of the message. It doubles
+    /// with each attempt, in case the host does object to this message.
+    fn throttled_wait(&self, cause: Cause) -> Option<Duration> {
+        // This comes first, because every member of a long list is judged.
+        let Cause::Throttled { .. } = cause else { return None };
+        let attempts = self.message.recipients.iter().map(|it| it.attempts).max().unwrap_or(0);
+        if attempts >= THROTTLED_ATTEMPTS_MAX {
+            return None;
+        }
+        Some(Duration::from_secs(1 << attempts))
+    }
+
+    /// Returns the wait before the next attempt for an address, or `None` if its retries have ended.
+    fn retry_wait(&self, address: &str, error: &DeliveryError) -> Option<Duration> {
+        let rule = self.routing.retry(address, error);
+        let mut by_rule = rule.next(self.known_age());
+        if by_rule.is_none() {
+            by_rule = extra_wait_after_outage(&rule, self.now.since(self.outage_end));
+        }
+        match (by_rule, self.throttled_wait(error.cause)) {
+            (Some(by_rule), Some(throttled)) => Some(by_rule.min(throttled)),
+            (by_rule, throttled) => by_rule.or(throttled),
+        }
+    }
+
+    fn retry_after(&self, wait: Duration) -> Verdict {
+        Verdict::Deferred { next_due: self.now.plus(wait) }
+    }
+
+    /// Turns a failure into a deferral with a temporary status code.
+    fn defer_instead_of_failing(&self, failure: RetryDecision, wait: Duration) -> RetryDecision {
+        RetryDecision {
+            verdict: self.retry_after(wait),
+            status: failure.status.in_class(4),
+            ..failure
+        }
+    }
+
+    /// Judges an answer by the retry rules. Returns `None` if the result is unknown and nothing may
+    /// be recorded. Without `status`, the status code in the answer counts.
+    pub(crate) fn apply_retry_rules(
+        &self,
+        address: &str,
+        answer: RecipientResult,
+        mx: Option<bool>,
+        status: Option<Status>,
+    ) -> Option<RetryDecision> {
+        let cause = match &answer {
+            RecipientResult::Deferred { cause, .. } => *cause,
+            _ => Cause::Other,
+        };
+        let error = DeliveryError { cause, mx };
+        let remote_status = answer.diagnostic().and_then(|why| why.status);
+        let reply = answer.diagnostic().and_then(|why| why.reply.clone());
+        let reason = match (&answer, status) {
+            (RecipientResult::Suspended { rule: Some(rule), .. }, _) => {
+                Reason::Suspended { rule: *rule }
+            }
+            (_, Some(status)) => Reason::Local { status },
+            (RecipientResult::Deferred { .. }, None) if remote_status.is_none() => {
+                Reason::Local { status: default_status(cause) }
+            }
+            (answer, None) => answer.diagnostic().map(Diagnostic::reason).unwrap_or_default(),
+        };
+        let (verdict, text, status) = match answer {
+            RecipientResult::Fenced => return None,
+            RecipientResult::Delivered(what) => {
+                (Verdict::Delivered, what.text, remote_status.unwrap_or(Status::SUCCESS))
+            }
+            RecipientResult::Failed(why) => {
+                (Verdict::Failed, why.text, status.or(remote_status).unwrap_or(Status::UNDEFINED))
+            }
+            RecipientResult::Unread(text) => {
+                let wait = self.retry_wait(address, &error).unwrap_or(UNREAD_RETRY);
+                (self.retry_after(wait), text, Status::SYSTEM.in_class(4))
+            }
+            RecipientResult::Suspended { text, until, .. } => {
+                let next_due = until.min(self.now.plus(SUSPENDED_RETRY));
+                (Verdict::Deferred { next_due }, text, Status::NOT_ACCEPTING)
+            }
+            RecipientResult::Deferred { why: Diagnostic { text, .. }, .. } => {
+                let status = status.or(remote_status).unwrap_or_else(|| default_status(cause));
+                match self.retry_wait(address, &error) {
+                    Some(wait) => (self.retry_after(wait), text, status),
+                    None if self.soft_bounces() => {
+                        (self.retry_after(SOFTENED_RETRY), text, status.in_class(4))
+                    }
+                    None => {
+                        // The host's own status code, or a permanent reason, says more than that
+                        // the time is over.
+                        let is_specific = remote_status.is_some() || status.is_permanent();
+                        let status = if is_specific { status } else { Status::EXPIRED };
+                        let text = format!("retry timeout exceeded; last: {text}");
+                        (Verdict::Failed, text, status)
+                    }
+                }
+            }
+        };
+        let judged = RetryDecision { verdict, text: printable(&text), status, reason, reply };
+        if judged.verdict != Verdict::Failed {
+            return Some(judged);
+        }
+        if self.soft_bounces() {
+            let wait = self.retry_wait(address, &error).unwrap_or_default();
+            return Some(self.defer_instead_of_failing(judged, wait.max(SOFTENED_RETRY)));
+        }
+        if let Some(wait) = self.retry_wait(address, &error)
+            && self.is_standing_in()
+        {
+            return Some(self.defer_instead_of_failing(judged, wait));
+        }
+        let ignored_until = self.routing.options().ignore_bounce_errors_after;
+        if self.is_bounce() && self.known_age() < ignored_until {
+            // Somebody may repair the table or the server that makes a bounce fail. Exim freezes
+            // such a bounce until `auto_thaw`, and drops it when it is too old.
+            let left = ignored_until.saturating_sub(self.known_age());
+            let wait = self.routing.options().auto_thaw.min(left).max(Duration::from_secs(1));
+            return Some(RetryDecision { verdict: self.retry_after(wait), ..judged });
+        }
+        Some(judged)
+    }
+
+    /// Turns a failure into a suspension, if the grace period after a push protects the address.
+    pub(crate) fn defer_if_protected(
+        &self,
+        plan: &Plan,
+        address: &Address,
+        judged: RetryDecision,
+        found_by: AnswerSource,
+    ) -> RetryDecision {
+        let Some(protected) = &plan.protected else { return judged };
+        let Some(grace) = protected.grace_of(&address.key) else { return judged };
+        if judged.verdict != Verdict::Failed {
+            return judged;
+        }
+        match found_by {
+            AnswerSource::Routing => grace.note_refusal(&address.rcpt.address),
+            AnswerSource::Delivery => grace.note_bad_route(),
+        }
+        let next_due = grace.suspension.until.min(self.now.plus(SUSPENDED_RETRY));
+        RetryDecision {
+            verdict: Verdict::Deferred { next_due },
+            text: printable(&format!("{}: {}", grace.suspension.text, judged.text)),
+            status: judged.status.in_class(4),
+            reason: Reason::Suspended { rule: grace.suspension.rule },
+            reply: judged.reply,
+        }
+    }
+
+    /// Returns the outcome without reports. It is empty if nothing became known.
+    pub(crate) fn outcome(
+        &self,
+        plan: &Plan,
+        results: &[AddressResult],
+        early: &RecordedEarly,
+    ) -> Outcome {
+        let mut done: BTreeMap<u32, BTreeSet<&str>> = BTreeMap::new();
+        let mut out = Vec::new();
+        for result in results {
+            for recipient in &result.address.recipients {
+                let address = &result.address.key;
+                if !matches!(result.verdict, Verdict::Deferred { .. }) {
+                    done.entry(*recipient).or_default().insert(address);
+                }
+                out.push(Delivered {
+                    recipient: *recipient,
+                    address: address.clone(),
+                    verdict: result.verdict.clone(),
+                    text: result.text.clone(),
+                    reason: result.reason,
+                    host: result.host.as_ref().map(|host| host.name.clone()).unwrap_or_default(),
+                });
+            }
+        }
+        let mut finished = Vec::new();
+        for (number, targets) in &plan.keys_by_recipient {
+            if early.finished_recipients.contains(number) {
+                continue;
+            }
+            let before = self.message.recipients.get(*number as usize).map(|r| &r.done);
+            let now = done.get(number);
+            let early = early.finished_keys.get(number);
+            let is_finished = targets.iter().all(|target| {
+                plan.finished_keys.contains(target)
+                    || before.is_some_and(|done| done.contains(target))
+                    || now.is_some_and(|done| done.contains(target.as_str()))
+                    || early.is_some_and(|done| done.contains(target))
+            });
+            if is_finished {
+                finished.push(*number);
+            }
+        }
+        Outcome {
+            message: self.message.id,
+            results: out,
+            finished,
+            creates: Vec::new(),
+            warned: false,
+            partial: false,
+        }
+    }
+
+    /// Whether every recipient is finished after this outcome.
+    pub(crate) fn completes_message(&self, outcome: &Outcome, early: &RecordedEarly) -> bool {
+        let finished: HashSet<u32> = outcome.finished.iter().copied().collect();
+        (0_u32..).zip(&self.message.recipients).all(|(number, attempt)| {
+            !attempt.is_open()
+                || finished.contains(&number)
+                || early.finished_recipients.contains(&number)
+        })
+    }
+
+    /// Returns when the message will be given up. `None` for a bounce whose last error has no
+    /// status code: permanent and temporary errors end it at different times. Also `None` while the
+    /// policy has `soft_bounce`.
+    pub fn expiry(&self) -> Option<UnixMs> {
+        if self.routing.options().soft_bounce {
+            return None;
+        }
+        let mut longest: Option<Duration> = None;
+        for attempt in &self.message.recipients {
+            if !attempt.is_open() {
+                continue;
+            }
+            let rule = self.routing.retry(&attempt.recipient.address, &DeliveryError::default());
+            let age = if self.is_bounce() && attempt.reason.status()?.is_permanent() {
+                self.routing.options().ignore_bounce_errors_after
+            } else {
+                rule.expires_after()
+            };
+            longest = longest.max(Some(age));
+        }
+        let age = longest?;
+        let extended = self.outage_end.plus(expiry_extension(age));
+        let expiry = self.message.envelope.received.plus(age).max(extended);
+        Some(self.soft_bounce_until().map_or(expiry, |until| until.max(expiry)))
+    }
+}
+
+/// Kind of the report about a success, which we send if the next hop does not. Mailboxes and
+/// programs are the final delivery.
+pub(crate) fn success_report_kind(protocol: Protocol) -> Kind {
+    match protocol {
+        Protocol::Smtp => Kind::Relayed,
+        Protocol::Lmtp | Protocol::Pipe | Protocol::List | Protocol::Discard => Kind::Delivered,
+    }
+}
+
+/// Status code for an answer that has none of its own.
+pub(super) fn default_status(cause: Cause) -> Status {
+    match cause {
+        Cause::Refused | Cause::TimeoutConnect => Status::NO_ANSWER,
+        Cause::Timeout | Cause::LostConnection => Status::BAD_CONNECTION,
+        Cause::Tls => Status::NO_TLS,
+        Cause::NoRoute => Status::UNROUTEABLE.in_class(4),
+        Cause::Utf8 => Status::NO_UTF8,
+        Cause::RequireTls => Status::NO_REQUIRETLS.in_class(4),
+        Cause::Size => Status::TOO_LARGE.in_class(4),
+        Cause::Reply { .. } | Cause::Throttled { .. } | Cause::Other => Status::NETWORK,
+    }
+}
+
+/// Value of a metric's label `result`.
+pub(crate) fn metric_label(verdict: &Verdict) -> &'static str {
+    match verdict {
+        Verdict::Delivered => "delivered",
+        Verdict::Failed => "failed",
+        Verdict::Deferred { .. } => "deferred",
+    }
+}

@@ -1,0 +1,213 @@
+//! One transaction of an attempt, from the wait for its destination to the answers.
+
+use std::{
+    pin::pin,
+    sync::{Arc, Mutex},
+};
+
+use ppsw_base::{Recipient, SenderKind, TlsDemand};
+use ppsw_client::{
+    envelope::{DeliveryAnswer, Mail, RecipientResult, RequireTls},
+    traits::Fence,
+    xforward::Xforward,
+};
+use ppsw_mail::AddrSpec;
+use ppsw_policy::route::Protocol;
+use ppsw_shared::tickets::Original;
+use ppsw_signing::provenance::kind_of;
+use ppsw_spool::queue::{QueuedMessage, Replica};
+
+use super::{
+    dsn_options::{reported_name, sender_for},
+    flow::FlowRecorder,
+    lease::Lease,
+    partial::PartialOutcomes,
+    plan::{Address, Delivery},
+    waiting::WaitBudget,
+};
+use crate::{
+    content::{additions::Outgoing, copy::MessageCopy, rewriting::Editor, signing::Signatures},
+    context::DeliveryContext,
+    scheduling::destinations::{Permit, PermitRequest, Position},
+    traits::Routing,
+    transports::{list::deliver_to_list, pipe::deliver_to_program, smtp::Transmission},
+};
+
+/// Result of one transaction.
+pub(crate) enum TransactionResult {
+    /// It has not begun, and waits for its turn without the attempt.
+    Waiting,
+    Sent(Vec<DeliveryAnswer>),
+}
+
+/// Runs one transaction, if its turn comes while the attempt may still wait.
+pub(crate) async fn run(
+    context: &DeliveryContext,
+    replica: &Arc<Replica>,
+    message: &QueuedMessage,
+    routing: &dyn Routing,
+    (delivery, position): (&Delivery, Position),
+    fence: Lease<'_>,
+    (signatures, wait_budget): (&Signatures, &WaitBudget<'_>),
+) -> TransactionResult {
+    if delivery.destination.protocol == Protocol::Discard {
+        return unsent_result(delivery, &RecipientResult::Delivered("discarded".into()));
+    }
+    let fence = Lease { addresses: &delivery.addresses, ..fence };
+    let destination = &delivery.destination;
+    let is_own = destination.protocol != Protocol::Smtp || is_for_own_domains(routing, delivery);
+    let limits = &routing.options().destinations;
+    let sender = &*delivery.sender_without_verp();
+    let request = PermitRequest {
+        partition: replica.id(),
+        message,
+        delivery,
+        sender,
+        limits,
+        is_own,
+        position,
+    };
+    let entered = tokio::select! {
+        biased;
+        entered = context.destinations.acquire_permit(request, |is_short| wait_budget.may_keep_waiting(is_short)) => entered,
+        () = fence.broken() => return fenced_result(delivery),
+    };
+    let Some(permit) = entered else { return TransactionResult::Waiting };
+    let _running = wait_budget.count_running();
+    let outgoing = Outgoing { context, replica, message, routing, delivery };
+    let copy = tokio::select! {
+        biased;
+        copy = signatures.copy_for(outgoing) => copy,
+        () = fence.broken() => return fenced_result(delivery),
+    };
+    if !fence.holds() {
+        return fenced_result(delivery);
+    }
+    let mut copy = match copy {
+        Ok(copy) => copy,
+        Err(error) => return unsent_result(delivery, &RecipientResult::Unread(error.to_string())),
+    };
+    copy.fields = context.deps.loops.add_loop_marks(message, delivery, copy.fields);
+    // The filter can return the message as long as the ticket lives.
+    let ticket;
+    if destination.client.is_content_filter {
+        let recipients =
+            delivery.addresses.iter().map(|it| recipient_after_filter(message, it)).collect();
+        ticket =
+            context.deps.reinjection_tickets.issue(Original::new(&message.envelope, recipients));
+        copy.fields = ticket.field(&context.deps.own_hostname).into();
+    }
+    // The transports are boxed, so that a transaction that has to wait does not pay for their size.
+    let mut sent = match &destination.program {
+        Some(program) => {
+            let body = copy.reader(replica, message);
+            Box::pin(deliver_to_program(context, body, message, delivery, program, &fence)).await
+        }
+        None if destination.protocol == Protocol::List => {
+            Box::pin(deliver_to_list(context, replica, message, routing, delivery, &fence)).await
+        }
+        None => {
+            let recorded = Mutex::default();
+            let lease = fence;
+            let fence = PartialOutcomes {
+                lease,
+                context,
+                replica,
+                message,
+                routing,
+                delivery,
+                recorded_addresses: recorded,
+            };
+            Box::pin(send_to_hosts(context, &fence, (&permit, is_own), &copy)).await
+        }
+    };
+    permit.report_answers(&mut sent);
+    FlowRecorder { context, replica, message }.transaction(delivery, is_own, &sent);
+    TransactionResult::Sent(sent)
+}
+
+/// Returns an address as it should come back from a content filter.
+fn recipient_after_filter(message: &QueuedMessage, address: &Address) -> Recipient {
+    let number = address.recipients.first().copied().unwrap_or_default();
+    // The owner of an alias is told of its members by their own addresses.
+    let is_named = !address.is_blind && address.return_path == sender_for(message, number);
+    let given = if is_named { reported_name(message, number).address } else { "" };
+    Recipient { address: address.rcpt.address.clone(), given: given.to_owned(), ..<_>::default() }
+}
+
+fn is_for_own_domains(routing: &dyn Routing, delivery: &Delivery) -> bool {
+    let mut known = "";
+    delivery.addresses.iter().all(|address| {
+        let domain = AddrSpec::new(&address.rcpt.address).domain();
+        std::mem::replace(&mut known, domain) == domain || routing.is_own_domain(domain)
+    })
+}
+
+/// Sends the message to one of the hosts.
+async fn send_to_hosts(
+    context: &DeliveryContext,
+    fence: &PartialOutcomes<'_>,
+    (permit, is_own): (&Permit<'_>, bool),
+    copy: &MessageCopy,
+) -> Vec<DeliveryAnswer> {
+    let PartialOutcomes { replica, message, routing, delivery, .. } = *fence;
+    let envelope = &message.envelope;
+    // Notification options apply only to the sender who chose them (RFC 3461 §5.2.7.3).
+    let keeps = delivery.addresses.iter().all(|address| address.return_path == envelope.sender);
+    let mut xforward = None;
+    if delivery.destination.client.is_content_filter {
+        let is_trusted = kind_of(envelope) != SenderKind::Stranger;
+        xforward =
+            Some(Box::new(Xforward::new(&envelope.origin, message.id.to_string(), is_trusted)));
+    }
+    let mut mail = Mail {
+        original_sender: None,
+        xforward,
+        sender: delivery.return_path.clone(),
+        size: copy.size(message),
+        eight_bit: envelope.eight_bit,
+        smtputf8: envelope.smtputf8,
+        require_tls: match (envelope.tls, delivery.destination.obeys_requiretls()) {
+            (TlsDemand::Required, true) if envelope.sender.is_empty() => RequireTls::IfOffered,
+            (TlsDemand::Required, true) => RequireTls::Always,
+            _ => RequireTls::No,
+        },
+        strip_nul: delivery.destination.strip_nul && envelope.nul_count > 0,
+        ret: if keeps { delivery.ret } else { None },
+        envelope_id: if keeps { envelope.envelope_id.clone() } else { String::new() },
+    };
+    let mut recipients: Vec<_> = delivery.addresses.iter().map(|a| a.rcpt.clone()).collect();
+    if let Some(editor) = Editor::of(routing, delivery) {
+        editor.rewrite_envelope(&mut mail, &mut recipients);
+    }
+    let first = delivery.addresses.first().map_or("", |to| to.rcpt.address.as_str());
+    let retry = |error| routing.retry(first, &error);
+    let transmission = Transmission {
+        destination: &delivery.destination,
+        is_own,
+        message: Some((replica.id(), message.id)),
+        connection_counter: &|| permit.connection_counter(),
+        personality: &envelope.origin.personality,
+        retry_rule: &retry,
+        mail: &mail,
+        recipients: &recipients,
+        body: &|| Box::new(copy.reader(replica, message)),
+        fence,
+    };
+    let mut transmit = pin!(context.transmitter.transmit(&transmission));
+    // The attempt mark is written during the dialogue, which waits for it before the final dot.
+    tokio::select! {
+        sent = &mut transmit => sent,
+        _ = fence.write_attempt_mark() => transmit.await,
+    }
+}
+
+/// Result of a transaction that was fenced before it started.
+fn fenced_result(delivery: &Delivery) -> TransactionResult {
+    unsent_result(delivery, &RecipientResult::Fenced)
+}
+
+/// Result of a transaction that did not start.
+fn unsent_result(delivery: &Delivery, answer: &RecipientResult) -> TransactionResult {
+    TransactionResult::Sent(vec![DeliveryAnswer::new(answer.clone()); delivery.addresses.len()])
+}

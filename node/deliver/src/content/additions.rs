@@ -1,0 +1,183 @@
+//! The tags, banners, disclaimers and fields that a transport adds to its copy of a message. The
+//! provenance of the message decides which of them apply.
+
+use std::{fmt::Display, sync::Arc};
+
+use ppsw_base::{FilterVerdict, Provenance, SenderKind};
+use ppsw_mail::{
+    AddrSpec, escaped_address,
+    message::{
+        Authors, Header, HeaderBuilder,
+        change::{Addition, NewAuthor, Obstacle, Purpose, replace_author},
+        scan_header,
+    },
+};
+use ppsw_policy::{Configuration, FieldChange, route::Changes};
+use ppsw_signing::{
+    alignment,
+    provenance::{first_author, is_from_outside, signing_domain},
+};
+use ppsw_spool::{
+    log::LogError,
+    queue::{QueuedMessage, Replica},
+};
+
+use super::{copy::MessageCopy, rewriting::RewrittenHeader};
+use crate::{
+    attempt::{dsn_options::original_recipient, plan::Delivery},
+    context::DeliveryContext,
+    traits::Routing,
+};
+
+/// A message on its way to one destination.
+#[derive(Clone, Copy)]
+pub(crate) struct Outgoing<'a> {
+    pub(crate) context: &'a DeliveryContext,
+    pub(crate) replica: &'a Arc<Replica>,
+    pub(crate) message: &'a QueuedMessage,
+    pub(crate) routing: &'a dyn Routing,
+    pub(crate) delivery: &'a Delivery,
+}
+
+impl Outgoing<'_> {
+    /// Returns the copy with all additions. If it gets a new author, so does the provenance.
+    pub(super) async fn with_additions(
+        self,
+        rewritten: RewrittenHeader,
+        provenance: &mut Provenance,
+    ) -> Result<MessageCopy, LogError> {
+        let client = &self.delivery.destination.client;
+        // A journal is evidence of what was received.
+        let changes = client.changes.as_ref().filter(|_| !client.names_envelope);
+        let Some((changes, configuration)) = changes.zip(self.routing.configuration()) else {
+            return Ok(rewritten.into_copy());
+        };
+        let mut header = Header::new(rewritten.fields.clone());
+        self.add_fields(changes, provenance, &mut header);
+        let mut is_changed = header.as_bytes() != rewritten.fields;
+        let addition = self.addition(&configuration, changes, provenance, header.as_bytes()).await;
+        let mut copy = MessageCopy::with_header(header.into_bytes(), rewritten.body_start);
+        if let Some(addition) = addition {
+            let what = if addition.purpose == Purpose::Banner { "banner" } else { "disclaimer" };
+            match copy.add_to_body(self.replica, self.message, addition).await? {
+                Ok(()) => is_changed = true,
+                Err(Obstacle::Present) => {}
+                Err(obstacle) => self.log(format_args!("adds no {what}: {obstacle}")),
+            }
+        }
+        if let Some(address) = &changes.forward_from
+            && self.would_fail_dmarc(&copy, provenance).await?
+        {
+            is_changed |= self.rewrite_from(&mut copy, provenance, address).await;
+        }
+        // Unchanged copies share their signatures.
+        Ok(if is_changed { copy } else { rewritten.into_copy() })
+    }
+
+    fn add_fields(self, changes: &Changes, provenance: &Provenance, header: &mut Header) {
+        if let Some(tag) = &changes.external_tag
+            && is_from_outside(provenance)
+        {
+            FieldChange::PrefixSubject(tag.clone()).apply(header);
+        }
+        // Such a transport has one recipient in each transaction.
+        if let Some(name) = &changes.original_recipient
+            && let [address] = self.delivery.addresses.as_slice()
+        {
+            let own = &address.rcpt.address;
+            let recipients = if address.is_blind { &[] } else { address.recipients.as_slice() };
+            let original = original_recipient(self.message, recipients, own);
+            header.remove(name, |_| true);
+            header.add(&HeaderBuilder::default().field(name, &escaped_address(original)).finish());
+        }
+    }
+
+    /// Chooses the banner or the disclaimer.
+    async fn addition<'c>(
+        self,
+        configuration: &'c Configuration,
+        changes: &Changes,
+        provenance: &Provenance,
+        header: &[u8],
+    ) -> Option<Addition<'c>> {
+        if is_from_outside(provenance) {
+            let name = changes.external_banner.as_ref()?;
+            return configuration.options().texts.addition(name, Purpose::Banner);
+        }
+        if !matches!(provenance.kind, SenderKind::User | SenderKind::RelayHost) {
+            return None;
+        }
+        let mut author = first_author(&Authors::of(header));
+        if author.is_empty() {
+            author.clone_from(&self.message.envelope.sender);
+        }
+        let disclaimer = configuration.disclaimer(changes, &author)?;
+        let is_signed_again = match signing_domain(provenance) {
+            Some(domain) => self.can_sign(domain).await,
+            None => false,
+        };
+        if scan_header(header).has_dkim && !is_signed_again {
+            self.log("adds no disclaimer: it would break a DKIM signature that we cannot replace");
+            return None;
+        }
+        Some(disclaimer)
+    }
+
+    /// Whether this is a forwarded copy that the author's domain wants refused or quarantined.
+    async fn would_fail_dmarc(
+        self,
+        copy: &MessageCopy,
+        provenance: &Provenance,
+    ) -> Result<bool, LogError> {
+        let Some(dns) = self.routing.dns() else { return Ok(false) };
+        let domain = AddrSpec::new(&provenance.author).domain();
+        if provenance.kind != SenderKind::Stranger
+            || domain.is_empty()
+            || !self.delivery.is_forwarded(self.message)
+            || !alignment::forbids_changes(&**dns, domain).await
+        {
+            return Ok(false);
+        }
+        let mut reader = copy.reader(self.replica, self.message);
+        let now = self.context.deps.clock.now();
+        let authors = vec![domain.to_owned()];
+        let signers = alignment::valid_signers(dns, &mut reader, "", authors, now).await?;
+        Ok(!alignment::passes(&**dns, domain, &signers).await)
+    }
+
+    /// Puts our address into `From`, unless that would do harm. Returns whether it has done so.
+    async fn rewrite_from(
+        self,
+        copy: &mut MessageCopy,
+        provenance: &mut Provenance,
+        address: &str,
+    ) -> bool {
+        let domain = AddrSpec::new(address).domain();
+        let obstacle = if !alignment::is_proven(provenance) {
+            "the message is not known to have passed DMARC on arrival".to_owned()
+        } else if provenance.filters >= FilterVerdict::Spam {
+            "the message is spam".to_owned()
+        } else if !self.can_sign(domain).await {
+            format!("{domain} has no active DKIM key, or is not in dkim_domains")
+        } else {
+            let new = NewAuthor { address, via: domain, sender: &self.message.envelope.sender };
+            copy.edit_header(|header| replace_author(header, new));
+            self.log("rewrites From, because of the DMARC policy of the author");
+            address.clone_into(&mut provenance.author);
+            provenance.signs = true;
+            return true;
+        };
+        self.log(format_args!("does not rewrite From: {obstacle}"));
+        false
+    }
+
+    async fn can_sign(self, domain: &str) -> bool {
+        let ring = self.context.deps.dkim_keys.current().await;
+        self.routing.dkim_signs_for(domain) && !ring.of(domain).is_empty()
+    }
+
+    fn log(self, what: impl Display) {
+        let transport = &self.delivery.destination.transport;
+        self.context.deps.log.change(self.message.id, format!("transport {transport} {what}"));
+    }
+}

@@ -1,0 +1,128 @@
+//! The copy of a message that a transport with `rewrite` or `header-checks` sends. The queued
+//! message stays as it is, so other transports and bounces get the original.
+
+use std::sync::Arc;
+
+use ppsw_base::MessageId;
+use ppsw_client::envelope::{Mail, Rcpt};
+use ppsw_mail::message::{Authors, HeaderScan, header_and_body};
+use ppsw_policy::{AddressPlace, Configuration, route::Changes};
+use ppsw_spool::{
+    log::LogError,
+    queue::{BodyReader, QueuedMessage, Replica},
+};
+use ppsw_sys::{blocking, limits::LONG_HEADER_BYTES};
+
+use super::{copy::MessageCopy, short_domains::ShortDomains};
+use crate::{attempt::plan::Delivery, traits::Routing};
+
+/// A header after the rules of a transport.
+#[derive(Debug)]
+pub(crate) struct RewrittenHeader {
+    pub(crate) fields: Vec<u8>,
+    /// The offset of the body in the stored message.
+    pub(crate) body_start: usize,
+    is_changed: bool,
+    /// Set if the authors are others than before.
+    pub(crate) authors: Option<Authors>,
+}
+
+impl RewrittenHeader {
+    pub(crate) fn into_copy(self) -> MessageCopy {
+        if !self.is_changed {
+            return MessageCopy::default();
+        }
+        MessageCopy::with_header(self.fields, self.body_start)
+    }
+}
+
+/// Makes the changes of one transport.
+pub(crate) struct Editor {
+    configuration: Arc<Configuration>,
+    changes: Arc<Changes>,
+    short_domains: ShortDomains,
+}
+
+impl Editor {
+    /// Returns `None` if the transport changes nothing.
+    pub(crate) fn of(routing: &dyn Routing, delivery: &Delivery) -> Option<Self> {
+        let changes = delivery.destination.client.changes.clone()?;
+        Some(Self {
+            configuration: routing.configuration()?,
+            changes,
+            short_domains: ShortDomains::default(),
+        })
+    }
+
+    /// Like [`Self::of`], but the editor also completes short domains.
+    pub(crate) fn with_short_domains(
+        routing: &dyn Routing,
+        delivery: &Delivery,
+        widened: &ShortDomains,
+    ) -> Option<Self> {
+        if widened.is_empty() {
+            return Self::of(routing, delivery);
+        }
+        let changes = delivery.destination.client.changes.clone().unwrap_or_default();
+        Some(Self {
+            configuration: routing.configuration()?,
+            changes,
+            short_domains: widened.clone(),
+        })
+    }
+
+    pub(crate) fn rewrite_envelope(&self, mail: &mut Mail, recipients: &mut [Rcpt]) {
+        mail.original_sender = self.rewrite_address(&mut mail.sender, AddressPlace::EnvelopeSender);
+        for recipient in recipients {
+            self.rewrite_address(&mut recipient.address, AddressPlace::EnvelopeRecipient);
+        }
+    }
+
+    /// Rewrites an address in place. Returns the old one if a rule has applied.
+    fn rewrite_address(&self, address: &mut String, place: AddressPlace) -> Option<String> {
+        let new = self.configuration.outgoing_address(&self.changes, address, place)?;
+        Some(std::mem::replace(address, new))
+    }
+
+    pub(crate) async fn rewrite_header(
+        self,
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+    ) -> Result<RewrittenHeader, LogError> {
+        let (old, body_start) =
+            stored_header(BodyReader::new(Arc::clone(replica), message)).await?;
+        let is_long = old.len() > LONG_HEADER_BYTES;
+        let id = message.id;
+        Ok(blocking::run_if(is_long, move || self.edit_header(id, &old, body_start)).await)
+    }
+
+    fn edit_header(&self, id: MessageId, old: &[u8], body_start: usize) -> RewrittenHeader {
+        let widened = self.short_domains.apply(old);
+        let new =
+            self.configuration.outgoing_header(&self.changes, widened.as_deref().unwrap_or(old));
+        for line in &new.log {
+            tracing::info!(%id, "{line}");
+        }
+        let is_changed = new.fields != old;
+        let mut authors = None;
+        if is_changed {
+            authors = Some(Authors::of(&new.fields)).filter(|new| *new != Authors::of(old));
+        }
+        RewrittenHeader { fields: new.fields, body_start, is_changed, authors }
+    }
+}
+
+/// Returns the fields exactly as they are stored, and the offset of the body. Their size was limited
+/// when the message arrived.
+async fn stored_header(mut content: BodyReader) -> Result<(Vec<u8>, usize), LogError> {
+    let mut header = Vec::new();
+    let mut scan = HeaderScan::default();
+    while let Some(bytes) = content.next().await? {
+        header.extend_from_slice(&bytes);
+        if scan.end(&header).is_some() {
+            break;
+        }
+    }
+    let (fields, body) = header_and_body(&header);
+    Ok((fields.to_vec(), header.len() - body.len()))
+}

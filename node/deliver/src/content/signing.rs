@@ -1,0 +1,180 @@
+//! The signatures of a message (DKIM) or its seal (ARC). They come before its other fields, so it is
+//! read once before it is sent. Everything here is decided by the provenance in the envelope.
+
+use std::{borrow::Cow, sync::Arc};
+
+use bytes::Bytes;
+use ppsw_base::{Provenance, SenderKind};
+use ppsw_mail::{
+    AddrSpec, canonical,
+    message::{Authors, FromForm},
+};
+use ppsw_signing::{
+    provenance::{first_author, kind_of, signing_domain},
+    sign::{Form, SharedHash, Signer, read_header, sign},
+};
+use ppsw_spool::{
+    log::LogError,
+    queue::{BodyReader, QueuedMessage, Replica},
+};
+use tokio::sync::OnceCell;
+
+use super::{
+    additions::Outgoing, copy::MessageCopy, journal, rewriting::Editor, short_domains::ShortDomains,
+};
+use crate::traits::Routing;
+
+/// The signatures for each [`Form`] of a message. All deliveries of an attempt share them.
+#[derive(Debug, Default)]
+pub(crate) struct Signatures {
+    by_author: [OnceCell<Bytes>; Form::COUNT],
+    /// The seals of `srs_domain`. Those that a transport asks for are made for each delivery.
+    by_forwarder: [OnceCell<Bytes>; Form::COUNT],
+    /// For the signatures that differ between deliveries, such as those for the members of a list.
+    body_hash: SharedHash,
+    short_domains: ShortDomains,
+}
+
+impl Signatures {
+    pub(crate) fn new(short_domains: ShortDomains) -> Self {
+        Self { short_domains, ..Self::default() }
+    }
+
+    /// Returns the copy for a delivery, with its changes and its signatures.
+    pub(crate) async fn copy_for(&self, outgoing: Outgoing<'_>) -> Result<MessageCopy, LogError> {
+        let Outgoing { message, routing, delivery, .. } = outgoing;
+        // A filter may change the message, so it is signed when it has come back.
+        if delivery.destination.client.is_content_filter {
+            return Ok(MessageCopy::default());
+        }
+        let mut copy = MessageCopy::default();
+        let mut provenance = None;
+        if let Some(editor) = Editor::with_short_domains(routing, delivery, &self.short_domains) {
+            // Boxed, so that other mail does not pay for the size of this future.
+            let (changed, known) = Box::pin(changed_copy(outgoing, editor)).await?;
+            copy = changed;
+            provenance = Some(known);
+        }
+        let fields = self.signature_fields(outgoing, &copy, provenance.as_ref()).await?;
+        let copy = copy.with_fields_before(fields);
+        if delivery.destination.client.names_envelope {
+            return Ok(copy.with_fields_before(journal::envelope_fields(&message.envelope)));
+        }
+        Ok(copy)
+    }
+
+    /// Returns the signature fields for a copy. Empty if the message is not signed.
+    async fn signature_fields(
+        &self,
+        outgoing: Outgoing<'_>,
+        copy: &MessageCopy,
+        provenance_of_copy: Option<&Provenance>,
+    ) -> Result<Bytes, LogError> {
+        let Outgoing { context, replica, message, routing, delivery } = outgoing;
+        let own_hash = copy.changes_body().then(Box::<SharedHash>::default);
+        let hash = own_hash.as_deref().unwrap_or(&self.body_hash);
+        let to = &delivery.destination;
+        let form = Form {
+            strip_nul: to.strip_nul && message.envelope.nul_count > 0,
+            fold_long_lines: to.client.fold_long_lines && to.program.is_none(),
+        };
+        let more = &routing.options().dkim_sign_headers;
+        if kind_of(&message.envelope) == SenderKind::ListPost {
+            return Box::pin(fields_for_list_member(outgoing, copy, form, hash)).await;
+        }
+        let ring = context.deps.dkim_keys.current().await;
+        if ring.is_empty() {
+            return Ok(Bytes::new());
+        }
+        let provenance = match provenance_of_copy {
+            Some(known) => Cow::Borrowed(known),
+            None => provenance(replica, message, routing).await?,
+        };
+        // The signature of a changed copy is valid only for this delivery.
+        let is_changed = copy.replaces_header();
+        let unshared = OnceCell::new();
+        let make = async |signer: Signer<'_>| {
+            let mut body = copy.reader(replica, message);
+            let now = context.deps.clock.now();
+            Box::pin(sign(&ring, signer, &mut body, form, hash, now)).await
+        };
+        let slot = form.index();
+        let author_domain = signing_domain(&provenance).map(canonical);
+        if let Some(domain) = author_domain.as_deref()
+            && routing.dkim_signs_for(domain)
+            && !ring.of(domain).is_empty()
+        {
+            let cell = if is_changed { &unshared } else { &self.by_author[slot] };
+            let signature = cell.get_or_try_init(|| make(Signer::Dkim(domain, more)));
+            return signature.await.cloned();
+        }
+        let found = provenance.authentication.as_ref().filter(|found| !found.results.is_empty());
+        match (found, &to.client.arc_seal, &routing.options().srs_domain) {
+            (Some(found), Some(domain), _) => make(Signer::Arc(domain, found)).await,
+            (Some(found), None, Some(domain)) if delivery.is_forwarded(message) => {
+                let cell = if is_changed { &unshared } else { &self.by_forwarder[slot] };
+                let seal = cell.get_or_try_init(|| make(Signer::Arc(domain, found)));
+                seal.await.cloned()
+            }
+            _ => Ok(Bytes::new()),
+        }
+    }
+}
+
+/// Makes the changes of a transport. Returns the copy, and the provenance by which it is signed.
+async fn changed_copy(
+    outgoing: Outgoing<'_>,
+    editor: Editor,
+) -> Result<(MessageCopy, Provenance), LogError> {
+    let Outgoing { replica, message, routing, .. } = outgoing;
+    let header = editor.rewrite_header(replica, message).await?;
+    let mut provenance = provenance(replica, message, routing).await?.into_owned();
+    if let Some(authors) = &header.authors {
+        // The policy has chosen the new author, who is signed for if the old one would be.
+        provenance.author = first_author(authors);
+        provenance.signs &= authors.form() == FromForm::Valid;
+    }
+    let copy = outgoing.with_additions(header, &mut provenance).await?;
+    Ok((copy, provenance))
+}
+
+/// Returns the provenance in the envelope, or infers it for a message of an older version.
+async fn provenance<'a>(
+    replica: &Arc<Replica>,
+    message: &'a QueuedMessage,
+    routing: &dyn Routing,
+) -> Result<Cow<'a, Provenance>, LogError> {
+    if let Some(known) = &message.envelope.provenance {
+        return Ok(Cow::Borrowed(known));
+    }
+    let header = read_header(&mut BodyReader::new(Arc::clone(replica), message)).await?;
+    Ok(Cow::Owned(routing.infer_provenance(&message.envelope, Authors::of(&header)).await))
+}
+
+/// Returns the fields before a post: how this member leaves, and the signature of the list's domain.
+async fn fields_for_list_member(
+    outgoing: Outgoing<'_>,
+    copy: &MessageCopy,
+    form: Form,
+    hash: &SharedHash,
+) -> Result<Bytes, LogError> {
+    let Outgoing { context, replica, message, routing, delivery } = outgoing;
+    let Some(first) = delivery.addresses.first() else { return Ok(Bytes::new()) };
+    let mut member = None;
+    if first.tagged_sender.is_some()
+        && let Some(number) = first.recipients.first()
+        && let Some(attempt) = message.recipients.get(*number as usize)
+    {
+        member = Some(attempt.recipient.address.as_str());
+    }
+    let fields = Bytes::from(context.deps.list_processor.member_fields(&first.return_path, member));
+    // The list has addressed the post to itself. The return path may still be the poster's.
+    let list = message.envelope.recipients.first().map_or("", |list| list.address.as_str());
+    let domain = AddrSpec::new(list).canonical_domain();
+    let ring = context.deps.dkim_keys.current().await;
+    let now = context.deps.clock.now();
+    let mut body = copy.clone().with_fields_before(fields.clone()).reader(replica, message);
+    let more = &routing.options().dkim_sign_headers;
+    let signature = sign(&ring, Signer::Dkim(&domain, more), &mut body, form, hash, now).await?;
+    Ok(if signature.is_empty() { fields } else { [signature, fields].concat().into() })
+}

@@ -1,0 +1,375 @@
+//! State that all attempts of a node share, and the log lines that they write.
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use metrics::counter;
+use ppsw_base::{Clock, MessageId, MutexExt as _, UnixMs};
+use ppsw_client::{connect::Connector, tokens::Tokens};
+use ppsw_config::Sources;
+use ppsw_control::{ActiveRules, lock_text};
+use ppsw_mail::{
+    AddrSpec,
+    message::{HeaderScan, bounce::RETURNED_HEADER_BYTES_MAX},
+};
+use ppsw_observe::{
+    flow::FlowRecords,
+    maillog::{AddressEvent, ArrivalEvent, MailLog, OperatorEvent},
+    otlp,
+    trace::Tracer,
+};
+use ppsw_signing::sign::Keys;
+use ppsw_spool::queue::{BodyReader, Created, Outcome, QueuedMessage, Replica, Verdict};
+use ppsw_sys::load::Load;
+use tracing::warn;
+
+use super::{
+    attempt::{
+        grace::Outages,
+        loops::LoopGuard,
+        plan::Address,
+        result::{AddressResult, AttemptContext},
+    },
+    reports::{
+        dsn::{NoMessageId, ReturnedMessage, return_limit},
+        tls::TlsSessions,
+    },
+    scheduling::destinations::DestinationQueues,
+    traits::{self, Routing},
+    transports::smtp::Transmitter,
+};
+
+/// See [`ppsw_control::Plane::confirmed_clock`].
+pub type ConfirmedClock = Arc<dyn Fn() -> Option<u64> + Send + Sync>;
+
+/// Returns the standing rules that apply now.
+pub type ActiveRulesSource = Arc<dyn Fn() -> Arc<ActiveRules> + Send + Sync>;
+
+/// Everything that a deliverer depends on.
+#[derive(Clone)]
+pub struct DeliveryDeps {
+    /// Host name of this node, for EHLO and for reports.
+    pub own_hostname: String,
+    pub queues: Arc<dyn traits::Queues>,
+    pub router: Arc<dyn traits::Router>,
+    pub connector: Arc<dyn Connector>,
+    pub forward: Arc<dyn traits::Forward>,
+    pub clock: Arc<dyn Clock>,
+    pub log: MailLog,
+    pub programs: Programs,
+    /// See [`Sources`].
+    pub source_addresses: Sources,
+    pub load: Arc<Load>,
+    pub active_rules: ActiveRulesSource,
+    pub confirmed_clock: ConfirmedClock,
+    /// See [`ppsw_control::Plane::may_use_clock`].
+    pub may_use_clock: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// See [`ppsw_control::Plane::stands_in_for`].
+    pub stands_in_for: Arc<dyn Fn(ppsw_base::PartitionId) -> bool + Send + Sync>,
+    pub loops: LoopGuard,
+    pub reinjection_tickets: ppsw_shared::tickets::Tickets,
+    /// Keys that sign mail.
+    pub dkim_keys: Keys,
+    /// Counts sessions with other mail servers.
+    pub tls_sessions: TlsSessions,
+    pub received_reports: ppsw_shared::received::ReceivedReports,
+    /// Fetches access tokens.
+    pub oauth_tokens: Tokens,
+    /// Shows sessions to operators.
+    pub tracer: Tracer,
+    pub list_processor: Arc<dyn traits::ListProgram>,
+}
+
+impl std::fmt::Debug for DeliveryDeps {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("DeliveryDeps").field("name", &self.own_hostname).finish_non_exhaustive()
+    }
+}
+
+/// Facts about the node that programs of `pipe` transports need.
+#[derive(Clone, Debug)]
+pub struct Programs {
+    /// Name of this node.
+    pub host: String,
+    /// Directory for the unnamed files in which programs get their messages.
+    pub input_dir: std::path::PathBuf,
+    /// Address at which programs can submit mail.
+    pub local_smtp: Option<std::net::SocketAddr>,
+    /// The node belongs to a demo, whose sandbox a program could leave.
+    pub is_confined: bool,
+}
+
+/// State that all attempts of a node share.
+pub struct DeliveryContext {
+    pub(crate) deps: DeliveryDeps,
+    pub(crate) transmitter: Transmitter,
+    pub destinations: Arc<DestinationQueues>,
+    /// Numbers of the standing rules that keep mail waiting here.
+    pub(crate) suspending_rules: Mutex<BTreeSet<u64>>,
+    /// Locked users, as the password table has them.
+    pub(crate) locked_users: Mutex<BTreeSet<String>>,
+    /// This node is stopping: it sends no final dot any more.
+    pub(crate) is_stopping: AtomicBool,
+    pub(crate) logged_deliveries: LoggedDeliveries,
+    pub(crate) outages: Outages,
+    pub flow: FlowRecords,
+    /// Counts the changes of routes and suspensions, after which waiting mail is routed again.
+    pub(crate) route_generation: AtomicU64,
+}
+
+impl DeliveryContext {
+    pub(crate) fn route_generation(&self) -> u64 {
+        self.route_generation.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn advance_route_generation(&self) {
+        self.route_generation.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Whether attempts may begin in a partition. With a wrong clock, they would plan their successors for the wrong time.
+    pub fn may_deliver(&self, replica: &Replica) -> bool {
+        replica.may_deliver() && (self.deps.may_use_clock)()
+    }
+
+    pub(crate) fn attempt_context<'a>(
+        &'a self,
+        message: &'a QueuedMessage,
+        routing: &'a dyn Routing,
+    ) -> AttemptContext<'a> {
+        let now = self.deps.clock.now();
+        let name = self.deps.own_hostname.as_str();
+        let knows_age = (self.deps.confirmed_clock)().is_some();
+        AttemptContext {
+            message,
+            routing,
+            now,
+            knows_age,
+            outage_end: self.outages.last_end(),
+            active_rules: &*self.deps.active_rules,
+            stands_in_for: &*self.deps.stands_in_for,
+            own_hostname: name,
+        }
+    }
+
+    /// Logs one line for each address.
+    pub fn log(&self, attempted: &AttemptContext<'_>, results: &[AddressResult]) {
+        let message = attempted.message;
+        let log = &self.deps.log;
+        let mut logged = HashSet::new();
+        for result in results {
+            if self.logged_deliveries.take(message.id, &result.address) {
+                continue;
+            }
+            let peer = result.host.as_ref().map(|h| (h.name.as_str(), h.address.to_string()));
+            let event = AddressEvent {
+                id: message.id,
+                address: &result.address.rcpt.address,
+                parents: &result.address.parents,
+                sender: &message.envelope.sender,
+                return_path: result.address.sender(),
+                router: &result.router,
+                transport: &result.transport,
+                host: peer.as_ref().map(|(name, address)| (*name, address.as_str())),
+                cipher: &result.encryption.cipher,
+                verified: result.encryption.verified,
+                text: &result.text,
+                discarded: result.is_discarded,
+            };
+            for (host, text) in result
+                .other_host_replies
+                .iter()
+                .filter(|(host, text)| logged.insert((host.address, text)))
+            {
+                let address = host.address.to_string();
+                log.host_answer(&AddressEvent {
+                    host: Some((&host.name, &address)),
+                    text,
+                    cipher: "",
+                    verified: "",
+                    ..event
+                });
+            }
+            match result.verdict {
+                Verdict::Delivered => log.delivered(
+                    &event,
+                    result.shares_transaction,
+                    message.size,
+                    attempted.age(),
+                    result.duration,
+                ),
+                Verdict::Failed => {
+                    log.failed(&event);
+                    if message.envelope.sender.is_empty() {
+                        log.bounce_dropped(message.id, attempted.age());
+                    }
+                }
+                Verdict::Deferred { next_due } => log.deferred(&event, next_due),
+            }
+        }
+    }
+
+    /// Gives a delivery to the collector of traces.
+    pub fn trace(&self, message: &QueuedMessage, results: &[AddressResult]) {
+        // A fenced delivery has no results.
+        let Some(first) = results.first() else { return };
+        let failed = results.iter().find(|result| result.verdict != Verdict::Delivered);
+        let host = results.iter().find_map(|result| result.host.as_ref());
+        let to = first.address.rcpt.address.as_str();
+        self.deps.log.spans().delivery(&otlp::Delivery {
+            id: message.id,
+            at: self.deps.clock.now(),
+            elapsed: results.iter().map(|result| result.duration).max().unwrap_or_default(),
+            domain: AddrSpec::new(to).domain(),
+            recipients: results.len(),
+            router: &first.router,
+            transport: &first.transport,
+            host: host.map(|host| (host.name.as_str(), host.address)),
+            error: failed.map(|result| result.status.to_string()),
+        });
+    }
+
+    /// Adds the reports that the results require to their outcome.
+    pub(crate) async fn add_reports(
+        &self,
+        replica: &Arc<Replica>,
+        attempted: &AttemptContext<'_>,
+        results: &[AddressResult],
+        outcome: &mut Outcome,
+    ) -> Result<(), NoMessageId> {
+        let wanted = attempted.reports(results);
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        let original = self.read_for_report(replica, attempted.message, attempted.routing).await;
+        attempted.attach_reports(outcome, wanted, &original, &|| self.deps.queues.new_id())
+    }
+
+    /// Logs the arrival of each message that was made from another one.
+    pub(crate) fn log_created(&self, about: MessageId, created: &[Created]) {
+        for created in created {
+            let id = created.id;
+            let envelope = &created.envelope;
+            let size = created.size();
+            // A released copy keeps the client of its original.
+            if envelope.origin.protocol != ppsw_lists::PROTOCOL && envelope.origin.client.is_empty()
+            {
+                counter!("ppsw_bounces_total").increment(1);
+            }
+            self.deps.log.arrival(&ArrivalEvent {
+                id,
+                envelope,
+                size,
+                mechanism: None,
+                certificate: None,
+                about: Some(about),
+                elapsed: Duration::ZERO,
+                commit: Duration::ZERO,
+                discarded: false,
+            });
+            if let Some(quarantine) = &envelope.quarantine {
+                let verb = "held";
+                let by = "list";
+                let reason = quarantine.reason.as_str();
+                self.deps.log.operated(&OperatorEvent {
+                    id,
+                    verb,
+                    by,
+                    reason,
+                    addresses: &[],
+                    to: None,
+                });
+            }
+        }
+    }
+
+    /// Reads as much of a message as a report can return. If that fails, the report goes without it,
+    /// which is better than no report.
+    async fn read_for_report(
+        &self,
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+        routing: &dyn Routing,
+    ) -> ReturnedMessage {
+        let path = routing.return_path(&message.envelope).await;
+        let limit = return_limit(routing.options());
+        let mut original = ReturnedMessage { first_bytes: Vec::new(), is_whole: false, path };
+        let mut body = BodyReader::new(Arc::clone(replica), message);
+        let mut header = HeaderScan::default();
+        loop {
+            let read = original.first_bytes.len();
+            let has_header =
+                header.end(&original.first_bytes).is_some() || read > RETURNED_HEADER_BYTES_MAX;
+            if has_header && read > limit {
+                return original;
+            }
+            match body.next().await {
+                Ok(Some(chunk)) => original.first_bytes.extend_from_slice(&chunk),
+                Ok(None) => return ReturnedMessage { is_whole: true, ..original },
+                Err(error) => {
+                    warn!(id = %message.id, "cannot read the original message, so the DSN omits it: {error}");
+                    return original;
+                }
+            }
+        }
+    }
+
+    /// Returns why mail of this user waits, and until when, if the user is locked.
+    pub(crate) fn user_lock(&self, user: &str) -> Option<(String, Option<UnixMs>)> {
+        let active_rules = (self.deps.active_rules)();
+        let synonyms = || {
+            let configuration = self.deps.router.current().configuration();
+            configuration.map(|it| it.synonyms(user)).unwrap_or_default()
+        };
+        let lock = active_rules.locks.of_person(user, synonyms, self.deps.clock.now())?;
+        Some((lock_text(lock), (lock.until_ms > 0).then_some(UnixMs(lock.until_ms))))
+    }
+
+    /// Locks the numbers of the standing rules that keep mail waiting here.
+    pub(crate) fn suspending_rules(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.suspending_rules.locked()
+    }
+
+    /// Locks the names of the users whose locks keep mail waiting here.
+    pub(crate) fn locked_users(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.locked_users.locked()
+    }
+}
+
+/// How an attempt ended, as far as the scheduler must know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AttemptEnd {
+    /// Recorded, or nothing to record.
+    Done,
+    /// Something went wrong that an immediate repetition would not cure.
+    Postponed,
+    /// The message waits for its turn. If that has not come within this time, it is looked at
+    /// again.
+    Waiting(Duration),
+}
+
+/// Addresses (by message and key) whose delivery was logged before their attempt ended.
+#[derive(Default)]
+pub(crate) struct LoggedDeliveries(Mutex<HashSet<(MessageId, String)>>);
+
+impl LoggedDeliveries {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, HashSet<(MessageId, String)>> {
+        self.0.locked()
+    }
+
+    /// Removes an address, and returns whether its delivery was already logged.
+    pub(crate) fn take(&self, message: MessageId, address: &Address) -> bool {
+        let mut logged = self.lock();
+        !logged.is_empty() && logged.remove(&(message, address.key.clone()))
+    }
+
+    /// Removes all addresses of a message, because its attempt has ended.
+    pub(crate) fn forget(&self, message: MessageId) {
+        self.lock().retain(|(id, _)| *id != message);
+    }
+}

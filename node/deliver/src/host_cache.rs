@@ -1,0 +1,20 @@
+//! Keeps the hosts that are down over a restart.
+
+use ppsw_base::Clock;
+use ppsw_shared::cache::{Persistent, Record};
+
+use super::Deliverer;
+
+impl Persistent for Deliverer {
+    fn name(&self) -> &'static str {
+        "hosts"
+    }
+
+    fn dump(&self, _: &dyn Clock) -> Vec<Record> {
+        self.dispatcher.context.transmitter.down_hosts().dump()
+    }
+
+    fn load(&self, records: Vec<Record>, _: &dyn Clock) {
+        self.dispatcher.context.transmitter.down_hosts().load(&records);
+    }
+}

@@ -1,0 +1,214 @@
+//! Actions of an operator or a standing rule on the recipients of a message. The caller has the
+//! exclusive right to the message.
+
+use std::sync::Arc;
+
+use ppsw_client::{commands::is_sendable, envelope::Rcpt};
+use ppsw_control::{Verb, Wanted};
+use ppsw_observe::maillog::OperatorEvent;
+use ppsw_spool::{
+    group::{ProposeError, Reply},
+    queue::{Delivered, Outcome, QueuedMessage, RecordError, Replica, Verdict},
+};
+use ppsw_sys::limits::OPERATE_TIMEOUT;
+
+use crate::{
+    attempt::{
+        dsn_options::{has_sibling_addresses, sender_for},
+        plan::Address,
+        result::{AddressResult, RecordedEarly},
+    },
+    context::DeliveryContext,
+};
+
+/// Recipients of one message that may be redirected at once: each needs a log entry, whose cost
+/// grows with the number of the message's recipients.
+const REDIRECTED_RECIPIENTS_MAX: usize = 100;
+
+/// Text in the bounce for a recipient that an operator gave up.
+const CANCELLED: &str = "delivery cancelled by an administrator";
+
+/// Gives recipients another address. Logs what was done, even if it fails in the middle.
+pub(crate) async fn redirect(
+    context: &DeliveryContext,
+    replica: &Arc<Replica>,
+    message: &QueuedMessage,
+    recipients: &[u32],
+    to: &str,
+    wanted: &Wanted,
+) -> Result<(), String> {
+    if !is_sendable(to) {
+        return Err(format!("{to} is not valid in an SMTP command"));
+    }
+    if recipients.len() > REDIRECTED_RECIPIENTS_MAX {
+        return Err(format!(
+            "{} of its recipients match, but only {REDIRECTED_RECIPIENTS_MAX} can be redirected at once; use --recipient to select fewer",
+            recipients.len()
+        ));
+    }
+    let mut redirected = Vec::new();
+    let mut result = Ok(());
+    for (number, attempt) in open_recipients(message, recipients) {
+        // The due time stays: a redirection is no reason to hurry.
+        let due = attempt.next_due;
+        result = into_result(replica.redirect(message.id, number, to, due, OPERATE_TIMEOUT).await);
+        if result.is_err() {
+            break;
+        }
+        redirected.push(number);
+    }
+    if !redirected.is_empty() {
+        log_operator(context, message, &redirected, wanted);
+    }
+    result
+}
+
+/// Ends recipients. The same log entry contains the report for the sender.
+pub(crate) async fn give_up(
+    context: &DeliveryContext,
+    replica: &Arc<Replica>,
+    message: &Arc<QueuedMessage>,
+    recipients: &[u32],
+    wanted: &Wanted,
+) -> Result<(), String> {
+    let (notifies_sender, text) = match wanted.verb {
+        Verb::Bounce if message.envelope.sender.is_empty() => {
+            return Err("it has no sender to notify; use `drop`".to_owned());
+        }
+        Verb::Bounce => (true, CANCELLED),
+        Verb::Reject { .. } => (true, "a moderator has rejected the message"),
+        Verb::Expire => (true, "the message was held, and nobody released it in time"),
+        Verb::ExpireSilently => (false, "expired in the quarantine"),
+        _ => (false, "dropped by an administrator"),
+    };
+    let mut results = Vec::new();
+    let mut outcome = Outcome {
+        message: message.id,
+        results: Vec::new(),
+        finished: Vec::new(),
+        creates: Vec::new(),
+        warned: false,
+        partial: false,
+    };
+    for (number, _) in open_recipients(message, recipients) {
+        let result = operator_result(message, number, text);
+        outcome.results.push(Delivered {
+            recipient: number,
+            address: result.address.key.clone(),
+            verdict: Verdict::Failed,
+            text: result.text.clone(),
+            reason: result.reason,
+            host: String::new(),
+        });
+        outcome.finished.push(number);
+        results.push(result);
+    }
+    let routing = context.deps.router.current();
+    let attempted = context.attempt_context(message, &*routing);
+    match context.deps.list_processor.notice(replica, message, &wanted.verb).await? {
+        Some(notices) => outcome.creates.extend(notices),
+        None if notifies_sender => {
+            let added = context.add_reports(replica, &attempted, &results, &mut outcome).await;
+            added.map_err(|error| error.to_string())?;
+        }
+        None => {}
+    }
+    let completes = attempted.completes_message(&outcome, &RecordedEarly::default());
+    let created = outcome.creates.clone();
+    record(replica, outcome).await?;
+    // Before `Completed`, because readers of the log expect nothing after it.
+    log_operator(context, message, recipients, wanted);
+    if notifies_sender {
+        context.log(&attempted, &results);
+    }
+    context.log_created(message.id, &created);
+    if completes {
+        let now = context.deps.clock.now();
+        context.deps.log.completed(message.id, now.since(message.envelope.received));
+    }
+    Ok(())
+}
+
+/// Records the outcome of an operator's verb.
+pub(crate) async fn record(replica: &Arc<Replica>, outcome: Outcome) -> Result<(), String> {
+    match replica.record(outcome, OPERATE_TIMEOUT).await {
+        Ok(_) => Ok(()),
+        Err(RecordError::Propose(error)) => Err(describe_unknown_result(&error)),
+        Err(error @ RecordError::Refused(_)) => Err(error.to_string()),
+    }
+}
+
+pub(crate) fn log_operator(
+    context: &DeliveryContext,
+    message: &QueuedMessage,
+    recipients: &[u32],
+    wanted: &Wanted,
+) {
+    let mut addresses = Vec::new();
+    if wanted.verb.is_about_recipients() {
+        for (_, attempt) in open_recipients(message, recipients) {
+            addresses.push(attempt.recipient.address.as_str());
+        }
+    }
+    let to = match &wanted.verb {
+        Verb::Redirect { to } => Some(to.as_str()),
+        _ => None,
+    };
+    metrics::counter!("ppsw_operated_messages_total", "verb" => wanted.verb.past()).increment(1);
+    context.deps.log.operated(&OperatorEvent {
+        id: message.id,
+        verb: wanted.verb.past(),
+        by: &wanted.by,
+        reason: &wanted.reason,
+        addresses: &addresses,
+        to,
+    });
+}
+
+/// Returns those of the given recipients that are still open.
+pub(crate) fn open_recipients<'a>(
+    message: &'a QueuedMessage,
+    recipients: &'a [u32],
+) -> impl Iterator<Item = (u32, &'a ppsw_spool::queue::Attempt)> {
+    recipients.iter().filter_map(|number| {
+        let attempt = message.recipients.get(*number as usize)?;
+        if attempt.is_open() { Some((*number, attempt)) } else { None }
+    })
+}
+
+/// Creates the result of a recipient that an operator gave up, as if it had been tried.
+fn operator_result(message: &QueuedMessage, number: u32, text: &str) -> AddressResult {
+    let recipient = message.recipients.get(number as usize).map(|attempt| &attempt.recipient);
+    let address = recipient.map(|to| to.address.clone()).unwrap_or_default();
+    let rcpt = Rcpt { address: address.clone(), ..Rcpt::default() };
+    let address = Address {
+        rcpt,
+        key: address,
+        recipients: vec![number],
+        parents: Vec::new(),
+        return_path: sender_for(message, number),
+        tagged_sender: None,
+        is_blind: false,
+        success_recipients: Vec::new(),
+        has_sibling_addresses: has_sibling_addresses(message, number, &[]),
+    };
+    AddressResult::without_host(address, Verdict::Failed, text.to_owned())
+}
+
+/// Turns the queue's answer to a change into a result. A refusal is an error.
+pub(crate) fn into_result(answer: Result<Reply, ProposeError>) -> Result<(), String> {
+    match answer {
+        Ok(Reply::Refused(why)) => Err(why),
+        Ok(_) => Ok(()),
+        Err(error) => Err(describe_unknown_result(&error)),
+    }
+}
+
+fn describe_unknown_result(error: &ProposeError) -> String {
+    match error {
+        ProposeError::NotLeader { .. } => {
+            "its partition has moved to another node; try again".to_owned()
+        }
+        error => format!("the change may or may not have been made: {error}"),
+    }
+}

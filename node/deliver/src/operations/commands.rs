@@ -1,0 +1,184 @@
+//! Commands of operators for messages in the queue: the verbs of `ppswctl queue`.
+//!
+//! A recipient is given up or redirected only while no attempt for its message runs here. Otherwise
+//! somebody could get a message although its sender is told that it was returned. `drop` tells
+//! nobody, so it does not wait for a former leader, nor for an attempt that hangs or may crash the node.
+
+use std::{sync::Arc, time::Duration};
+
+use ppsw_base::{MessageId, UnixMs};
+use ppsw_control::{Recall, Verb, Wanted};
+use ppsw_proto::control as pb;
+use ppsw_spool::queue::{MessageState, QueuedMessage, Replica};
+use ppsw_sys::limits::OPERATE_TIMEOUT;
+use tokio::time::{sleep, timeout};
+
+use super::{
+    actions::{give_up, into_result, log_operator, redirect},
+    release::release_copy,
+};
+use crate::{deliverer::Deliverer, scheduling::claim::Claim};
+
+/// An attempt hangs if it computes, or waits for a program, for this time without a pause.
+const HANG: Duration = Duration::from_secs(1);
+
+/// How often a command looks whether an attempt has ended.
+const ALONE_POLL: Duration = Duration::from_millis(20);
+
+impl Deliverer {
+    /// Applies an operator's verb to one message, or to these of its recipients.
+    ///
+    /// # Errors
+    /// A text for the operator: why nothing was done, or that the result is unknown.
+    pub async fn operate(
+        &self,
+        replica: &Arc<Replica>,
+        id: MessageId,
+        recipients: &[u32],
+        wanted: &Wanted,
+    ) -> Result<(), String> {
+        // No attempt begins meanwhile, so the mail log names the operator before it shows an attempt.
+        let stops = wanted.verb == Verb::Hold || wanted.verb.is_about_recipients();
+        let _lock = self.dispatcher.claims.lock_for_operator((replica.id(), id), stops);
+        let _claim = match wanted.verb {
+            _ if wanted.verb.is_about_recipients() => {
+                self.claim_after_attempt(replica, id, &wanted.verb).await?
+            }
+            Verb::Hold => self.claim_briefly(replica, id).await,
+            // Verbs that only change a date do not wait for an attempt that is running.
+            _ => self.dispatcher.claims.claim(replica, id),
+        };
+        let message = replica.get(id).ok_or("it is no longer in the queue")?;
+        let context = &self.dispatcher.context;
+        let now = context.deps.clock.now();
+        let held = message.state == MessageState::Held;
+        if let Some((why, _)) = context.user_lock(&message.envelope.origin.authenticated)
+            && !held
+            && matches!(wanted.verb, Verb::Release | Verb::ReleaseQuarantined | Verb::Retry)
+        {
+            return Err(format!("{why}; unlock the user first (`ppswctl user unlock`)"));
+        }
+        match &wanted.verb {
+            Verb::Hold if held => return Err("it is already held".to_owned()),
+            Verb::Release
+            | Verb::ReleaseQuarantined
+            | Verb::ReleaseCopy
+            | Verb::ReleaseCopyTo { .. }
+            | Verb::Reject { .. }
+            | Verb::Expire
+            | Verb::ExpireSilently
+                if !held =>
+            {
+                return Err("it is not held".to_owned());
+            }
+            Verb::Retry if held => return Err("it is held; use `release`".to_owned()),
+            Verb::Hold => into_result(replica.hold(id, OPERATE_TIMEOUT).await)?,
+            Verb::Retry => into_result(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?,
+            // Rules, filters and lists record why they hold a message.
+            Verb::ReleaseQuarantined if message.envelope.quarantine.is_none() => {
+                return Err("an operator holds it, so only an operator can release it".to_owned());
+            }
+            Verb::Release | Verb::ReleaseQuarantined => {
+                into_result(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?;
+                self.dispatcher.containment.clear_crash_record(id);
+            }
+            Verb::ReleaseCopy | Verb::ReleaseCopyTo { .. } => {
+                return release_copy(context, replica, &message, recipients, wanted).await;
+            }
+            Verb::Redirect { to } => {
+                return redirect(context, replica, &message, recipients, to, wanted).await;
+            }
+            Verb::Bounce
+            | Verb::Drop
+            | Verb::Reject { .. }
+            | Verb::Expire
+            | Verb::ExpireSilently => {
+                give_up(context, replica, &message, recipients, wanted).await?;
+                if replica.get(id).is_none() {
+                    self.dispatcher.containment.clear_crash_record(id);
+                }
+                return Ok(());
+            }
+        }
+        log_operator(context, &message, recipients, wanted);
+        Ok(())
+    }
+
+    /// Returns when the message will be given up, if that is known.
+    pub fn expiry(&self, message: &QueuedMessage) -> Option<UnixMs> {
+        let context = &self.dispatcher.context;
+        let routing = context.deps.router.current();
+        context.attempt_context(message, &*routing).expiry()
+    }
+
+    /// Returns the hosts that are down and the slowdowns that concern a name, or all if it is empty.
+    pub fn list_or_clear_hints(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+        let mut found =
+            self.dispatcher.context.transmitter.down_hosts().list_or_clear_hints(name, recall);
+        found.extend(self.dispatcher.context.transmitter.list_or_clear_detours(name, recall));
+        found.extend(self.destinations().list_or_clear_hints(name, recall));
+        found
+    }
+
+    /// Gives an attempt that has sent its final dot a moment to end, so that delivered mail is not reported as held.
+    async fn claim_briefly(&self, replica: &Arc<Replica>, id: MessageId) -> Option<Claim> {
+        let take = async {
+            loop {
+                match self.dispatcher.claims.claim(replica, id) {
+                    Some(claim) => return claim,
+                    None => sleep(ALONE_POLL).await,
+                }
+            }
+        };
+        timeout(HANG, take).await.ok()
+    }
+
+    /// Waits until no attempt for the message runs, and prevents new ones while the claim is held.
+    /// There is no claim if the verb goes ahead beside an attempt.
+    async fn claim_after_attempt(
+        &self,
+        replica: &Arc<Replica>,
+        id: MessageId,
+        verb: &Verb,
+    ) -> Result<Option<Claim>, String> {
+        let clock = &self.dispatcher.context.deps.clock;
+        let suspects = &self.dispatcher.containment.suspects;
+        let begun = clock.instant();
+        let drops = *verb == Verb::Drop;
+        let mut hangs = true;
+        loop {
+            if let Some(claim) = self.dispatcher.claims.claim(replica, id) {
+                if !drops {
+                    refuse_during_takeover(self, replica, id)?;
+                }
+                return Ok(Some(claim));
+            }
+            let waited = clock.instant().saturating_duration_since(begun);
+            hangs &= suspects.is_executing(id);
+            if drops && (suspects.is_suspect(id) || (hangs && waited >= HANG)) {
+                return Ok(None);
+            }
+            if waited >= OPERATE_TIMEOUT {
+                return Err("a delivery attempt is running; hold the message, and try again later"
+                    .to_owned());
+            }
+            sleep(ALONE_POLL).await;
+        }
+    }
+}
+
+/// Returns an error while the former leader may still be delivering the message after a takeover.
+fn refuse_during_takeover(
+    deliverer: &Deliverer,
+    replica: &Arc<Replica>,
+    id: MessageId,
+) -> Result<(), String> {
+    let now = deliverer.dispatcher.context.deps.clock.now();
+    match replica.get(id) {
+        Some(message) if message.not_before > now => Err(format!(
+            "the previous leader may still be delivering it; try again in {} s",
+            message.not_before.since(now).as_secs() + 1
+        )),
+        _ => Ok(()),
+    }
+}

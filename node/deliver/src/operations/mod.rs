@@ -1,0 +1,7 @@
+//! Changes to queued mail that no attempt makes: by operators, by their standing rules, and by content filters.
+
+pub(crate) mod actions;
+pub(crate) mod commands;
+pub mod recheck;
+pub(crate) mod release;
+pub(crate) mod standing_rules;

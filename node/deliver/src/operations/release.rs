@@ -1,0 +1,110 @@
+//! Releases held spam to some of its recipients. A hold concerns a whole message, so they get a copy.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use ppsw_base::{Envelope, FilterVerdict, Reason};
+use ppsw_client::traits::BodySource;
+use ppsw_control::{Verb, Wanted};
+use ppsw_mail::message::Header;
+use ppsw_spool::log::LogError;
+use ppsw_spool::queue::{BodyReader, Delivered, Outcome, QueuedMessage, Replica, Verdict};
+
+use super::actions::{log_operator, open_recipients, record};
+use crate::{attempt::result::RecordedEarly, content::derived::derive, context::DeliveryContext};
+
+/// A message without the mark that we have added, which would send it to the spam folder.
+struct WithoutSpamMark {
+    reader: BodyReader,
+    has_begun: bool,
+}
+
+#[async_trait]
+impl BodySource for WithoutSpamMark {
+    async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
+        let bytes = self.reader.next().await?;
+        let is_first = !std::mem::replace(&mut self.has_begun, true);
+        // The fields that we have added come first, and by themselves.
+        if is_first
+            && let Some(added) = &bytes
+            && !added.windows(3).any(|it| it == b"\n\r\n")
+        {
+            let mut header = Header::new(added.to_vec());
+            header.remove("X-Spam", |_| true);
+            return Ok(Some(header.into_bytes().into()));
+        }
+        Ok(bytes)
+    }
+}
+
+/// Queues the copy in the same log entry that finishes these recipients in the original.
+pub(crate) async fn release_copy(
+    context: &DeliveryContext,
+    replica: &Arc<Replica>,
+    message: &Arc<QueuedMessage>,
+    recipients: &[u32],
+    wanted: &Wanted,
+) -> Result<(), String> {
+    let original = &message.envelope;
+    let is_infected =
+        original.provenance.as_ref().is_some_and(|it| it.filters == FilterVerdict::Malware);
+    if is_infected || !original.quarantine.as_ref().is_some_and(|quarantine| quarantine.is_spam) {
+        return Err("it is not held as spam, so only an administrator can release it".to_owned());
+    }
+    let open: Vec<_> = open_recipients(message, recipients).collect();
+    if open.is_empty() {
+        return Err("it has already been released".to_owned());
+    }
+    let id = context.deps.queues.new_id().ok_or("this node cannot create messages")?;
+    let mut envelope = Envelope {
+        recipients: open.iter().map(|(_, attempt)| attempt.recipient.clone()).collect(),
+        // The time in quarantine must not count against its retries.
+        received: context.deps.clock.now(),
+        // The reader includes these fields.
+        prepend: Bytes::new(),
+        quarantine: None,
+        replaced: Vec::new(),
+        ..original.clone()
+    };
+    if let Verb::ReleaseCopyTo { to } = &wanted.verb {
+        for recipient in &mut envelope.recipients {
+            recipient.address.clone_from(to);
+        }
+    }
+    // Its recipient wants it, so it follows their forwarding like other mail.
+    if let Some(provenance) = &mut envelope.provenance {
+        provenance.filters = FilterVerdict::Clean;
+    }
+    let mut content =
+        WithoutSpamMark { reader: BodyReader::new(Arc::clone(replica), message), has_begun: false };
+    let copy = derive(replica, id, envelope, &mut content).await?;
+    let results = open.iter().map(|(number, attempt)| Delivered {
+        recipient: *number,
+        address: attempt.recipient.address.clone(),
+        verdict: Verdict::Delivered,
+        text: format!("released as {id}"),
+        reason: Reason::Other,
+        host: String::new(),
+    });
+    let outcome = Outcome {
+        message: message.id,
+        results: results.collect(),
+        finished: open.iter().map(|(number, _)| *number).collect(),
+        creates: vec![copy.clone()],
+        warned: false,
+        partial: false,
+    };
+    let routing = context.deps.router.current();
+    let completes = context
+        .attempt_context(message, &*routing)
+        .completes_message(&outcome, &RecordedEarly::default());
+    record(replica, outcome).await?;
+    log_operator(context, message, recipients, wanted);
+    context.log_created(message.id, &[copy]);
+    if completes {
+        let now = context.deps.clock.now();
+        context.deps.log.completed(message.id, now.since(original.received));
+    }
+    Ok(())
+}

@@ -1,0 +1,138 @@
+//! Aggregate DMARC reports (RFC 9990): tells other domains, once a day for the whole cluster, which
+//! hosts have sent mail in their name.
+
+mod report;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use futures::{StreamExt as _, stream};
+use ppsw_auth::dmarc::{self, Published};
+use ppsw_base::Clock;
+use ppsw_control::Plane;
+use ppsw_mail::AddrSpec;
+use ppsw_policy::{Configuration, dns::Dns};
+use ppsw_shared::{
+    daily::{self, DailyCounts, Subject},
+    leader::OnLeader,
+};
+use ppsw_signing::verify::{Records, Row};
+use report::{Record, Report};
+use tokio::sync::watch;
+
+use super::{attachment::is_plain, own_mail::OwnMail};
+
+/// Addresses to which one domain may want its reports.
+const DESTINATIONS_MAX: usize = 5;
+
+/// Domains that are looked up at once. Many domains in spam have name servers that never answer.
+const LOOKUPS_AT_ONCE: usize = 32;
+
+/// Reports to other domains while this node leads the control group.
+pub struct DmarcReporter {
+    pub results: DailyCounts,
+    pub plane: Plane,
+    pub configuration: watch::Receiver<Arc<Configuration>>,
+    pub dns: Arc<dyn Dns>,
+    pub mail: OwnMail,
+    pub clock: Arc<dyn Clock>,
+}
+
+impl DmarcReporter {
+    /// Never returns.
+    pub async fn run(self) {
+        let mut job = OnLeader::every(daily::SETTLED, || self.plane.leads_control());
+        loop {
+            job.turn().await;
+            let finished = self.results.finished(daily::today(self.clock.now()));
+            let from = self.configuration.borrow().options().dmarc_report_sender.clone();
+            for of_day in finished.chunk_by(|a, b| a.0.day == b.0.day) {
+                if let Some(from) = &from {
+                    self.report_day(from, of_day).await;
+                }
+                self.results.forget(of_day[0].0.day);
+            }
+        }
+    }
+
+    /// Sends one report for each DMARC record, which covers the subdomains that inherit it.
+    async fn report_day(&self, from: &str, counts: &[(Subject, u32)]) {
+        let mut lookups = Vec::new();
+        for of_author in counts.chunk_by(|a, b| a.0.domain == b.0.domain) {
+            lookups.push(self.records(of_author));
+        }
+        let found: Vec<_> = stream::iter(lookups).buffer_unordered(LOOKUPS_AT_ONCE).collect().await;
+        let mut reports: BTreeMap<String, Report<'_>> = BTreeMap::new();
+        for (published, records) in found.into_iter().flatten() {
+            let domain = published.domain.clone();
+            let report = reports.entry(domain).or_insert_with(|| Report {
+                from,
+                day: counts[0].0.day,
+                published,
+                records: Vec::new(),
+            });
+            report.records.extend(records);
+        }
+        for (domain, report) in reports {
+            for uri in report.published.report_to.iter().take(DESTINATIONS_MAX) {
+                let Some(to) = self.authorised_report_address(&domain, uri).await else { continue };
+                if let Err(why) = self.mail.send(|id, now| report.to_message(to, id, now)).await {
+                    tracing::warn!(domain, to, why, "cannot send a DMARC report");
+                }
+            }
+        }
+    }
+
+    /// Returns the records about one author domain, if it wants reports.
+    async fn records(&self, counts: &[(Subject, u32)]) -> Option<(Published, Vec<Record>)> {
+        let dns = Records(&*self.dns);
+        let author = &counts.first()?.0.domain;
+        // The domain appears in the header of the report.
+        if !author.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte)) {
+            return None;
+        }
+        let published = match dmarc::published(&dns, author).await {
+            Ok(published) => published?,
+            Err(error) => {
+                tracing::info!(author, %error, "cannot look up where to send a DMARC report");
+                return None;
+            }
+        };
+        if published.report_to.is_empty() {
+            return None;
+        }
+        let mut records = Vec::new();
+        for (subject, count) in counts {
+            let Ok(row) = serde_json::from_str::<Row>(&subject.result) else { continue };
+            let [domain, _, result] = &row.spf;
+            let passes_spf = result == "pass"
+                && dmarc::is_aligned(&dns, author, domain, published.is_spf_strict).await
+                    == Ok(true);
+            let mut passes_dkim = false;
+            for [domain, _, result] in &row.dkim {
+                passes_dkim |= result == "pass"
+                    && dmarc::is_aligned(&dns, author, domain, published.is_dkim_strict).await
+                        == Ok(true);
+            }
+            let source = subject.host.clone();
+            let author = author.clone();
+            records.push(Record { source, author, count: *count, passes_spf, passes_dkim, row });
+        }
+        Some((published, records))
+    }
+
+    /// Returns the address in a URI. Another organisation must have agreed to get the reports about a
+    /// domain (RFC 9990 §4), or anybody could have them sent to a victim.
+    async fn authorised_report_address<'a>(&self, domain: &str, uri: &'a str) -> Option<&'a str> {
+        let (scheme, rest) = uri.split_once(':')?;
+        let address = rest.split(['!', '?']).next()?;
+        if !scheme.eq_ignore_ascii_case("mailto") || !is_plain(address) {
+            return None;
+        }
+        let receiver = AddrSpec::new(address).domain().to_ascii_lowercase();
+        if dmarc::is_aligned(&Records(&*self.dns), domain, &receiver, false).await == Ok(true) {
+            return Some(address);
+        }
+        let agreed = self.dns.texts(&format!("{domain}._report._dmarc.{receiver}")).await.ok()?;
+        if agreed.iter().any(|text| text.starts_with("v=DMARC1")) { Some(address) } else { None }
+    }
+}

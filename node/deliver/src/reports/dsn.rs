@@ -1,0 +1,250 @@
+//! Writes the bounces, delay warnings and reports of success that the results of an attempt require.
+//! Pure.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use ppsw_base::{MessageId, UnixMs};
+use ppsw_client::reply::printable;
+use ppsw_mail::{
+    AddrSpec,
+    message::{
+        Status,
+        bounce::{
+            Event, Forwarding, Kind, RETURNED_MESSAGE_BYTES_MAX, Report, Reported, ReturnPath,
+            Returned, asks, divide, entitlement, wants_warning,
+        },
+    },
+};
+use ppsw_policy::{Options, retry::DeliveryError};
+use ppsw_spool::queue::{Created, Outcome, Verdict};
+
+use crate::attempt::{
+    dsn_options::{ReportedName, notify_of, reported_name, sender_for},
+    result::{AddressResult, AttemptContext},
+};
+
+/// A report that somebody has asked for.
+#[derive(Debug)]
+pub struct RequestedReport {
+    kind: Kind,
+    to: String,
+    recipients: Vec<Reported>,
+    /// For each of them: the number of a recipient and the key of an address in the outcome.
+    keys: Vec<(u32, String)>,
+}
+
+/// The facts about a message that only reports need.
+#[derive(Debug)]
+pub(crate) struct ReturnedMessage {
+    /// Its beginning, with the whole header unless that is too long.
+    pub(crate) first_bytes: Vec<u8>,
+    pub(crate) is_whole: bool,
+    pub(crate) path: ReturnPath,
+}
+
+/// A report cannot be created, so the result that needs it must not be recorded.
+#[derive(Debug, thiserror::Error)]
+#[error("this node cannot create a report, because its number does not fit into message ids")]
+pub(crate) struct NoMessageId;
+
+/// The reports of an attempt while they are collected.
+#[derive(Default)]
+struct ReportCollector {
+    /// By kind and addressee.
+    reports: BTreeMap<(Kind, String), RequestedReport>,
+    /// A report names an alias once, however many of its members it is about.
+    reported_aliases: BTreeSet<(Kind, String, String)>,
+}
+
+/// Returns the size of the largest message that a report returns with its body.
+pub(crate) fn return_limit(options: &Options) -> usize {
+    let limit = usize::try_from(options.bounce_return_size_limit).unwrap_or(usize::MAX);
+    limit.min(RETURNED_MESSAGE_BYTES_MAX)
+}
+
+impl ReportCollector {
+    fn add(
+        &mut self,
+        kind: Kind,
+        to: &str,
+        named: ReportedName<'_>,
+        number: u32,
+        result: &AddressResult,
+    ) {
+        let identity = format!("{} {}", named.address, named.orcpt);
+        if !self.reported_aliases.insert((kind, to.to_owned(), identity)) {
+            return;
+        }
+        let wanted = self.reports.entry((kind, to.to_owned())).or_insert_with(|| RequestedReport {
+            kind,
+            to: to.to_owned(),
+            recipients: Vec::new(),
+            keys: Vec::new(),
+        });
+        wanted.recipients.push(describe_recipient(kind, named, result));
+        wanted.keys.push((number, result.address.key.clone()));
+    }
+}
+
+/// Describes a result to somebody who knows its address by this name.
+fn describe_recipient(kind: Kind, named: ReportedName<'_>, result: &AddressResult) -> Reported {
+    let reported = Reported {
+        recipient: named.address.to_owned(),
+        original: named.orcpt.to_owned(),
+        forwarding: Forwarding::No,
+        text: result.text.clone(),
+        status: result.status,
+        remote: result.host.as_ref().map(|host| host.name.clone()),
+        reply: result.reply.as_ref().map(|reply| printable(&reply.to_string())),
+        output: result.program_output.clone(),
+    };
+    let address = &result.address;
+    if kind != Kind::Expanded && AddrSpec::new(named.address).is_same(&address.rcpt.address) {
+        return reported;
+    }
+    if kind.event() == Event::Success {
+        // The words of the next hop would tell the sender nothing but where the mail has gone.
+        let text = "The message was accepted.".to_owned();
+        let status = Status::SUCCESS;
+        let output = String::new();
+        return Reported { text, status, remote: None, reply: None, output, ..reported };
+    }
+    let private = address.parents.iter().chain([&address.rcpt.address]).map(String::as_str);
+    let reported = reported.concealing(private);
+    // A loop is a fault of the alias as a whole.
+    if !address.has_sibling_addresses || result.status == Status::LOOP {
+        return reported;
+    }
+    // A program that reads "user unknown" here would stop writing to an address that works.
+    Reported { status: Status::LIST, reply: None, forwarding: Forwarding::ToSeveral, ..reported }
+}
+
+impl AttemptContext<'_> {
+    /// Returns the reports that are asked for (RFC 3461 §4.1), one for each kind and addressee.
+    /// [`Self::attach_reports`] decides which of them are sent.
+    pub fn reports(&self, results: &[AddressResult]) -> Vec<RequestedReport> {
+        if self.is_bounce() {
+            return Vec::new();
+        }
+        let message = self.message;
+        let sender = &message.envelope.sender;
+        let warns = !message.warned && self.known_age() >= self.routing.options().delay_warning;
+        let delayed =
+            if warns { Some(Kind::Delayed { until: self.give_up_time(results) }) } else { None };
+        let mut collected = ReportCollector::default();
+        for result in results {
+            let address = &result.address;
+            if address.return_path.is_empty() || address.is_blind {
+                // Nobody wants reports after `errors-to=""`, and one would reveal a blind copy.
+                continue;
+            }
+            for confirmed in &address.success_recipients {
+                let kind = match (&result.verdict, result.success_report) {
+                    (Verdict::Delivered, Some(_)) | (Verdict::Failed, _)
+                        if confirmed.is_expanded =>
+                    {
+                        Kind::Expanded
+                    }
+                    (Verdict::Delivered, Some(kind)) => kind,
+                    _ => continue,
+                };
+                let number = confirmed.recipient;
+                collected.add(kind, sender, reported_name(message, number), number, result);
+            }
+            let kind = match (&result.verdict, delayed) {
+                (Verdict::Failed, _) => Kind::Failed,
+                (Verdict::Deferred { .. }, Some(delayed)) => delayed,
+                _ => continue,
+            };
+            let to = &address.return_path;
+            for number in address.recipients.iter().copied() {
+                let (named, notify) = if *to == sender_for(message, number) {
+                    (reported_name(message, number), notify_of(message, number))
+                } else {
+                    // The owner of an alias has to know which of its members has failed.
+                    (ReportedName { address: &address.rcpt.address, orcpt: "" }, "")
+                };
+                if asks(notify, kind.event()) {
+                    collected.add(kind, to, named, number, result);
+                }
+            }
+        }
+        collected.reports.into_values().collect()
+    }
+
+    /// Returns when the last of the deferred addresses will be given up.
+    fn give_up_time(&self, results: &[AddressResult]) -> UnixMs {
+        let mut longest = Duration::ZERO;
+        for result in results {
+            if matches!(result.verdict, Verdict::Deferred { .. }) {
+                let rule =
+                    self.routing.retry(&result.address.rcpt.address, &DeliveryError::default());
+                longest = longest.max(rule.expires_after());
+            }
+        }
+        self.message.envelope.received.plus(longest)
+    }
+
+    /// Adds those reports to an outcome to which their addressees are entitled.
+    pub(crate) fn attach_reports(
+        &self,
+        outcome: &mut Outcome,
+        wanted: Vec<RequestedReport>,
+        original: &ReturnedMessage,
+        new_id: &dyn Fn() -> Option<MessageId>,
+    ) -> Result<(), NoMessageId> {
+        let options = self.routing.options();
+        let envelope = &self.message.envelope;
+        for RequestedReport { kind, to, recipients, keys } in wanted {
+            if kind.event() == Event::Delay {
+                // Also if the sender gets no warning: this is decided once.
+                outcome.warned = true;
+                if !wants_warning(&original.first_bytes) {
+                    continue;
+                }
+            }
+            // Any other address comes from our own policy.
+            let path = if to == envelope.sender { original.path } else { ReturnPath::Plausible };
+            let Some(extent) = entitlement(kind.event(), envelope, path) else { continue };
+            let mut returned = Returned::of(
+                &original.first_bytes,
+                original.is_whole,
+                extent,
+                return_limit(options),
+            );
+            // Mail that we have sent may have come back, and nobody else would remove our tag.
+            let untagged = self.routing.configuration().and_then(|it| it.untagged(&to));
+            let to = untagged.unwrap_or(to);
+            let mut keys = keys.into_iter();
+            for recipients in divide(&recipients) {
+                let id = new_id().ok_or(NoMessageId)?;
+                let report = Report {
+                    kind,
+                    id,
+                    to: &to,
+                    reporter: self.own_hostname,
+                    domain: &options.qualify_domain,
+                    reply_to: options.errors_reply_to.as_deref(),
+                    wording: options.texts.wording(kind),
+                    about: self.message.id,
+                    envelope,
+                    recipients,
+                    returned: &returned,
+                    now: self.now,
+                };
+                let (envelope, content) = report.to_message();
+                let mut created = Created::new(id, envelope, content);
+                created.about = keys.by_ref().take(recipients.len()).collect();
+                outcome.creates.push(created);
+                if returned.bytes().len() > RETURNED_MESSAGE_BYTES_MAX {
+                    // A long list may need hundreds of reports, which are all in memory at once.
+                    returned = Returned::Nothing;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,318 @@
+//! Reads the DMARC and TLS reports that arrive for our domains. The messages are delivered as usual.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use ppsw_base::{AuthResult, Envelope, SenderKind};
+use ppsw_import::feedback;
+use ppsw_mail::{
+    AddrSpec, canonical,
+    message::{files, header_and_body},
+};
+use ppsw_proto::control as pb;
+use ppsw_shared::received::{OTHERS, add_up, condense, missing};
+use ppsw_signing::provenance;
+use ppsw_spool::queue::{BodyReader, QueuedMessage, Replica};
+use ppsw_sys::blocking;
+use serde_json::Value;
+
+use crate::{context::DeliveryContext, traits::Routing};
+
+/// The rest of a larger message is not read.
+const MESSAGE_BYTES_MAX: u64 = 10 << 20;
+
+/// No further attachment of a message is unpacked after this many bytes.
+const UNPACKED_BYTES_MAX: u64 = 3 * feedback::UNPACKED_BYTES_MAX;
+
+/// Attachments of a message that are unpacked.
+const FILES_MAX: u64 = 32;
+
+/// Reports that are taken from one message, which usually has one.
+const REPORTS_MAX: usize = 100;
+
+/// Sources of one report that get a row of their own.
+const SOURCES_MAX: usize = 100;
+
+/// Longest text from a report.
+const TEXT_CHARS_MAX: usize = 100;
+
+/// Whether this is the first attempt of a message that may contain a report.
+pub(crate) fn may_contain_new_report(message: &QueuedMessage, routing: &dyn Routing) -> bool {
+    let names = &routing.options().report_recipients;
+    for attempt in &message.recipients {
+        if attempt.attempts == 0
+            && let Some((local, _)) = AddrSpec::new(&attempt.recipient.address).parts()
+            && names.iter().any(|name| matches_name(local, name))
+        {
+            return true;
+        }
+    }
+    false
+}
+
+/// Whether a local part matches one of the `report_recipients`, which may end with `*`.
+fn matches_name(local: &str, name: &str) -> bool {
+    match name.strip_suffix('*') {
+        Some(start) => local.get(..start.len()).is_some_and(|it| it.eq_ignore_ascii_case(start)),
+        None => local.eq_ignore_ascii_case(name),
+    }
+}
+
+/// Shows the reports in a message to the managers of their domains.
+pub(crate) async fn import_dmarc_and_tls_reports(
+    context: &DeliveryContext,
+    replica: &Arc<Replica>,
+    message: &QueuedMessage,
+    routing: &dyn Routing,
+) {
+    let id = message.id;
+    let envelope = &message.envelope;
+    let mut dmarc = None;
+    if let Some(provenance) = &envelope.provenance
+        && let Some(authentication) = &provenance.authentication
+    {
+        dmarc = Some(authentication.dmarc);
+    }
+    let kind = provenance::kind_of(envelope);
+    if dmarc == Some(AuthResult::Fail) || kind == SenderKind::Notice {
+        return;
+    }
+    let mut body = BodyReader::new(Arc::clone(replica), message);
+    let mut content = Vec::new();
+    // The delivery that follows reports a message that cannot be read.
+    while content.len() as u64 <= MESSAGE_BYTES_MAX
+        && let Ok(Some(bytes)) = body.next().await
+    {
+        content.extend_from_slice(&bytes);
+    }
+    let author = envelope.provenance.as_ref().map_or("", |it| it.author.as_str());
+    let sender =
+        sanitise(AddrSpec::new(if author.is_empty() { &envelope.sender } else { author }).domain());
+    let reports = blocking::run(move || in_message(&content)).await;
+    if reports.is_empty() {
+        tracing::info!(%id, "found no readable DMARC or TLS report in a message for one of the report_recipients");
+    }
+    for report in reports {
+        let parent = report.domain.split_once('.').map_or("", |(_, parent)| parent);
+        // Untrusted clients reach only our own domains.
+        if routing.is_own_domain(&report.domain)
+            || routing.is_own_domain(parent)
+            || (kind == SenderKind::Stranger && has_recipient_in(envelope, &report.domain))
+        {
+            let sender = sender.clone();
+            let is_verified = dmarc == Some(AuthResult::Pass);
+            let arrived_ms = envelope.received.0;
+            context.deps.received_reports.add(pb::ReceivedReport {
+                sender,
+                is_verified,
+                arrived_ms,
+                ..report
+            });
+        } else {
+            tracing::info!(%id, domain = report.domain, "ignoring a report about a domain that is not ours");
+        }
+    }
+}
+
+fn has_recipient_in(envelope: &Envelope, domain: &str) -> bool {
+    envelope.recipients.iter().any(|to| AddrSpec::new(&to.address).canonical_domain() == domain)
+}
+
+fn in_message(message: &[u8]) -> Vec<pb::ReceivedReport> {
+    let (header, body) = header_and_body(message);
+    let mut reports = Vec::new();
+    let mut unpacked = 0;
+    let mut is_complete = message.len() as u64 <= MESSAGE_BYTES_MAX;
+    for file in files(header, body) {
+        if unpacked >= UNPACKED_BYTES_MAX || reports.len() > REPORTS_MAX {
+            is_complete = false;
+            break;
+        }
+        let Some(text) = feedback::unpack(&file) else {
+            unpacked += feedback::UNPACKED_BYTES_MAX;
+            is_complete = false;
+            continue;
+        };
+        // Parsing has a cost too, which limits the number of small files.
+        unpacked += (text.len() as u64).max(UNPACKED_BYTES_MAX / FILES_MAX);
+        if text.trim_start().starts_with('{') {
+            reports.extend(of_tls(&text));
+        } else {
+            reports.extend(of_dmarc(&text));
+        }
+    }
+    if !is_complete || !(1..=REPORTS_MAX).contains(&reports.len()) {
+        reports.truncate(REPORTS_MAX);
+        reports.extend(unreadable_report_note(header));
+    }
+    reports
+}
+
+/// Returns a note in place of the report that the subject announces (RFC 7489 §7.2.1.1, RFC 8460
+/// §5.3), so that nobody takes the sums for complete.
+fn unreadable_report_note(header: &[u8]) -> Option<pb::ReceivedReport> {
+    let header = String::from_utf8_lossy(header).to_ascii_lowercase();
+    let domain = header.split_once("subject: report domain:")?.1.split_whitespace().next()?;
+    let kind = if header.contains("tls-report-domain:") { "tls" } else { "dmarc" };
+    let note = missing(kind, "a report was damaged or too large");
+    Some(received_report(kind, domain, "unread", [note].into_iter()))
+}
+
+fn of_dmarc(xml: &str) -> Option<pb::ReceivedReport> {
+    let report = feedback::aggregate(xml)?;
+    let id = format!("{} {}", report.id, report.organization);
+    Some(received_report("dmarc", &report.domain, &id, report.records.iter().map(dmarc_source)))
+}
+
+fn dmarc_source(record: &feedback::Record) -> pb::ReportedSource {
+    let (failed, problem) = match (record.passes_dkim, record.passes_spf) {
+        (true, true) => (0, String::new()),
+        (true, false) => (0, "SPF fails".to_owned()),
+        (false, true) => (0, "DKIM fails".to_owned()),
+        (false, false) if record.spf_domain.is_empty() => {
+            (record.count, "SPF and DKIM fail".to_owned())
+        }
+        (false, false) => {
+            (record.count, sanitise(&format!("SPF and DKIM fail; sent as {}", record.spf_domain)))
+        }
+    };
+    let source = match record.source {
+        Some(address) => address.to_string(),
+        None => OTHERS.to_owned(),
+    };
+    pb::ReportedSource {
+        source,
+        passed: record.count - failed,
+        failed,
+        problems: vec![problem],
+        ..<_>::default()
+    }
+}
+
+/// Reads a TLS report (RFC 8460 §4), which may be about several domains.
+fn of_tls(json: &str) -> Vec<pb::ReceivedReport> {
+    /// JSON takes many times its size in memory.
+    const JSON_BYTES_MAX: usize = 1 << 20;
+    if json.len() > JSON_BYTES_MAX {
+        return Vec::new();
+    }
+    let Ok(report) = serde_json::from_str::<Value>(json) else { return Vec::new() };
+    // The number of each domain's first policy, and the results of all its policies.
+    let mut by_domain: BTreeMap<&str, (usize, Vec<pb::ReportedSource>)> = BTreeMap::new();
+    let organization = text_of(&report["organization-name"]);
+    for (number, policy) in elements_of(&report["policies"]).iter().enumerate() {
+        let Some(domain) = policy["policy"]["policy-domain"].as_str() else { continue };
+        let mut problems = Vec::new();
+        for detail in elements_of(&policy["failure-details"]) {
+            let result = text_of(&detail["result-type"]);
+            let host = text_of(&detail["receiving-mx-hostname"]);
+            problems.push(sanitise(&format!("{result} {host}")));
+        }
+        let source = pb::ReportedSource {
+            source: organization.clone(),
+            passed: policy["summary"]["total-successful-session-count"].as_u64().unwrap_or(0),
+            failed: policy["summary"]["total-failure-session-count"].as_u64().unwrap_or(0),
+            problems,
+            ..<_>::default()
+        };
+        by_domain.entry(domain).or_insert_with(|| (number, Vec::new())).1.push(source);
+    }
+    let id = text_of(&report["report-id"]);
+    let mut reports = Vec::with_capacity(by_domain.len());
+    for (domain, (number, sources)) in by_domain {
+        reports.push(received_report(
+            "tls",
+            domain,
+            &format!("{number} {id}"),
+            sources.into_iter(),
+        ));
+    }
+    reports
+}
+
+/// Returns a JSON string in a safe form. Any other value counts as empty.
+fn text_of(value: &Value) -> String {
+    sanitise(value.as_str().unwrap_or_default())
+}
+
+/// Returns the elements of a JSON array. Any other value has none.
+fn elements_of(value: &Value) -> &[Value] {
+    match value {
+        Value::Array(elements) => elements,
+        _ => &[],
+    }
+}
+
+fn received_report(
+    kind: &str,
+    domain: &str,
+    id: &str,
+    all: impl Iterator<Item = pb::ReportedSource>,
+) -> pb::ReceivedReport {
+    let mut by_source: BTreeMap<String, pb::ReportedSource> = BTreeMap::new();
+    for one in all {
+        let one = pb::ReportedSource { kind: kind.to_owned(), ..one };
+        add_up(by_source.entry(one.source.clone()).or_default(), &one);
+    }
+    let sources = condense(by_source.into_values().collect(), SOURCES_MAX);
+    let domain = canonical(sanitise(domain).trim_end_matches('.')).into_owned();
+    pb::ReceivedReport { domain, id: format!("{kind} {}", sanitise(id)), sources, ..<_>::default() }
+}
+
+/// Makes a stranger's text short, and safe for a terminal.
+fn sanitise(text: &str) -> String {
+    text.trim()
+        .chars()
+        .filter(|it| *it == ' ' || it.is_ascii_graphic())
+        .take(TEXT_CHARS_MAX)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn rows(files: &[String]) -> Vec<pb::ReportedSource> {
+        let mut message = "Subject: Report Domain: a.example Submitter: b.example\r\n\
+                           Content-Type: multipart/mixed; boundary=b\r\n\r\n"
+            .to_owned();
+        for file in files {
+            message += &format!("--b\r\nContent-Type: application/octet-stream\r\n\r\n{file}\r\n");
+        }
+        message += "--b--\r\n";
+        let reports = in_message(message.as_bytes());
+        assert!(reports.iter().all(|report| report.domain == "a.example"), "{reports:?}");
+        reports.into_iter().flat_map(|report| report.sources).collect()
+    }
+
+    #[test]
+    fn every_record_counts() {
+        let record = |source: &str, result: &str| {
+            format!(
+                "<record><row><source_ip>{source}</source_ip><count>2</count>\
+                 <policy_evaluated><spf>{result}</spf></policy_evaluated></row></record>\r\n"
+            )
+        };
+        let mut xml =
+            "<feedback><policy_published><domain>a.example</domain></policy_published>".to_owned();
+        xml.extend((1..=400).map(|host| record(&format!("2001:db8::{host}"), "fail")));
+        xml.extend([record("unknown", "fail"), record("203.0.113.1", "pass")]);
+        let rows = rows(&[xml + "</feedback>"]);
+        assert_eq!(rows.len(), SOURCES_MAX + 1);
+        assert_eq!(rows.iter().map(|row| row.failed).sum::<u64>(), 802);
+        assert!(rows.iter().any(|row| row.source == "203.0.113.1" && row.passed == 2));
+    }
+
+    #[test]
+    fn every_policy_and_attachment_counts_or_is_reported_missing() {
+        let policy = json!({
+            "policy": {"policy-domain": "a.example"},
+            "summary": {"total-failure-session-count": 1},
+        });
+        let files = vec![json!({"policies": vec![policy; 25]}).to_string(); 40];
+        assert_eq!(Vec::from_iter(rows(&files[..5]).iter().map(|row| row.failed)), [25; 5]);
+        assert_eq!(rows(&files).last().unwrap().source, "missing reports");
+        assert_eq!(rows(&["<feedback>".to_owned()])[0].source, "missing reports");
+    }
+}

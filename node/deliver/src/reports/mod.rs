@@ -1,0 +1,8 @@
+//! Reports about mail: delivery status notifications, and the reports of DMARC and TLS in both directions.
+
+pub(crate) mod attachment;
+pub mod dmarc;
+pub(crate) mod dsn;
+pub(crate) mod incoming;
+pub mod own_mail;
+pub mod tls;

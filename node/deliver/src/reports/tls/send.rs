@@ -1,0 +1,148 @@
+//! Sends the reports about each finished day.
+
+use std::sync::Arc;
+
+use ppsw_base::Clock;
+use ppsw_client::{
+    https::HttpsFetcher,
+    sts::{self, StsPolicies},
+};
+use ppsw_control::Plane;
+use ppsw_policy::{Configuration, dns::Dns};
+use ppsw_shared::{daily, leader::OnLeader};
+use tokio::sync::watch;
+
+use super::{
+    Subject, TlsResultType, TlsSessions,
+    report::{Policy, Report, report_addresses},
+};
+use crate::reports::{attachment::is_plain, own_mail::OwnMail};
+
+/// Places to which one domain may want its reports.
+const DESTINATIONS_MAX: usize = 5;
+
+/// Format of reports that are sent by HTTPS (RFC 8460 §5.4).
+const MEDIA_TYPE: &str = "application/tlsrpt+gzip";
+
+/// Reports to other domains while this node leads the control group.
+pub struct Reporter {
+    pub sessions: TlsSessions,
+    pub plane: Plane,
+    pub configuration: watch::Receiver<Arc<Configuration>>,
+    pub dns: Arc<dyn Dns>,
+    pub sts: StsPolicies,
+    pub web: HttpsFetcher,
+    pub mail: OwnMail,
+    pub clock: Arc<dyn Clock>,
+}
+
+impl Reporter {
+    /// Returns the client that posts reports. Any domain can name any URL, so it must not reach
+    /// servers inside the network.
+    pub fn https_client(web: &HttpsFetcher) -> HttpsFetcher {
+        web.with_limits(sts::FETCH).for_policies().public_only()
+    }
+
+    /// Never returns.
+    pub async fn run(&self) {
+        let mut job = OnLeader::every(daily::SETTLED, || self.plane.leads_control());
+        loop {
+            job.turn().await;
+            let finished = self.sessions.finished(daily::today(self.clock.now()));
+            let Some(last) = finished.last().map(|(subject, _)| subject.day) else { continue };
+            let from = self.configuration.borrow().options().tls_report_sender.clone();
+            if let Some(from) = from {
+                for sessions in finished.chunk_by(is_same_report) {
+                    self.report(&from, sessions).await;
+                }
+            }
+            self.sessions.forget(last);
+        }
+    }
+
+    /// Reports about one domain and one day, if the domain wants that.
+    async fn report(&self, from: &str, sessions: &[(Subject, u32)]) {
+        let Some((Subject { day, domain, .. }, _)) = sessions.first() else { return };
+        let records = self.dns.texts(&format!("_smtp._tls.{domain}")).await.unwrap_or_default();
+        let to = report_addresses(&records);
+        if to.is_empty() {
+            return;
+        }
+        let published = self.sts.published(domain).await;
+        let mut sessions = sessions.to_vec();
+        // A domain that tests its policy gets mail at other hosts, too, and wants to know.
+        for (subject, _) in sessions.iter_mut().filter(|(subject, _)| !subject.dane) {
+            let is_listed = published.as_ref().is_none_or(|policy| policy.allows(&subject.host));
+            if !is_listed && subject.result.is_empty() {
+                TlsResultType::Validation.name().clone_into(&mut subject.result);
+            }
+        }
+        let dane = self.dane_policy(&sessions).await;
+        let sts = published.map(|policy| Policy {
+            text: self.sts.policy_text(domain),
+            hosts: policy.hosts().to_vec(),
+        });
+        let report = Report { domain, day: *day, from, sessions: &sessions, dane, sts };
+        for to in to.iter().take(DESTINATIONS_MAX) {
+            let sent = match to.strip_prefix("mailto:") {
+                Some(address) => {
+                    let address = address.split('?').next().unwrap_or_default();
+                    if !is_plain(address) {
+                        continue;
+                    }
+                    self.mail.send(|id, now| report.to_message(address, id, now)).await.map(|_| ())
+                }
+                None => {
+                    let content = report.compressed().into();
+                    self.web.post(to, MEDIA_TYPE, content, "").await.map(|_| ())
+                }
+            };
+            if let Err(why) = sent {
+                tracing::info!(domain, to, why, "cannot send a TLS report");
+            }
+        }
+    }
+
+    async fn dane_policy(&self, sessions: &[(Subject, u32)]) -> Policy {
+        const SMTP: u16 = 25;
+        let mut policy = Policy::default();
+        for (Subject { host, .. }, _) in sessions.iter().filter(|(subject, _)| subject.dane) {
+            if !policy.hosts.contains(host) {
+                let records = self.dns.tlsa(host, SMTP).await.unwrap_or_default().records;
+                policy.text.extend(records.iter().map(ToString::to_string));
+                policy.hosts.push(host.clone());
+            }
+        }
+        policy
+    }
+}
+
+/// Whether two counts are about the same day and domain.
+fn is_same_report((a, _): &(Subject, u32), (b, _): &(Subject, u32)) -> bool {
+    a.day == b.day && a.domain == b.domain
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use ppsw_client::connect::TcpConnector;
+    use ppsw_policy::dns::FixedDns;
+
+    use super::*;
+
+    #[tokio::test]
+    #[allow(clippy::disallowed_methods, reason = "a test server on loopback")]
+    async fn reports_are_not_posted_to_private_addresses() {
+        let server = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = server.local_addr().unwrap();
+        let dns = FixedDns::default().with_address("inside.example", address.ip());
+        let web = HttpsFetcher::new(Arc::new(dns), Arc::new(TcpConnector::default()), sts::FETCH);
+        let web = Reporter::https_client(&web.unwrap());
+        for host in ["inside.example", "127.0.0.1", "[::ffff:127.0.0.1]"] {
+            let url = format!("https://{host}:{}/", address.port());
+            let why = web.post(&url, MEDIA_TYPE, "x".into(), "").await.unwrap_err();
+            assert!(why.contains("not a public address"), "{why}");
+        }
+        assert!(server.accept().now_or_never().is_none());
+    }
+}

@@ -1,0 +1,492 @@
+//! Decides which transaction starts next, for all destinations of a node. It does no I/O.
+//!
+//! A transaction that cannot start gets an *entry* in one of the fair queues of its destination. When its turn comes, a slot is *reserved* for it, and
+//! it is told: its attempt goes on if it is still there, or else the message is attempted anew.
+
+use std::{
+    collections::{BTreeMap, HashMap, VecDeque},
+    ops::RangeInclusive,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use ppsw_base::{MessageId, PartitionId};
+use ppsw_client::down::MessageKey;
+use tokio::sync::Notify;
+
+use super::{
+    fair_queue::{FairQueues, TransactionKey, fair_queue_index},
+    limiter::{Limits, QueueLoad},
+    pattern::{MailPattern, PackedPattern},
+    pools::{Pools, Slot, SlotClass},
+    queue::DestinationQueue,
+};
+
+/// Destinations with a queue. Beyond this number, those without a transaction are forgotten, and
+/// those with limits last.
+const DESTINATIONS_MAX: usize = 4_000;
+
+/// How long a slot stays reserved.
+const RESERVATION_TIME: Duration = Duration::from_secs(2);
+
+/// One turn in so many goes to mail that was tried before, even while fresh mail waits.
+const RETRY_TURN: usize = 8;
+
+/// The longest time between two looks at all queues, whose limits other nodes change, and the shortest.
+const ROUND_INTERVAL_MAX: Duration = Duration::from_millis(100);
+const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(2);
+
+/// A wait is short if no more transactions wait than this: for the destination, and on the node.
+const SHORT_QUEUE: usize = 100;
+const SHORT_WAITS_MAX: usize = 400;
+
+/// A transaction that wants to start.
+pub(super) struct SlotRequest<'a> {
+    pub(super) key: TransactionKey,
+    pub(super) partition: PartitionId,
+    pub(super) queue: &'a str,
+    pub(super) is_program: bool,
+    pub(super) limits: Limits,
+    pub(super) mail: MailPattern<&'a str>,
+    /// The senders of a destination take turns.
+    pub(super) sender_for_fairness: &'a str,
+    pub(super) is_retry: bool,
+    pub(super) is_large: bool,
+    /// Transactions of the message that follow it to this destination.
+    pub(super) following_transactions: usize,
+    /// If false, it gets no entry, because earlier transactions of the message have one.
+    pub(super) may_enqueue: bool,
+}
+
+pub(super) enum SlotAnswer {
+    Start(Arc<str>, Slot),
+    /// `notify` fires when a slot is reserved for the transaction.
+    Wait {
+        notify: Arc<Notify>,
+        is_short: bool,
+    },
+    NotQueued,
+}
+
+#[derive(Debug)]
+pub(super) struct QueueEntry {
+    number: u64,
+    partition: PartitionId,
+    pub(super) queue: Arc<str>,
+    pub(super) mail: PackedPattern,
+    pub(super) enqueued_at: Instant,
+    state: State,
+    /// Set while an attempt waits for a slot.
+    notify: Option<Arc<Notify>>,
+    /// The attempt in progress has asked for it.
+    is_requested: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum State {
+    Waiting,
+    Reserved(Slot),
+    /// It did not come in time. It has had its turn, so it need not wait for others again.
+    Missed,
+}
+
+#[derive(Debug)]
+pub(super) struct SlotAllocator {
+    pub(super) queues: HashMap<Arc<str>, DestinationQueue>,
+    /// No other node has to agree before this one connects.
+    pub(super) is_only_node: bool,
+    /// Messages that must be attempted now.
+    pub(super) granted_messages: Vec<MessageKey>,
+    /// Deferred messages that deserve an attempt before their time.
+    pub(super) early_retries: Vec<MessageKey>,
+    /// When [`Self::serve_all_queues`] is due.
+    pub(super) next_round: Instant,
+    /// Boxed, because ascending keys leave the nodes of the tree half empty.
+    entries: BTreeMap<TransactionKey, Box<QueueEntry>>,
+    last_entry_number: u64,
+    /// The number of entries for which an attempt waits.
+    waiting_attempts: usize,
+    /// Reservations, with the times at which they lapse.
+    reservations: VecDeque<(Instant, TransactionKey, u64)>,
+    /// The queues with waiting mail. Those that were served last are at the end.
+    backlogged_queues: Vec<Arc<str>>,
+    pools: Pools,
+}
+
+fn transaction_keys_of(message: MessageId) -> RangeInclusive<TransactionKey> {
+    (message, 0)..=(message, u64::MAX)
+}
+
+impl SlotAllocator {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            queues: HashMap::new(),
+            is_only_node: true,
+            granted_messages: Vec::new(),
+            early_retries: Vec::new(),
+            next_round: now,
+            entries: BTreeMap::new(),
+            last_entry_number: 0,
+            waiting_attempts: 0,
+            reservations: VecDeque::new(),
+            backlogged_queues: Vec::new(),
+            pools: Pools::default(),
+        }
+    }
+
+    /// Returns the name of a queue, which exists afterwards.
+    pub(super) fn get_or_create_queue(
+        &mut self,
+        name: &str,
+        is_program: bool,
+        now: Instant,
+    ) -> Arc<str> {
+        if let Some((name, _)) = self.queues.get_key_value(name) {
+            return Arc::clone(name);
+        }
+        if self.queues.len() >= DESTINATIONS_MAX && self.queues.len().is_multiple_of(100) {
+            self.queues.retain(|_, queue| queue.is_busy() || queue.has_limits_to_remember(now));
+            if self.queues.len() >= DESTINATIONS_MAX {
+                self.queues.retain(|_, queue| queue.is_busy());
+            }
+        }
+        let name: Arc<str> = name.into();
+        self.queues.insert(Arc::clone(&name), DestinationQueue::new(is_program, now));
+        name
+    }
+
+    /// Starts a transaction if it may, and otherwise gives it an entry or renews the one that it has.
+    pub(super) fn request_slot(&mut self, request: &SlotRequest<'_>, now: Instant) -> SlotAnswer {
+        let name = self.get_or_create_queue(request.queue, request.is_program, now);
+        let entry = self.entries.get(&request.key);
+        let state = match entry {
+            Some(entry) if entry.queue == name => Some(entry.state),
+            _ => None,
+        };
+        let since = entry.map_or(now, |entry| entry.enqueued_at);
+        if !matches!(state, Some(State::Waiting | State::Reserved(_))) {
+            self.remove(request.key, now);
+            if let Some(slot) = self.start_at_once(&name, request, state.is_some(), now) {
+                return SlotAnswer::Start(name, slot);
+            }
+            if !request.may_enqueue && state.is_none() {
+                return SlotAnswer::NotQueued;
+            }
+            self.enqueue(&name, request, since);
+            self.serve_queue(&name, now);
+        }
+        let Some(entry) = self.entries.get_mut(&request.key) else { return SlotAnswer::NotQueued };
+        let Some(queue) = self.queues.get_mut(&name) else { return SlotAnswer::NotQueued };
+        queue.limiter.configure(request.limits, now);
+        if request.following_transactions > 0 {
+            queue.following_transactions.insert(request.key.0, request.following_transactions);
+        } else if !queue.following_transactions.is_empty() {
+            queue.following_transactions.remove(&request.key.0);
+        }
+        if let State::Reserved(slot) = entry.state {
+            if entry.notify.is_some() {
+                self.waiting_attempts -= 1;
+            }
+            self.entries.remove(&request.key);
+            return SlotAnswer::Start(name, slot);
+        }
+        entry.is_requested = true;
+        if entry.notify.is_none() {
+            self.waiting_attempts += 1;
+        }
+        let is_short = queue.waiting <= SHORT_QUEUE
+            && self.waiting_attempts <= SHORT_WAITS_MAX
+            && !self.pools.is_exhausted
+            && !queue.has_rate_limit(now);
+        SlotAnswer::Wait { notify: Arc::clone(entry.notify.get_or_insert_default()), is_short }
+    }
+
+    fn start_at_once(
+        &mut self,
+        name: &str,
+        request: &SlotRequest<'_>,
+        has_had_turn: bool,
+        now: Instant,
+    ) -> Option<Slot> {
+        let queue = self.queues.get_mut(name)?;
+        queue.limiter.configure(request.limits, now);
+        let load = queue.load(self.is_only_node, now);
+        let may_start = (has_had_turn || !queue.has_mail_queued_ahead(&request.mail))
+            && queue.has_room(request.is_large)
+            && queue.limiter.time_until_allowed(load).is_zero()
+            && queue.blocking_throttle(&request.mail, request.is_retry, load).is_none();
+        if !may_start {
+            return None;
+        }
+        let class = SlotClass {
+            is_own: request.mail.is_own,
+            is_retry: request.is_retry,
+            is_large: request.is_large,
+        };
+        let slot = self.pools.take(class, queue.is_answering)?;
+        queue.start(&request.mail, slot, load);
+        Some(slot)
+    }
+
+    fn enqueue(&mut self, name: &Arc<str>, request: &SlotRequest<'_>, enqueued_at: Instant) {
+        let Some(queue) = self.queues.get_mut(name) else { return };
+        self.last_entry_number += 1;
+        // In the other fair queue, throttled mail would seem to be ahead of mail that may start at once.
+        let throttle =
+            queue.throttles.throttles.iter().position(|it| it.pattern.matches(&request.mail));
+        queue.fair_queues(throttle)[fair_queue_index(request.is_retry, request.is_large)]
+            .push(request.sender_for_fairness, (request.key, self.last_entry_number));
+        queue.waiting += 1;
+        if !queue.is_backlogged {
+            queue.is_backlogged = true;
+            self.backlogged_queues.push(Arc::clone(name));
+        }
+        let entry = QueueEntry {
+            number: self.last_entry_number,
+            partition: request.partition,
+            queue: Arc::clone(name),
+            mail: PackedPattern::new(&request.mail),
+            enqueued_at,
+            state: State::Waiting,
+            notify: Some(Arc::default()),
+            is_requested: true,
+        };
+        self.waiting_attempts += 1;
+        self.entries.insert(request.key, Box::new(entry));
+    }
+
+    /// Notes that no attempt waits for an entry any more.
+    pub(super) fn stop_waiting(&mut self, key: TransactionKey) {
+        if let Some(entry) = self.entries.get_mut(&key)
+            && entry.notify.take().is_some()
+        {
+            self.waiting_attempts -= 1;
+        }
+    }
+
+    /// Frees the slot of a transaction that has ended.
+    pub(super) fn release_slot(&mut self, name: &str, slot: Slot, now: Instant) {
+        self.pools.give_back(slot);
+        let Some(queue) = self.queues.get_mut(name) else { return };
+        queue.finish(slot);
+        if self.pools.is_exhausted {
+            // The slot belongs to the queue that has waited longest.
+            self.schedule_round(ROUND_INTERVAL_MIN, now);
+        } else if queue.waiting > 0 {
+            self.serve_queue(name, now);
+        }
+    }
+
+    /// Ends an attempt. With `keeps`, the entries stay that it has asked for. Returns whether there are any.
+    pub(super) fn end_attempt(&mut self, message: MessageId, keeps: bool, now: Instant) -> bool {
+        let mut void = Vec::new();
+        let mut waits = false;
+        for (key, entry) in self.entries.range_mut(transaction_keys_of(message)) {
+            if entry.notify.take().is_some() {
+                self.waiting_attempts -= 1;
+            }
+            let was_requested = std::mem::take(&mut entry.is_requested);
+            if !was_requested || !keeps {
+                void.push(*key);
+                continue;
+            }
+            waits = true;
+            if !matches!(entry.state, State::Waiting) {
+                self.granted_messages.push((entry.partition, message));
+            }
+        }
+        for key in void {
+            self.remove(key, now);
+        }
+        waits
+    }
+
+    /// Removes the entries of all partitions but these.
+    pub(super) fn keep_partitions(&mut self, kept: &[PartitionId], now: Instant) {
+        let mut void = Vec::new();
+        for (key, entry) in &self.entries {
+            if !kept.contains(&entry.partition) {
+                void.push(*key);
+            }
+        }
+        for key in void {
+            self.remove(key, now);
+        }
+    }
+
+    pub(super) fn entries_of(&self, message: MessageId) -> impl Iterator<Item = &QueueEntry> {
+        self.entries.range(transaction_keys_of(message)).map(|(_, entry)| &**entry)
+    }
+
+    pub(super) fn entries(&self) -> impl Iterator<Item = &QueueEntry> {
+        self.entries.values().map(|entry| &**entry)
+    }
+
+    fn remove(&mut self, key: TransactionKey, now: Instant) {
+        let Some(entry) = self.entries.remove(&key) else { return };
+        // Whoever waits for it must ask again.
+        if let Some(notify) = &entry.notify {
+            notify.notify_one();
+            self.waiting_attempts -= 1;
+        }
+        let Some(queue) = self.queues.get_mut(&entry.queue) else { return };
+        queue.following_transactions.remove(&key.0);
+        match entry.state {
+            State::Waiting => queue.waiting -= 1,
+            State::Reserved(slot) => {
+                self.pools.give_back(slot);
+                queue.refund(&entry.mail.unpack(), slot, now);
+                self.schedule_round(ROUND_INTERVAL_MIN, now);
+            }
+            State::Missed => {}
+        }
+    }
+
+    fn schedule_round(&mut self, time: Duration, now: Instant) {
+        self.next_round = self.next_round.min(now + time.max(ROUND_INTERVAL_MIN));
+    }
+
+    /// Whether a round would find nothing to do.
+    pub(super) fn is_idle(&self) -> bool {
+        self.backlogged_queues.is_empty()
+            && self.reservations.is_empty()
+            && !self.pools.is_exhausted
+    }
+
+    /// Frees the reserved slots that have lapsed, and serves all queues in turn.
+    pub(super) fn serve_all_queues(&mut self, now: Instant) {
+        self.next_round = now + ROUND_INTERVAL_MAX;
+        while let Some((_, key, number)) =
+            self.reservations.pop_front_if(|(lapses, ..)| now >= *lapses)
+        {
+            if let Some(entry) = self.entries.get_mut(&key)
+                && entry.number == number
+                && let State::Reserved(slot) = std::mem::replace(&mut entry.state, State::Missed)
+                && let Some(queue) = self.queues.get_mut(&entry.queue)
+            {
+                self.pools.give_back(slot);
+                queue.refund(&entry.mail.unpack(), slot, now);
+            }
+        }
+        self.pools.is_exhausted = false;
+        let mut served = Vec::new();
+        for name in std::mem::take(&mut self.backlogged_queues) {
+            let has_moved = self.serve_queue(&name, now);
+            let Some(queue) = self.queues.get_mut(&name) else { continue };
+            queue.is_backlogged = queue.waiting > 0;
+            if !queue.is_backlogged {
+                // Only void entries are left.
+                queue.unthrottled = FairQueues::default();
+                queue.following_transactions = HashMap::new();
+                for throttle in &mut queue.throttles.throttles {
+                    throttle.waiting = FairQueues::default();
+                }
+            } else if has_moved {
+                served.push(name);
+            } else {
+                self.backlogged_queues.push(name);
+            }
+        }
+        self.backlogged_queues.append(&mut served);
+    }
+
+    /// Reserves slots for as many transactions of a queue as may start. Returns whether there were any.
+    fn serve_queue(&mut self, name: &str, now: Instant) -> bool {
+        let mut has_moved = false;
+        while self.grant_next_slot(name, now) {
+            has_moved = true;
+        }
+        has_moved
+    }
+
+    fn grant_next_slot(&mut self, name: &str, now: Instant) -> bool {
+        let Some(queue) = self.queues.get_mut(name) else { return false };
+        if queue.waiting == 0 {
+            return false;
+        }
+        queue.throttles.remove_ended(now);
+        let load = queue.load(self.is_only_node, now);
+        // Large messages get one turn in three, which is independent of the turns of retries.
+        let sizes = if queue.total_slots_granted % 3 == 0 { [true, false] } else { [false, true] };
+        if !queue.has_room(false) && !queue.has_room(true) {
+            return false;
+        }
+        let mut delay = queue.limiter.time_until_allowed(load);
+        if !delay.is_zero() {
+            self.schedule_round(delay, now);
+            return false;
+        }
+        delay = ROUND_INTERVAL_MAX;
+        let retries_first = queue.total_slots_granted % RETRY_TURN == RETRY_TURN - 1
+            || queue.throttles.is_on_trial() && queue.total_slots_granted % 2 == 1;
+        let count = queue.throttles.throttles.len() + 1;
+        let turns = queue.total_slots_granted;
+        for is_retry in [retries_first, !retries_first] {
+            for is_large in sizes {
+                if !queue.has_room(is_large) {
+                    continue;
+                }
+                let index = fair_queue_index(is_retry, is_large);
+                for step in 0..count {
+                    // The mail without a throttle takes turns with that of each throttle.
+                    let throttle = ((turns + step) % count).checked_sub(1);
+                    if let Some(throttle) =
+                        throttle.map(|number| &queue.throttles.throttles[number])
+                        && !throttle.waiting[index].is_empty()
+                        && let wait = throttle.delay(is_retry, load)
+                        && !wait.is_zero()
+                    {
+                        delay = delay.min(wait);
+                        continue;
+                    }
+                    let first =
+                        first_unblocked(queue, &self.entries, throttle, index, is_retry, load);
+                    let Some(key) = first else { continue };
+                    let Some(entry) = self.entries.get_mut(&key) else { continue };
+                    let class = SlotClass { is_own: entry.mail.is_own, is_retry, is_large };
+                    let Some(slot) = self.pools.take(class, queue.is_answering) else { continue };
+                    queue.fair_queues(throttle)[index].pop();
+                    queue.waiting -= 1;
+                    queue.total_slots_granted = turns.wrapping_add(1);
+                    queue.start(&entry.mail.unpack(), slot, load);
+                    entry.state = State::Reserved(slot);
+                    self.reservations.push_back((now + RESERVATION_TIME, key, entry.number));
+                    match &entry.notify {
+                        Some(notify) => notify.notify_one(),
+                        None => self.granted_messages.push((entry.partition, key.0)),
+                    }
+                    return true;
+                }
+            }
+        }
+        self.schedule_round(delay, now);
+        false
+    }
+}
+
+/// Returns the first transaction in a fair queue that no throttle holds back, and leaves it there. The items before it are
+/// dropped if they are void, or moved to the throttle that holds them back.
+fn first_unblocked(
+    queue: &mut DestinationQueue,
+    entries: &BTreeMap<TransactionKey, Box<QueueEntry>>,
+    throttle: Option<usize>,
+    index: usize,
+    is_retry: bool,
+    load: QueueLoad,
+) -> Option<TransactionKey> {
+    loop {
+        let (key, number) = *queue.fair_queues(throttle)[index].first()?;
+        let Some(entry) = entries.get(&key).filter(|it| it.number == number) else {
+            queue.fair_queues(throttle)[index].pop();
+            continue;
+        };
+        let Some(obstacle) = queue.blocking_throttle(&entry.mail.unpack(), is_retry, load) else {
+            return Some(key);
+        };
+        if Some(obstacle) == throttle {
+            return None;
+        }
+        let sender = queue.fair_queues(throttle)[index].pop().unwrap_or_default();
+        queue.fair_queues(Some(obstacle))[index].push(&sender, (key, number));
+    }
+}

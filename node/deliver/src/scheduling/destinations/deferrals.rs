@@ -1,0 +1,226 @@
+//! Finds the narrowest set of mail that explains the recent refusals of a destination. Pure.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    time::{Duration, Instant},
+};
+
+use ppsw_base::Reason;
+use ppsw_client::down::MessageKey;
+use ppsw_mail::{
+    message::Status,
+    smtp::{
+        ServerReply,
+        scope::{Limit, Scope, Step},
+    },
+};
+
+use super::pattern::{DOMAIN, HOST, MailPattern, PARTS, PartMask, RECIPIENT, SENDER, mask_of_part};
+
+/// A throttle stops being about one sender, recipient, domain or host when this many have had it.
+const UNRELATED_MIN: usize = 3;
+
+/// The refusals that are remembered, and for how long.
+const DEFERRALS_MAX: usize = 64;
+const DEFERRAL_LIFETIME: Duration = Duration::from_secs(60);
+
+const TO_DOMAIN: PartMask = mask_of_part(HOST) | mask_of_part(DOMAIN);
+const TO_RECIPIENT: PartMask = TO_DOMAIN | mask_of_part(RECIPIENT);
+
+/// The possible extents of a throttle, beginning with the widest.
+const SCOPES: [PartMask; 8] = [
+    0,
+    mask_of_part(HOST),
+    mask_of_part(SENDER),
+    mask_of_part(HOST) | mask_of_part(SENDER),
+    TO_DOMAIN,
+    TO_DOMAIN | mask_of_part(SENDER),
+    TO_RECIPIENT,
+    TO_RECIPIENT | mask_of_part(SENDER),
+];
+
+/// The codes by which refusals of the same kind are recognised. Their texts differ, because they contain ids and addresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ReplyCodes {
+    pub(super) code: u16,
+    pub(super) status: Status,
+}
+
+impl ReplyCodes {
+    pub(super) const fn of(reason: Reason) -> Option<Self> {
+        match reason {
+            Reason::Reply { code, status } => Some(Self { code, status }),
+            _ => None,
+        }
+    }
+}
+
+/// A temporary refusal.
+#[derive(Clone, Debug)]
+pub(super) struct Deferral {
+    /// The parts of the mail that the server had seen.
+    pub(super) mail_pattern: MailPattern,
+    pub(super) message: MessageKey,
+    pub(super) codes: ReplyCodes,
+    /// The parts beyond which the throttle cannot extend.
+    fixed_parts: PartMask,
+    /// The reply is known to be a limit on all this mail.
+    pub(super) is_limit: bool,
+    /// The host has refused a connection, or their number.
+    pub(super) is_connection_refusal: bool,
+    /// The reply names our IP address, so it says nothing about other addresses.
+    pub(super) is_about_source_ip: bool,
+    /// The message waits for its retry schedule, unless it is woken.
+    pub(super) awaits_retry: bool,
+    pub(super) at: Instant,
+    /// One bit for each of the [`SCOPES`] within which other mail has succeeded since.
+    scopes_with_success: u8,
+}
+
+impl Deferral {
+    /// Returns `None` if the reply is known to say nothing about other mail.
+    pub(super) fn new(
+        mail: &MailPattern<&str>,
+        message: MessageKey,
+        reply: &ServerReply,
+        at: Instant,
+    ) -> Option<Self> {
+        let ServerReply { step, code, status, .. } = *reply;
+        let meaning = reply.meaning();
+        let fixed_parts = match meaning.scope {
+            _ if !meaning.is_known => 0,
+            Scope::Message | Scope::Recipient => return None,
+            Scope::Sender => mask_of_part(SENDER),
+            Scope::Domain => TO_DOMAIN,
+            Scope::Host | Scope::Source | Scope::Provider => 0,
+        };
+        let is_connection_refusal =
+            step == Step::Connect || meaning.limit == Some(Limit::Connections);
+        let seen = match step {
+            _ if is_connection_refusal => mask_of_part(HOST),
+            Step::Mail => mask_of_part(HOST) | mask_of_part(SENDER),
+            _ => PartMask::MAX,
+        };
+        Some(Self {
+            mail_pattern: mail.keeping_only_parts(seen),
+            message,
+            codes: ReplyCodes { code, status },
+            fixed_parts,
+            is_limit: meaning.is_known && meaning.limit.is_some(),
+            is_connection_refusal,
+            is_about_source_ip: reply.names_our_address(),
+            awaits_retry: false,
+            at,
+            scopes_with_success: 0,
+        })
+    }
+
+    /// Confines the refusal to the recipient's domain, which alone has chosen the host that replied.
+    pub(super) fn confine_to_domain(&mut self, mail: &MailPattern<&str>) {
+        self.mail_pattern = mail.keeping_only_parts(self.mail_pattern.mask() | TO_DOMAIN);
+        self.fixed_parts |= TO_DOMAIN;
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RecentDeferrals {
+    deferrals: VecDeque<Deferral>,
+}
+
+impl RecentDeferrals {
+    /// Counts mail that the destination has taken.
+    pub(super) fn note_success(&mut self, mail: &MailPattern<&str>, now: Instant) {
+        self.forget_old(now);
+        for deferral in self.deferrals.iter_mut().filter(|deferral| !deferral.is_limit) {
+            let Some(shared) = deferral.mail_pattern.shared_parts(mail) else { continue };
+            for (number, extent) in SCOPES.iter().enumerate() {
+                if extent & shared == *extent {
+                    deferral.scopes_with_success |= 1 << number;
+                }
+            }
+        }
+    }
+
+    /// Counts a refusal. Returns the widest set of mail that the refusals now show to be throttled, if it is
+    /// one that `is_wanted`.
+    pub(super) fn note_deferral(
+        &mut self,
+        new: &Deferral,
+        is_wanted: impl Fn(PartMask) -> bool,
+    ) -> Option<MailPattern> {
+        self.forget_old(new.at);
+        if self.deferrals.len() == DEFERRALS_MAX {
+            self.deferrals.pop_front();
+        }
+        self.deferrals.push_back(new.clone());
+        let seen = new.mail_pattern.mask();
+        for (number, extent) in SCOPES.into_iter().enumerate() {
+            let is_possible =
+                extent & seen == extent && extent & new.fixed_parts == new.fixed_parts;
+            if is_possible && is_wanted(extent) && self.justifies_scope(new, number) {
+                return Some(new.mail_pattern.keeping_only_parts(extent));
+            }
+        }
+        None
+    }
+
+    /// Returns the refusals of one kind within a set of mail.
+    pub(super) fn deferrals_within<'a>(
+        &'a self,
+        pattern: &'a MailPattern,
+        codes: ReplyCodes,
+    ) -> impl Iterator<Item = &'a Deferral> {
+        self.deferrals
+            .iter()
+            .filter(move |it| it.codes == codes && pattern.matches(&it.mail_pattern))
+    }
+
+    /// Whether the refusals like `new` differ in everything that one of the [`SCOPES`] leaves open.
+    fn justifies_scope(&self, new: &Deferral, number: usize) -> bool {
+        let extent = SCOPES[number];
+        let pattern = new.mail_pattern.keeping_only_parts(extent);
+        let mut standing: Vec<&Deferral> = Vec::new();
+        let mut refuted: Vec<&Deferral> = Vec::new();
+        for deferral in self.deferrals_within(&pattern, new.codes) {
+            if deferral.fixed_parts & extent != deferral.fixed_parts {
+                continue;
+            }
+            if deferral.scopes_with_success & (1 << number) == 0 {
+                standing.push(deferral);
+            } else {
+                refuted.push(deferral);
+            }
+        }
+        let open = new.mail_pattern.mask() & !extent;
+        if open == 0 {
+            // A single message may be refused for what it is.
+            return new.is_limit
+                || new.is_connection_refusal
+                || standing.iter().any(|it| it.message != new.message);
+        }
+        for part in 0..PARTS {
+            if open & mask_of_part(part) == 0 {
+                continue;
+            }
+            let mut unrelated = BTreeSet::new();
+            for deferral in &standing {
+                // What was deferred while other mail passed has a throttle of its own.
+                if let Some(value) = deferral.mail_pattern.part(part)
+                    && refuted.iter().all(|it| it.mail_pattern.part(part) != Some(value))
+                {
+                    unrelated.insert(value);
+                }
+            }
+            if unrelated.len() < UNRELATED_MIN {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn forget_old(&mut self, now: Instant) {
+        while self.deferrals.front().is_some_and(|it| now >= it.at + DEFERRAL_LIFETIME) {
+            self.deferrals.pop_front();
+        }
+    }
+}

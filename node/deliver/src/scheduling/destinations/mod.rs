@@ -1,0 +1,233 @@
+//! Decides when each transaction starts, so that a fault delays only the mail that it concerns, and no destination gets
+//! more than it allows.
+//!
+//! The `allocator` keeps the waiting transactions in the `queue` of their destination, and gives them slots from the
+//! `pools`. A `permit` tells the queue how the destination has answered. Its recent `deferrals` lead to `throttles`, each a
+//! `slowdown` for a `pattern` of mail. The `limiter` divides the limits among the nodes, which talk through `sharing`.
+
+mod allocator;
+mod deferrals;
+mod fair_queue;
+mod limiter;
+mod pattern;
+mod permit;
+pub(crate) mod pools;
+mod queue;
+mod report;
+mod sharing;
+mod slowdown;
+mod throttles;
+
+use std::{
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::{Arc, Mutex},
+    time::Instant,
+};
+
+use allocator::{SlotAllocator, SlotAnswer, SlotRequest};
+use limiter::Limits;
+use pattern::MailPattern;
+use ppsw_base::{Clock, MessageId, MutexExt as _, PartitionId, Reason};
+use ppsw_client::down::MessageKey;
+use ppsw_mail::AddrSpec;
+use ppsw_policy::destinations::DestinationLimits;
+use ppsw_spool::{queue::QueuedMessage, ticks};
+use ppsw_sys::limits::FENCE_POLL;
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
+
+use crate::attempt::plan::{Address, Delivery};
+pub(crate) use permit::Permit;
+pub(crate) use report::WaitReason;
+pub use sharing::RateSharing;
+
+/// A larger message may keep a connection to a slow host busy for many seconds.
+const LARGE_BYTES: u64 = 256 << 10;
+
+pub struct DestinationQueues {
+    clock: Arc<dyn Clock>,
+    allocator: Mutex<SlotAllocator>,
+    /// Wakes whoever waits in [`Self::next_wakeups`].
+    changed: Notify,
+}
+
+/// A transaction that needs a permit.
+#[derive(Clone, Copy)]
+pub(crate) struct PermitRequest<'a> {
+    pub(crate) partition: PartitionId,
+    pub(crate) message: &'a QueuedMessage,
+    pub(crate) delivery: &'a Delivery,
+    /// See [`Delivery::sender_without_verp`].
+    pub(crate) sender: &'a str,
+    pub(crate) limits: &'a DestinationLimits,
+    /// The mail is for our own domains.
+    pub(crate) is_own: bool,
+    pub(crate) position: Position,
+}
+
+/// The position of a transaction among those of its message to the same hosts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Position {
+    /// The number of those that follow it.
+    pub(crate) following: usize,
+    /// An earlier one has been left to wait for its turn.
+    pub(crate) follows_waiting: bool,
+}
+
+/// Messages that the deliverer must take up.
+#[derive(Debug)]
+pub(crate) struct Wakeups {
+    /// Their turn has come.
+    pub(crate) granted: Vec<MessageKey>,
+    /// They were deferred, but their destination takes mail again.
+    pub(crate) early_retries: Vec<MessageKey>,
+}
+
+impl<'a> PermitRequest<'a> {
+    /// Returns what these addresses of the transaction have in common.
+    fn pattern(&self, addresses: &'a [Address]) -> MailPattern<&'a str> {
+        let mut domain = None;
+        let mut recipient = None;
+        if let [first, others @ ..] = addresses {
+            let first_domain = domain_of(first);
+            if others.iter().all(|other| domain_of(other).eq_ignore_ascii_case(first_domain)) {
+                domain = Some(first_domain);
+            }
+            if others.is_empty() {
+                recipient = Some(first.rcpt.address.as_str());
+            }
+        }
+        let destination = &self.delivery.destination;
+        let host = destination.best_host().map_or(&destination.transport, |host| &host.name);
+        let parts = [Some(host.as_str()), domain, recipient, Some(self.sender)];
+        MailPattern { is_own: self.is_own, parts }
+    }
+
+    /// Returns how often an address was tried, and why it waits.
+    fn attempts_and_reason(&self, address: &Address) -> (u32, Reason) {
+        let number = address.recipients.first().map_or(0, |number| *number as usize);
+        match self.message.recipients.get(number) {
+            Some(attempt) => (attempt.attempts, attempt.reason),
+            None => (0, Reason::Other),
+        }
+    }
+}
+
+fn domain_of(address: &Address) -> &str {
+    AddrSpec::new(&address.rcpt.address).domain()
+}
+
+impl DestinationQueues {
+    pub fn new(clock: Arc<dyn Clock>) -> Self {
+        Self {
+            allocator: Mutex::new(SlotAllocator::new(clock.instant())),
+            clock,
+            changed: Notify::new(),
+        }
+    }
+
+    /// Gets a permit. `stays` says whether the attempt still waits for it; its argument tells whether the wait is likely to
+    /// be short. After `None`, the transaction keeps its place, and [`Self::next_wakeups`] returns the message in its turn.
+    pub(crate) async fn acquire_permit<'a>(
+        &'a self,
+        request: PermitRequest<'a>,
+        stays: impl Fn(bool) -> bool,
+    ) -> Option<Permit<'a>> {
+        let PermitRequest { partition, message, delivery, sender, limits, is_own, position } =
+            request;
+        let first = delivery.addresses.first()?;
+        let (queue, rule) = limits.of(&delivery.destination, is_own);
+        let rate = rule.and_then(|rule| rule.rate);
+        let mut hasher = DefaultHasher::new();
+        let envelope = &message.envelope;
+        first.key.hash(&mut hasher);
+        let user = envelope.origin.authenticated.as_str();
+        let slot_request = SlotRequest {
+            key: (message.id, hasher.finish()),
+            partition,
+            queue: &queue,
+            is_program: delivery.destination.program.is_some(),
+            limits: Limits {
+                connections: rule.and_then(|rule| rule.connections),
+                rate: rate.map(|rate| f64::from(rate.times.get()) / rate.time.as_secs_f64()),
+            },
+            mail: request.pattern(&delivery.addresses),
+            sender_for_fairness: if user.is_empty() { sender } else { user },
+            is_retry: request.attempts_and_reason(first).0 > 0,
+            is_large: message.size > LARGE_BYTES,
+            following_transactions: position.following,
+            may_enqueue: !position.follows_waiting,
+        };
+        loop {
+            match self.with_allocator(|allocator, now| allocator.request_slot(&slot_request, now)) {
+                SlotAnswer::Start(queue, slot) => {
+                    return Some(Permit::new(self, request, queue, slot));
+                }
+                SlotAnswer::NotQueued => return None,
+                SlotAnswer::Wait { notify, is_short } => loop {
+                    if !stays(is_short) {
+                        self.allocator.locked().stop_waiting(slot_request.key);
+                        return None;
+                    }
+                    if timeout(FENCE_POLL, notify.notified()).await.is_ok() && stays(is_short) {
+                        break;
+                    }
+                },
+            }
+        }
+    }
+
+    /// Ends an attempt. With `keeps`, its waiting transactions keep their places. Returns whether there are any.
+    pub(crate) fn end_attempt(&self, message: MessageId, keeps: bool) -> bool {
+        self.with_allocator(|allocator, now| allocator.end_attempt(message, keeps, now))
+    }
+
+    /// Forgets the waiting mail of all partitions but these.
+    pub(crate) fn keep_partitions(&self, kept: &[PartitionId]) {
+        self.with_allocator(|allocator, now| allocator.keep_partitions(kept, now));
+    }
+
+    /// Has deferred messages tried again now.
+    pub(crate) fn retry_early(&self, messages: Vec<MessageKey>) {
+        self.with_allocator(|allocator, _| allocator.early_retries.extend(messages));
+    }
+
+    /// Waits until there may be wake-ups, which is never long, and takes them.
+    pub(crate) async fn next_wakeups(&self) -> Wakeups {
+        let pause = {
+            let allocator = self.allocator.locked();
+            let until_round = allocator.next_round.saturating_duration_since(self.clock.instant());
+            if allocator.is_idle() { ticks::pause(until_round) } else { sleep(until_round) }
+        };
+        tokio::select! {
+            () = self.changed.notified() => {}
+            () = pause => {}
+        }
+        let mut allocator = self.allocator.locked();
+        let now = self.clock.instant();
+        if now >= allocator.next_round {
+            allocator.serve_all_queues(now);
+        }
+        Wakeups {
+            granted: std::mem::take(&mut allocator.granted_messages),
+            early_retries: std::mem::take(&mut allocator.early_retries),
+        }
+    }
+
+    fn with_allocator<T>(&self, change: impl FnOnce(&mut SlotAllocator, Instant) -> T) -> T {
+        let mut allocator = self.allocator.locked();
+        let round = allocator.next_round;
+        let was_idle = allocator.is_idle();
+        let result = change(&mut allocator, self.clock.instant());
+        let is_sooner = allocator.next_round < round || (was_idle && !allocator.is_idle());
+        if is_sooner
+            || !allocator.granted_messages.is_empty()
+            || !allocator.early_retries.is_empty()
+        {
+            self.changed.notify_one();
+        }
+        result
+    }
+}

@@ -1,0 +1,171 @@
+//! The right to run one transaction, and what its answers teach the queue.
+
+use std::{sync::Arc, time::Instant};
+
+use metrics::counter;
+use ppsw_base::MutexExt as _;
+use ppsw_client::{
+    connections::ConnectionCounter,
+    envelope::{DeliveryAnswer, RecipientResult},
+};
+use ppsw_policy::retry::Cause;
+
+use super::{
+    DestinationQueues, PermitRequest,
+    deferrals::{Deferral, ReplyCodes},
+    pools::Slot,
+    queue::DestinationQueue,
+};
+use crate::attempt::plan::Address;
+
+/// A message that has been tried this often is no longer woken when other mail succeeds.
+const WOKEN_ATTEMPTS_MAX: u32 = 5;
+
+/// Dropping it frees its slot.
+pub(crate) struct Permit<'a> {
+    queues: &'a DestinationQueues,
+    request: PermitRequest<'a>,
+    queue: Arc<str>,
+    slot: Slot,
+    started_at: Instant,
+}
+
+impl<'a> Permit<'a> {
+    pub(super) fn new(
+        queues: &'a DestinationQueues,
+        request: PermitRequest<'a>,
+        queue: Arc<str>,
+        slot: Slot,
+    ) -> Self {
+        Self { queues, request, queue, slot, started_at: queues.clock.instant() }
+    }
+
+    /// Returns a share in the count of the destination's connections, which a new connection must hold.
+    pub(crate) fn connection_counter(&self) -> Option<ConnectionCounter> {
+        Some(self.queues.allocator.locked().queues.get(&self.queue)?.connections.clone())
+    }
+
+    /// Treats the replies that have turned out to be about the rate like those that say so.
+    fn mark_known_rate_limits(&self, sent: &mut [DeliveryAnswer]) {
+        for sent in sent {
+            let RecipientResult::Deferred { why, cause, .. } = &mut sent.answer else { continue };
+            let Cause::Reply { to, code, full: false } = *cause else { continue };
+            let Some(codes) = ReplyCodes::of(why.reason()) else { continue };
+            // Greylisting may have the same codes.
+            let is_unknown = why.reply.as_ref().is_some_and(|reply| !reply.meaning().is_known);
+            let allocator = self.queues.allocator.locked();
+            let now = self.queues.clock.instant();
+            if is_unknown
+                && let Some(queue) = allocator.queues.get(&self.queue)
+                && queue.throttles.is_rate_limit(codes, now)
+            {
+                *cause = Cause::Throttled { to: Some(to), code, is_of_rate: true };
+            }
+        }
+    }
+
+    /// Tells the queue how the destination has answered for each address.
+    pub(crate) fn report_answers(&self, sent: &mut [DeliveryAnswer]) {
+        self.mark_known_rate_limits(sent);
+        let request = &self.request;
+        let sent = &*sent;
+        // The first address with a final answer, and the first deferral, speak for the transaction.
+        let mut finished: Option<&Address> = None;
+        let mut deferred: Option<(Deferral, bool, &str)> = None;
+        for (address, sent) in request.delivery.addresses.iter().zip(sent) {
+            let is_final =
+                matches!(sent.answer, RecipientResult::Delivered(_) | RecipientResult::Failed(_));
+            if is_final && finished.is_none() {
+                finished = Some(address);
+            }
+            if deferred.is_none() {
+                deferred = self.deferral_of(address, sent);
+            }
+        }
+        let is_silent = sent.iter().all(DeliveryAnswer::is_unanswered);
+        let is_throttled = sent.iter().any(DeliveryAnswer::is_throttled);
+        if is_throttled {
+            counter!("ppsw_delivery_throttled_total").increment(1);
+        }
+        self.queues.with_allocator(|allocator, now| {
+            let Some(queue) = allocator.queues.get_mut(&self.queue) else { return };
+            if is_silent {
+                queue.is_answering = false;
+                queue.halve_window();
+            } else if let Some((deferral, ..)) = &deferred
+                && deferral.is_connection_refusal
+                && deferral.is_limit
+            {
+                queue.halve_window();
+            } else if deferred.is_none() || finished.is_some() {
+                queue.widen_window();
+            }
+            if let Some(address) = finished {
+                let mail = request.pattern(std::slice::from_ref(address));
+                let message = (request.partition, request.message.id);
+                queue.limiter.note_delivery(now);
+                queue.throttles.note_success(
+                    (&mail, message),
+                    (self.started_at, now),
+                    &mut allocator.early_retries,
+                );
+            }
+            if let Some((deferral, is_repeated, reply)) = deferred {
+                self.note_deferral(queue, deferral, is_repeated, reply);
+            }
+        });
+    }
+
+    fn note_deferral(
+        &self,
+        queue: &mut DestinationQueue,
+        deferral: Deferral,
+        is_repeated: bool,
+        reply: &str,
+    ) {
+        let open = u32::try_from(queue.connections.count()).unwrap_or(0);
+        if let Some(mail) =
+            queue.throttles.note_deferral(deferral, is_repeated, reply, (&queue.limiter, open))
+        {
+            let destination = mail.describe(&self.queue);
+            tracing::info!(
+                destination,
+                reply,
+                "slowing down, because the destination throttles us"
+            );
+        }
+    }
+
+    /// Returns a deferral that may concern other mail, whether the address has had it before, and its text.
+    fn deferral_of<'s>(
+        &self,
+        address: &'a Address,
+        sent: &'s DeliveryAnswer,
+    ) -> Option<(Deferral, bool, &'s str)> {
+        let RecipientResult::Deferred { why, cause, .. } = &sent.answer else { return None };
+        if !matches!(cause, Cause::Reply { .. } | Cause::Throttled { .. }) {
+            return None;
+        }
+        let request = &self.request;
+        let host = sent.host.as_ref()?;
+        let reply = why.reply.as_ref()?;
+        let mail = request.pattern(std::slice::from_ref(address));
+        let message = (request.partition, request.message.id);
+        let mut deferral = Deferral::new(&mail, message, reply, self.queues.clock.instant())?;
+        if !request.limits.speaks_for_queue(&request.delivery.destination, &host.name) {
+            deferral.confine_to_domain(&mail);
+        }
+        let (attempts, last) = request.attempts_and_reason(address);
+        deferral.awaits_retry =
+            attempts < WOKEN_ATTEMPTS_MAX && !matches!(cause, Cause::Throttled { .. });
+        let is_repeated = ReplyCodes::of(last) == Some(deferral.codes);
+        Some((deferral, is_repeated, &why.text))
+    }
+}
+
+impl Drop for Permit<'_> {
+    fn drop(&mut self) {
+        self.queues
+            .with_allocator(|allocator, now| allocator.release_slot(&self.queue, self.slot, now));
+    }
+}

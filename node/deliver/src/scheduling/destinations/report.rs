@@ -1,0 +1,201 @@
+//! Tells operators which mail waits and why, and ends slowdowns at their command.
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use ppsw_base::{MessageId, MutexExt as _};
+use ppsw_control::Recall;
+use ppsw_proto::control as pb;
+
+use super::{
+    DestinationQueues,
+    allocator::{QueueEntry, SlotAllocator},
+    limiter::RateLimiter,
+    pattern::{DOMAIN, HOST, RECIPIENT},
+    throttles::Throttle,
+};
+
+/// Slowed destinations that a node reports.
+const REPORTED_MAX: usize = 100;
+
+/// Limits of the policy are reported if this many transactions wait, or more than leave in a second.
+const LONG_QUEUE: usize = 8;
+
+/// Why a message waits for its turn.
+pub(crate) struct WaitReason {
+    pub(crate) reason: String,
+    pub(crate) duration: Duration,
+}
+
+impl DestinationQueues {
+    /// Describes the mail that limits hold back, beginning with the longest queue.
+    pub fn slowed_destinations(&self) -> Vec<pb::SlowedDestination> {
+        let allocator = self.allocator.locked();
+        let now = self.clock.instant();
+        let mut waiting_by_throttle: HashMap<(&str, usize), usize> = HashMap::new();
+        if allocator
+            .queues
+            .values()
+            .any(|queue| queue.waiting > 0 && !queue.throttles.throttles.is_empty())
+        {
+            for entry in allocator.entries() {
+                if let Some((number, _)) = strictest_throttle(&allocator, entry, now) {
+                    *waiting_by_throttle.entry((&entry.queue, number)).or_default() += 1;
+                }
+            }
+        }
+        let mut slowed = Vec::new();
+        for (name, queue) in &allocator.queues {
+            let waiting = queue.waiting + queue.following_transactions.values().sum::<usize>();
+            slowed.extend(describe_limits(|| name.to_string(), &queue.limiter, waiting, now));
+            for (number, throttle) in queue.throttles.throttles.iter().enumerate() {
+                let count = waiting_by_throttle.get(&(name, number)).copied().unwrap_or(0);
+                let count = if count > 0 && count >= queue.waiting { waiting } else { count };
+                slowed.extend(describe_limits(
+                    || throttle.pattern.describe(name),
+                    &throttle.limiter,
+                    count,
+                    now,
+                ));
+            }
+        }
+        slowed.sort_by_key(|destination| std::cmp::Reverse(destination.waiting));
+        slowed.truncate(REPORTED_MAX);
+        slowed
+    }
+
+    /// Explains why a message waits for its turn, if it does.
+    pub fn why_waiting(&self, message: MessageId) -> Option<String> {
+        self.wait_reason(message).map(|wait| wait.reason)
+    }
+
+    pub(crate) fn wait_reason(&self, message: MessageId) -> Option<WaitReason> {
+        let allocator = self.allocator.locked();
+        let now = self.clock.instant();
+        let entry = allocator.entries_of(message).min_by_key(|entry| entry.enqueued_at)?;
+        let reason = if let Some((_, throttle)) = strictest_throttle(&allocator, entry, now)
+            && let Some(slowdown) = throttle.limiter.slowdown(now)
+        {
+            let name = throttle.pattern.describe(&entry.queue);
+            let reply = &slowdown.reason;
+            format!(", because {name} is slowed down; last: {reply}")
+        } else {
+            format!(" at {}", entry.queue)
+        };
+        let why = format!("not tried yet: the message waits for its turn{reason}");
+        Some(WaitReason { reason: why, duration: now.saturating_duration_since(entry.enqueued_at) })
+    }
+
+    /// Returns the slowdowns that concern a name, or all if it is empty. Forgetting them reaches the other nodes.
+    pub fn list_or_clear_hints(&self, name: &str, recall: Recall) -> Vec<pb::Remembered> {
+        self.with_allocator(|allocator, now| {
+            let mut found = Vec::new();
+            for (queue_name, queue) in &mut allocator.queues {
+                let first_word = queue_name.split([' ', ':']).next().unwrap_or_default();
+                let is_named = name.is_empty()
+                    || [first_word, queue_name].iter().any(|it| it.eq_ignore_ascii_case(name));
+                if is_named {
+                    let subject = queue_name.to_string();
+                    found.extend(list_or_clear_slowdown(subject, &mut queue.limiter, recall, now));
+                }
+                let mut is_concerned = is_named;
+                for throttle in &mut queue.throttles.throttles {
+                    let mut parts = [HOST, DOMAIN, RECIPIENT]
+                        .into_iter()
+                        .filter_map(|part| throttle.pattern.part(part));
+                    if is_named || parts.any(|part| part.eq_ignore_ascii_case(name)) {
+                        is_concerned = true;
+                        let subject = throttle.pattern.describe(queue_name);
+                        found.extend(list_or_clear_slowdown(
+                            subject,
+                            &mut throttle.limiter,
+                            recall,
+                            now,
+                        ));
+                        if recall == Recall::Forget && !name.is_empty() {
+                            allocator.early_retries.extend(throttle.take_early_retries(now));
+                        }
+                    }
+                }
+                if is_concerned && recall == Recall::Forget {
+                    queue.throttles.forget_deferrals();
+                }
+            }
+            found
+        })
+    }
+}
+
+/// Describes the slowdown of a limiter, if it has one, and lifts it if the operator wants it forgotten.
+fn list_or_clear_slowdown(
+    subject: String,
+    limiter: &mut RateLimiter,
+    recall: Recall,
+    now: Instant,
+) -> Option<pb::Remembered> {
+    let slowdown = limiter.slowdown(now)?;
+    let remembered = pb::Remembered {
+        kind: "slowed".to_owned(),
+        subject,
+        reason: slowdown.reason.clone(),
+        seconds_left: slowdown.ends_at.saturating_duration_since(now).as_secs(),
+        node: 0,
+    };
+    if recall == Recall::Forget {
+        limiter.lift_slowdown(now);
+    }
+    Some(remembered)
+}
+
+/// Returns the strictest throttle that concerns an entry, with its number.
+fn strictest_throttle<'a>(
+    allocator: &'a SlotAllocator,
+    entry: &QueueEntry,
+    now: Instant,
+) -> Option<(usize, &'a Throttle)> {
+    let queue = allocator.queues.get(&entry.queue)?;
+    let mut strictest = None;
+    let mut lowest_rate = f64::INFINITY;
+    for (number, throttle) in queue.throttles.throttles.iter().enumerate() {
+        if throttle.pattern.matches(&entry.mail.unpack())
+            && let Some(slowdown) = throttle.limiter.slowdown(now)
+            && let rate = slowdown.rate()
+            && rate < lowest_rate
+        {
+            lowest_rate = rate;
+            strictest = Some((number, throttle));
+        }
+    }
+    strictest
+}
+
+/// Describes a slowdown, or limits for which mail is waiting.
+fn describe_limits(
+    name: impl Fn() -> String,
+    limiter: &RateLimiter,
+    waiting: usize,
+    now: Instant,
+) -> Option<pb::SlowedDestination> {
+    let limits = limiter.limits(now)?;
+    let slowdown = limiter.slowdown(now);
+    let is_long = waiting >= LONG_QUEUE || limits.rate.is_some_and(|rate| waiting as f64 > rate);
+    // A suspicion that delays nothing is not worth an operator's attention.
+    let is_slowed = slowdown.is_some_and(|slowdown| !slowdown.is_tentative || waiting > 0);
+    if !is_slowed && !is_long {
+        return None;
+    }
+    Some(pb::SlowedDestination {
+        name: name(),
+        reply: slowdown.map(|slowdown| slowdown.reason.clone()).unwrap_or_default(),
+        connections: limits.connections.unwrap_or(0),
+        allowed_per_hour: limits.rate.map_or(0, |rate| per_hour(rate).max(1)),
+        delivered_per_hour: per_hour(limiter.measured_rate(now)),
+        waiting: waiting as u64,
+    })
+}
+
+fn per_hour(rate: f64) -> u64 {
+    (rate * 3_600.0).round() as u64
+}

@@ -1,0 +1,238 @@
+//! Exchanges the demand for destinations, and their slowdowns, with the other nodes.
+//!
+//! The limits of the policy hold for all nodes together. A slowdown is learned from replies to one address, so another node
+//! adopts it only if it has the same public address, or has got such a reply too and neither reply names an address.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use ppsw_base::{MutexExt as _, NodeId, UnixMs};
+use ppsw_proto::{control as pb, queue};
+use ppsw_shared::broadcast::{PAGE_RECORDS, Topic};
+use ppsw_spool::queue::read_reason;
+
+use super::{
+    DestinationQueues,
+    deferrals::ReplyCodes,
+    limiter::{Announcement, RateLimiter},
+    pattern::MailPattern,
+    slowdown::{LearnedLimit, Slowdown, SlowdownCause},
+};
+
+/// A node that has new mail for a limited destination waits one or two of these periods.
+const PERIOD: Duration = Duration::from_millis(250);
+
+/// The wire has limits in millionths.
+const MILLION: f64 = 1e6;
+
+/// No time that another node announces is longer.
+const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
+
+pub struct RateSharing {
+    pub queues: Arc<DestinationQueues>,
+    pub node: NodeId,
+    /// The public source addresses in this node's configuration.
+    pub public_addresses: Vec<String>,
+    /// Whether the cluster has no other nodes.
+    pub is_alone: Box<dyn Fn() -> bool + Send + Sync>,
+}
+
+impl Topic for RateSharing {
+    fn name(&self) -> &'static str {
+        "pacing"
+    }
+
+    fn period(&self) -> Duration {
+        PERIOD
+    }
+
+    fn take_update(&self) -> pb::ClientNews {
+        let is_alone = (self.is_alone)();
+        let clock = &self.queues.clock;
+        let now = clock.instant();
+        let unix_seconds = clock.now().0 / 1_000;
+        let mut allocator = self.queues.allocator.locked();
+        let mut paces = Vec::new();
+        allocator.is_only_node = is_alone;
+        for (name, queue) in &mut allocator.queues {
+            let load = queue.load(is_alone, now);
+            if let Some(news) = queue.limiter.announce(self.node, load.demand, now, unix_seconds) {
+                paces.push(to_proto(name, news, now));
+            }
+            queue.throttles.remove_ended(now);
+            for throttle in &mut queue.throttles.throttles {
+                let news = throttle.limiter.announce(self.node, load.demand, now, unix_seconds);
+                if let Some(news) = news {
+                    paces.push(to_proto(&throttle.pattern.encode(name), news, now));
+                }
+            }
+            queue.update_connection_limit(load);
+        }
+        self.news(paces)
+    }
+
+    fn learn(&self, update: &mut pb::ClientNews, _: UnixMs) {
+        let Some(node) = update.stamp.as_ref().map(|stamp| stamp.node) else { return };
+        let paces = std::mem::take(&mut update.paces);
+        self.apply(paces, &update.public_addresses, |limiter, news, now| {
+            limiter.apply_announcement(node, news, now)
+        });
+    }
+
+    fn snapshot(&self) -> Vec<pb::ClientNews> {
+        let allocator = self.queues.allocator.locked();
+        let now = self.queues.clock.instant();
+        let mut paces = Vec::new();
+        for (name, queue) in &allocator.queues {
+            for throttle in &queue.throttles.throttles {
+                let Some(slowdown) = throttle.limiter.slowdown(now) else { continue };
+                let news =
+                    Announcement { slowdown: Some(slowdown.clone()), ..Announcement::default() };
+                paces.push(to_proto(&throttle.pattern.encode(name), news, now));
+            }
+        }
+        paces.chunks(PAGE_RECORDS).map(|paces| self.news(paces.to_vec())).collect()
+    }
+
+    fn merge(&self, page: pb::ClientNews, _: UnixMs) {
+        self.apply(page.paces, &page.public_addresses, |limiter, news, _| {
+            if let Some(slowdown) = news.slowdown {
+                limiter.adopt(slowdown);
+            }
+        });
+    }
+}
+
+impl RateSharing {
+    fn news(&self, paces: Vec<pb::PaceNews>) -> pb::ClientNews {
+        // An update without any field is not sent.
+        let public_addresses =
+            if paces.is_empty() { Vec::new() } else { self.public_addresses.clone() };
+        pb::ClientNews { paces, public_addresses, ..pb::ClientNews::default() }
+    }
+
+    /// Applies the news of a node that has these public addresses.
+    fn apply(
+        &self,
+        paces: Vec<pb::PaceNews>,
+        addresses: &[String],
+        change: impl Fn(&mut RateLimiter, Announcement, Instant),
+    ) {
+        let shares_address = addresses.iter().any(|it| self.public_addresses.contains(it));
+        let mut allocator = self.queues.allocator.locked();
+        let now = self.queues.clock.instant();
+        for news in paces {
+            let Some((name, pattern)) = MailPattern::decode(&news.destination) else {
+                let name = allocator.get_or_create_queue(&news.destination, false, now);
+                if let Some(queue) = allocator.queues.get_mut(&name) {
+                    change(&mut queue.limiter, from_proto(news, now), now);
+                }
+                continue;
+            };
+            let name = allocator.get_or_create_queue(name, false, now);
+            let Some(queue) = allocator.queues.get_mut(&name) else { continue };
+            let number = if shares_address {
+                queue.throttles.find_or_add(&pattern, &queue.limiter, now)
+            } else if news.slowdown.as_ref().is_some_and(|slowdown| slowdown.of_source) {
+                None
+            } else {
+                queue.throttles.index_of_shared(&pattern, now)
+            };
+            if let Some(number) = number {
+                change(&mut queue.throttles.throttles[number].limiter, from_proto(news, now), now);
+            }
+        }
+    }
+}
+
+fn to_proto(name: &str, news: Announcement, now: Instant) -> pb::PaceNews {
+    let slowdown = news.slowdown.map(|slowdown| pb::Slowdown {
+        epoch: slowdown.reduction_count,
+        rate: Some(limit_to_proto(slowdown.rate)),
+        connections: slowdown.connections.map(limit_to_proto),
+        deliveries: slowdown.deliveries_since_reduction,
+        reason: slowdown.reason,
+        ends_in_us: to_micros(slowdown.ends_at.saturating_duration_since(now)),
+        stalls_in_us: to_micros(slowdown.ends_at.saturating_duration_since(now)),
+        tentative: slowdown.is_tentative,
+        code: Some(slowdown.cause.codes.map_or(0, |it| it.code.into())),
+        status: slowdown.cause.codes.map_or(0, |it| it.status.to_number()),
+        of_source: slowdown.cause.is_about_source_ip,
+    });
+    let Announcement {
+        wanted_connections,
+        claimed_connections,
+        open_connections,
+        rate_time_used,
+        delivered,
+        ..
+    } = news;
+    let destination = name.to_owned();
+    let spent_us = to_micros(rate_time_used);
+    pb::PaceNews {
+        destination,
+        wanted: wanted_connections,
+        claimed: claimed_connections,
+        open: open_connections,
+        spent_us,
+        delivered,
+        slowdown,
+    }
+}
+
+fn from_proto(news: pb::PaceNews, now: Instant) -> Announcement {
+    let slowdown = news.slowdown.and_then(|slowdown| slowdown_from_proto(slowdown, now));
+    let pb::PaceNews {
+        wanted: wanted_connections,
+        claimed: claimed_connections,
+        open: open_connections,
+        spent_us,
+        delivered,
+        ..
+    } = news;
+    Announcement {
+        wanted_connections,
+        claimed_connections,
+        open_connections,
+        rate_time_used: from_micros(spent_us),
+        delivered,
+        slowdown,
+    }
+}
+
+fn slowdown_from_proto(slowdown: pb::Slowdown, now: Instant) -> Option<Slowdown> {
+    let codes =
+        slowdown.code.map(|code| queue::Reason { code, status: slowdown.status, ..<_>::default() });
+    let reason = read_reason(codes, &slowdown.reason);
+    Some(Slowdown {
+        cause: SlowdownCause {
+            codes: ReplyCodes::of(reason),
+            is_about_source_ip: slowdown.of_source,
+        },
+        reduction_count: slowdown.epoch,
+        rate: limit_from_proto(slowdown.rate?),
+        connections: slowdown.connections.map(limit_from_proto),
+        deliveries_since_reduction: slowdown.deliveries,
+        reason: slowdown.reason,
+        ends_at: now + from_micros(slowdown.ends_in_us),
+        is_tentative: slowdown.tentative,
+    })
+}
+
+fn limit_to_proto(limit: LearnedLimit) -> pb::LearnedLimit {
+    pb::LearnedLimit { millionths: (limit.base * MILLION).ceil() as u64, probing: limit.is_probing }
+}
+
+fn limit_from_proto(limit: pb::LearnedLimit) -> LearnedLimit {
+    LearnedLimit { base: limit.millionths.max(1) as f64 / MILLION, is_probing: limit.probing }
+}
+
+fn to_micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+fn from_micros(micros: u64) -> Duration {
+    Duration::from_micros(micros).min(TIME_MAX)
+}

@@ -1,0 +1,318 @@
+//! The slowdowns of one destination, each for the mail that it concerns. Pure.
+//!
+//! A slowdown is *tentative* unless its reply is known to be a limit. Fresh mail then still leaves slowly, and the
+//! first that succeeds ends the slowdown. But if a message succeeds that was refused a moment ago, the reply was about the
+//! rate, and is treated as such from then on.
+
+use std::time::{Duration, Instant};
+
+use ppsw_client::down::MessageKey;
+
+use super::{
+    deferrals::{Deferral, RecentDeferrals, ReplyCodes},
+    fair_queue::{FairQueues, fair_queue_index},
+    limiter::{QueueLoad, RateLimiter},
+    pattern::{MailPattern, PartMask, RECIPIENT, mask_of_part},
+    slowdown::SlowdownCause,
+};
+
+/// Slowdowns of one destination. Those for a single recipient can take half of them.
+const THROTTLES_MAX: usize = 200;
+
+/// One slowdown remembers this many deferred messages.
+const DEFERRED_MAX: usize = 1_000;
+
+/// Under a tentative slowdown, each sender may try a fresh message this often, but only so many senders do.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+const PROBING_SENDERS_MAX: usize = 20;
+
+/// How long a tentative slowdown outlives the first success, so that a refused message can be tried again first.
+const TRIAL_TIME: Duration = Duration::from_millis(1_500);
+
+/// A success so soon after a refusal cannot be the end of greylisting.
+const SOON: Duration = Duration::from_secs(20);
+
+/// How long a reply is believed to be about the rate.
+const LEARNED_TIME: Duration = Duration::from_secs(15 * 60);
+
+#[derive(Debug)]
+pub(super) struct Throttle {
+    pub(super) pattern: MailPattern,
+    pub(super) limiter: RateLimiter,
+    /// The mail that waits because of this throttle.
+    pub(super) waiting: FairQueues,
+    deferred_messages: Vec<DeferredMessage>,
+    /// When this node last began a transaction under it.
+    last_start: Instant,
+    /// Set during a trial: when the slowdown ends.
+    trial_ends: Option<Instant>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct DeferredMessage {
+    message: MessageKey,
+    codes: ReplyCodes,
+    at: Instant,
+    awaits_retry: bool,
+    /// Its success would say nothing about the rate: it is outside the pattern, or may have outlasted greylisting.
+    is_unrelated: bool,
+}
+
+impl From<&Deferral> for DeferredMessage {
+    fn from(deferral: &Deferral) -> Self {
+        let Deferral { message, codes, at, awaits_retry, .. } = *deferral;
+        Self { message, codes, at, awaits_retry, is_unrelated: false }
+    }
+}
+
+impl Throttle {
+    /// Returns how long mail under this throttle must wait.
+    pub(super) fn delay(&self, is_retry: bool, load: QueueLoad) -> Duration {
+        if self.trial_ends.is_some_and(|ends| load.now >= ends) {
+            return Duration::ZERO;
+        }
+        let delay = self.limiter.time_until_allowed(load);
+        if is_retry || !self.is_tentative(load.now) {
+            return delay;
+        }
+        let small = self.waiting[fair_queue_index(false, false)].sender_count();
+        let large = self.waiting[fair_queue_index(false, true)].sender_count();
+        let senders = (small + large).clamp(1, PROBING_SENDERS_MAX) as u32;
+        delay.min((self.last_start + PROBE_INTERVAL / senders).saturating_duration_since(load.now))
+    }
+
+    pub(super) fn start(&mut self, load: QueueLoad) {
+        self.last_start = load.now;
+        // A probe comes on top of the rate.
+        if self.limiter.time_until_allowed(load).is_zero() {
+            self.limiter.charge(load);
+        }
+    }
+
+    fn is_tentative(&self, now: Instant) -> bool {
+        self.limiter.slowdown(now).is_some_and(|slowdown| slowdown.is_tentative)
+    }
+
+    fn is_about_source_ip(&self, now: Instant) -> bool {
+        self.limiter.slowdown(now).is_some_and(|slowdown| slowdown.cause.is_about_source_ip)
+    }
+
+    fn reply_codes(&self, now: Instant) -> Option<ReplyCodes> {
+        self.limiter.slowdown(now)?.cause.codes
+    }
+
+    fn remember_deferral(&mut self, deferral: &Deferral, is_unrelated: bool) {
+        self.deferred_messages.retain(|it| {
+            it.message != deferral.message && (it.awaits_retry || deferral.at < it.at + SOON)
+        });
+        if self.deferred_messages.len() < DEFERRED_MAX {
+            self.deferred_messages.push(DeferredMessage { is_unrelated, ..deferral.into() });
+        }
+    }
+
+    /// Returns the deferred messages that wait for their retry schedule. While the slowdown is tentative, each gets only one
+    /// early attempt.
+    pub(super) fn take_early_retries(
+        &mut self,
+        now: Instant,
+    ) -> impl Iterator<Item = MessageKey> + use<'_> {
+        let is_tentative = self.is_tentative(now);
+        self.deferred_messages.iter_mut().filter_map(move |deferred| {
+            if !deferred.awaits_retry || (is_tentative && deferred.is_unrelated) {
+                return None;
+            }
+            deferred.awaits_retry = false;
+            Some(deferred.message)
+        })
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Throttles {
+    pub(super) throttles: Vec<Throttle>,
+    recent_deferrals: RecentDeferrals,
+    /// Replies that have turned out to be about the rate, and until when that is believed.
+    rate_limit_replies: Vec<(ReplyCodes, Instant)>,
+}
+
+impl Throttles {
+    /// Learns from a refusal. `overall` is the pace of the whole queue, and `open` counts its connections. Returns the
+    /// mail for which a slowdown begins.
+    pub(super) fn note_deferral(
+        &mut self,
+        deferral: Deferral,
+        is_repeated: bool,
+        reply: &str,
+        (overall, open): (&RateLimiter, u32),
+    ) -> Option<&MailPattern> {
+        let now = deferral.at;
+        self.rate_limit_replies.retain(|(_, until)| now < *until);
+        let is_learned = self.is_rate_limit(deferral.codes, now);
+        let known = self.narrowest_explaining(&deferral);
+        // The host may object to this message, which is no reason to slow down others again.
+        if is_repeated && !deferral.is_limit && !deferral.is_connection_refusal {
+            self.throttles[known?].remember_deferral(&deferral, true);
+            return None;
+        }
+        let is_limit = deferral.is_limit || is_learned;
+        let known_mask = known.map(|number| self.throttles[number].pattern.mask());
+        let new = self
+            .recent_deferrals
+            .note_deferral(&deferral, |extent| deserves_throttle(extent, known_mask, &deferral));
+        let number = new.as_ref().and_then(|pattern| self.find_or_add(pattern, overall, now));
+        let Some(number) = number.or(known) else {
+            // If the reply turns out to be about the rate, this message must not be the only one that waits.
+            let alike =
+                self.throttles.iter_mut().find(|it| it.reply_codes(now) == Some(deferral.codes));
+            alike?.remember_deferral(&deferral, true);
+            return None;
+        };
+        let throttle = &mut self.throttles[number];
+        throttle.remember_deferral(&deferral, false);
+        throttle.trial_ends = throttle.trial_ends.filter(|ends| now < *ends);
+        let origin = SlowdownCause {
+            codes: Some(deferral.codes),
+            is_about_source_ip: deferral.is_about_source_ip,
+        };
+        if !throttle.limiter.slow_down((reply, origin), deferral.is_connection_refusal, open, now) {
+            return None;
+        }
+        throttle.limiter.set_tentative(!is_limit);
+        let all = deferral.mail_pattern.keeping_only_parts(0);
+        let mut deferred_messages = Vec::new();
+        for recent in self.recent_deferrals.deferrals_within(&all, deferral.codes) {
+            let is_unrelated = !throttle.pattern.matches(&recent.mail_pattern);
+            deferred_messages.push(DeferredMessage { is_unrelated, ..recent.into() });
+        }
+        throttle.deferred_messages = deferred_messages;
+        Some(&throttle.pattern)
+    }
+
+    /// Returns the number of the narrowest throttle that explains a deferral.
+    fn narrowest_explaining(&self, deferral: &Deferral) -> Option<usize> {
+        let mut narrowest = None;
+        let mut best_rank = (0, 0);
+        for (number, throttle) in self.throttles.iter().enumerate() {
+            if !throttle.pattern.matches(&deferral.mail_pattern)
+                || throttle.reply_codes(deferral.at) != Some(deferral.codes)
+            {
+                continue;
+            }
+            let mask = throttle.pattern.mask();
+            let rank = (mask & mask_of_part(RECIPIENT), mask.count_ones());
+            if rank >= best_rank {
+                best_rank = rank;
+                narrowest = Some(number);
+            }
+        }
+        narrowest
+    }
+
+    /// Learns from mail that the destination has taken, in a transaction that began at `begun`. Adds the messages
+    /// that deserve another attempt to `woken`.
+    pub(super) fn note_success(
+        &mut self,
+        (mail, message): (&MailPattern<&str>, MessageKey),
+        (begun, now): (Instant, Instant),
+        woken: &mut Vec<MessageKey>,
+    ) {
+        self.recent_deferrals.note_success(mail, now);
+        for throttle in self.throttles.iter_mut().filter(|it| it.pattern.matches(mail)) {
+            throttle.limiter.note_delivery(now);
+            let deferrals = &throttle.deferred_messages;
+            if let Some(deferred) =
+                deferrals.iter().find(|it| it.message == message && it.at <= begun)
+                && now < deferred.at + SOON
+                && !deferred.is_unrelated
+            {
+                let codes = deferred.codes;
+                if throttle.pattern.part(RECIPIENT).is_none() {
+                    self.rate_limit_replies.retain(|(known, _)| *known != codes);
+                    self.rate_limit_replies.push((codes, now + LEARNED_TIME));
+                }
+                throttle.limiter.set_tentative(false);
+                throttle.trial_ends = None;
+            } else if let Some(first) = deferrals.iter().find(|it| !it.is_unrelated)
+                && begun < first.at
+            {
+                // It was taken before the throttle began.
+                continue;
+            } else if throttle.is_tentative(now) {
+                throttle.trial_ends.get_or_insert(now + TRIAL_TIME);
+            }
+            if throttle.limiter.slowdown(now).is_some() {
+                woken.extend(throttle.take_early_retries(now));
+            }
+        }
+    }
+
+    /// Finds the throttle for a pattern, if this node has met it too, and it is not about this node's address alone.
+    pub(super) fn index_of_shared(&self, pattern: &MailPattern, now: Instant) -> Option<usize> {
+        self.throttles.iter().position(|it| it.pattern == *pattern && !it.is_about_source_ip(now))
+    }
+
+    /// Finds or adds the throttle for a pattern. `None` if there are too many.
+    pub(super) fn find_or_add(
+        &mut self,
+        pattern: &MailPattern,
+        overall: &RateLimiter,
+        now: Instant,
+    ) -> Option<usize> {
+        if let Some(number) = self.throttles.iter().position(|it| it.pattern == *pattern) {
+            return Some(number);
+        }
+        let most =
+            if pattern.part(RECIPIENT).is_some() { THROTTLES_MAX / 2 } else { THROTTLES_MAX };
+        if self.throttles.len() >= most {
+            return None;
+        }
+        self.throttles.push(Throttle {
+            pattern: pattern.clone(),
+            limiter: overall.for_throttle(now),
+            waiting: FairQueues::default(),
+            deferred_messages: Vec::new(),
+            last_start: now,
+            trial_ends: None,
+        });
+        Some(self.throttles.len() - 1)
+    }
+
+    /// Whether a reply has turned out to be about the rate.
+    pub(super) fn is_rate_limit(&self, codes: ReplyCodes, now: Instant) -> bool {
+        self.rate_limit_replies.iter().any(|(known, until)| *known == codes && now < *until)
+    }
+
+    pub(super) fn is_on_trial(&self) -> bool {
+        self.throttles.iter().any(|throttle| throttle.trial_ends.is_some())
+    }
+
+    /// Ends the trials that are over, and forgets the throttles that have ended.
+    pub(super) fn remove_ended(&mut self, now: Instant) {
+        self.throttles.retain_mut(|throttle| {
+            if throttle.trial_ends.take_if(|ends| now >= *ends).is_some() {
+                throttle.limiter.lift_slowdown(now);
+            }
+            throttle.limiter.slowdown(now).is_some()
+                || throttle.deferred_messages.last().is_some_and(|last| now < last.at + SOON)
+                || throttle.limiter.needs_announcement()
+                || throttle.waiting.iter().any(|queue| !queue.is_empty())
+        });
+    }
+
+    /// Forgets the refusals that have not led to a slowdown.
+    pub(super) fn forget_deferrals(&mut self) {
+        self.recent_deferrals = RecentDeferrals::default();
+        self.rate_limit_replies = Vec::new();
+    }
+}
+
+/// Whether a deferral may begin a throttle of this extent. `known` is the extent of a throttle that explains it already.
+fn deserves_throttle(extent: PartMask, known: Option<PartMask>, deferral: &Deferral) -> bool {
+    let Some(known) = known else { return true };
+    if extent & known == extent {
+        // A slowdown may widen.
+        return extent != known;
+    }
+    // A flooded mailbox gets its own slowdown, so that it does not keep a wider one low.
+    extent & !known & mask_of_part(RECIPIENT) != 0 && !deferral.is_limit
+}

@@ -1,0 +1,364 @@
+//! Borrows due messages from the spool, and starts an attempt for each one that the scheduler allows.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use ppsw_base::PartitionId;
+use ppsw_client::{down::MessageKey, session::quit_all};
+use ppsw_spool::queue::{MessageState, QueueChange, Replica, Turn};
+use ppsw_sys::contain::{Suspects, Work};
+use tokio::{sync::watch, time::sleep};
+use tokio_util::task::TaskTracker;
+
+use super::{
+    claim::{Claim, Claims},
+    scheduler::{Event, Scheduler, State, TIMER_INTERVAL},
+};
+use crate::{
+    attempt::containment::Containment,
+    context::{AttemptEnd, DeliveryContext},
+};
+
+/// Messages that are borrowed from a partition at once: the queue's lock is held meanwhile.
+const BORROW_MAX: usize = 500;
+
+/// Batches that a round borrows from a partition while none of their messages can start.
+const BATCHES_MAX: usize = 20;
+
+/// Shortest pause between two rounds. Each writes the crash journal, and messages may arrive every
+/// millisecond, so one round serves several wake-ups.
+const ROUND_PAUSE: Duration = Duration::from_millis(2);
+
+/// Longest pause between two rounds while suspects wait, because a trial ends without an event.
+const SUSPECTS_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(crate) struct Dispatcher {
+    pub(crate) context: Arc<DeliveryContext>,
+    pub(crate) containment: Containment,
+    pub(crate) claims: Arc<Claims>,
+    attempts: TaskTracker,
+}
+
+/// An attempt that may begin as soon as the crash journal has it.
+struct PendingAttempt {
+    claim: Claim,
+    work: Work,
+}
+
+/// The receivers of queue changes, by partition.
+type Watchers = BTreeMap<PartitionId, watch::Receiver<QueueChange>>;
+
+impl Dispatcher {
+    pub(crate) fn new(context: DeliveryContext, suspects: Suspects) -> Arc<Self> {
+        let context = Arc::new(context);
+        Arc::new(Self {
+            claims: Claims::new(Arc::clone(&context)),
+            context,
+            containment: Containment::new(suspects),
+            attempts: TaskTracker::new(),
+        })
+    }
+
+    /// Starts attempts until the node stops, and then waits until all of them are recorded.
+    pub(crate) async fn run(self: &Arc<Self>) {
+        let mut watchers = Watchers::new();
+        while !self.context.is_stopping.load(Ordering::Acquire) {
+            let replicas = self.context.deps.queues.partitions();
+            watchers.retain(|id, _| replica_of_partition(&replicas, *id).is_some());
+            for replica in &replicas {
+                // Before the queue is read, so that no change is missed.
+                watchers.entry(replica.id()).or_insert_with(|| replica.watch()).mark_unchanged();
+            }
+            let pending = self.claim_startable_messages(&replicas);
+            self.journal_and_spawn(pending).await;
+            self.wait_for_work(&replicas, &mut watchers).await;
+            sleep(ROUND_PAUSE).await;
+            self.close_idle_connections();
+        }
+        self.attempts.close();
+        self.attempts.wait().await;
+        quit_all(self.context.transmitter.take_idle_sessions()).await;
+    }
+
+    /// Claims all messages that may start now. Those that were not tried yet come first.
+    fn claim_startable_messages(
+        self: &Arc<Self>,
+        replicas: &[Arc<Replica>],
+    ) -> Vec<PendingAttempt> {
+        let clock = &*self.context.deps.clock;
+        let mut led = replicas.to_vec();
+        led.retain(|replica| self.context.may_deliver(replica));
+        for replica in &led {
+            self.containment.suspects.inherit(replica.take_inherited(), clock);
+        }
+        self.hold_poison_messages(&led);
+        let turns = self.turns_allowed_by_load();
+
+        let mut round =
+            Round { dispatcher: self, replicas, led_replicas: &led, pending: Vec::new() };
+        let mut scheduler = self.claims.scheduler();
+        for replica in &led {
+            for id in replica.take_changed_loans() {
+                scheduler.review((replica.id(), id), clock.instant());
+            }
+        }
+        scheduler.run_timers(clock.instant());
+        // Suspects come first, or a busy node would never have room for them.
+        for (key, turn) in scheduler.take_suspects() {
+            if turns.contains(&turn) && scheduler.room(turn) > 0 {
+                round.start(&mut scheduler, key, turn);
+            } else {
+                scheduler.wait(key, turn, Event::Trial);
+            }
+        }
+        for &turn in &turns {
+            round.start_ready(&mut scheduler, turn);
+            for replica in &led {
+                round.borrow_and_start(&mut scheduler, replica, turn);
+            }
+        }
+        round.pending
+    }
+
+    /// Holds the messages that have caused crashes, whether they are due or not.
+    fn hold_poison_messages(self: &Arc<Self>, led: &[Arc<Replica>]) {
+        for id in self.containment.suspects.convicted() {
+            let Some(replica) = led.iter().find(|replica| replica.get(id).is_some()) else {
+                continue;
+            };
+            let state = self.claims.scheduler().state((replica.id(), id));
+            if matches!(state, Some(State::Waiting(Event::Backoff { .. }))) {
+                continue;
+            }
+            let Some(mut claim) = self.claims.claim_for_delivery(replica, id, Turn::First) else {
+                continue;
+            };
+            let dispatcher = Arc::clone(self);
+            self.attempts.spawn(async move {
+                let Self { containment, context, .. } = &*dispatcher;
+                if !containment.hold_poison_message(context, &claim.replica, id).await {
+                    claim.ended = AttemptEnd::Postponed;
+                }
+                drop(claim);
+            });
+        }
+    }
+
+    /// Returns the turns that may start at the current load of the machine (`queue_only_load`,
+    /// `deliver_queue_load_max`).
+    fn turns_allowed_by_load(&self) -> Vec<Turn> {
+        let routing = self.context.deps.router.current();
+        let options = routing.options();
+        let mut turns = Vec::new();
+        if self.is_load_within(options.queue_only_load) {
+            turns.push(Turn::First);
+        }
+        if self.is_load_within(options.deliver_queue_load_max) {
+            turns.push(Turn::Again);
+        }
+        turns
+    }
+
+    fn is_load_within(&self, limit: Option<u32>) -> bool {
+        let Some(limit) = limit else { return true };
+        let deps = &self.context.deps;
+        // An unknown load is below every limit.
+        deps.load.hundredths(deps.clock.instant()).is_none_or(|load| load <= limit)
+    }
+
+    /// Starts the messages for which a destination keeps a slot. They need not wait for room, nor for the
+    /// next round.
+    pub(crate) async fn start_with_slots(
+        self: &Arc<Self>,
+        led: &[Arc<Replica>],
+        keys: Vec<MessageKey>,
+    ) {
+        if keys.is_empty() || self.context.is_stopping.load(Ordering::Acquire) {
+            return;
+        }
+        let turns = self.turns_allowed_by_load();
+        let mut pending = Vec::new();
+        for key in keys {
+            self.claims.scheduler().slot_is_free(key);
+            match self.claim_with_slot(led, key, &turns) {
+                Some(attempt) => pending.push(attempt),
+                None => self.claims.wakeup.notify_one(),
+            }
+        }
+        self.journal_and_spawn(pending).await;
+    }
+
+    fn claim_with_slot(
+        &self,
+        led: &[Arc<Replica>],
+        (partition, id): MessageKey,
+        turns: &[Turn],
+    ) -> Option<PendingAttempt> {
+        let replica = replica_of_partition(led, partition);
+        let Some(message) = replica.and_then(|replica| replica.get(id)) else {
+            self.context.destinations.end_attempt(id, false);
+            return None;
+        };
+        let was_tried = message.recipients.iter().any(|recipient| recipient.attempts > 0);
+        let turn = if was_tried { Turn::Again } else { Turn::First };
+        if !turns.contains(&turn) {
+            return None;
+        }
+        let claim = self.claims.claim_for_delivery(replica?, id, turn)?;
+        let work = self.containment.suspects.begin(id, self.context.deps.clock.instant())?;
+        Some(PendingAttempt { claim, work })
+    }
+
+    async fn journal_and_spawn(self: &Arc<Self>, pending: Vec<PendingAttempt>) {
+        if pending.is_empty() {
+            return;
+        }
+        self.containment.suspects.write_journal().await;
+        for attempt in pending {
+            self.spawn_attempt(attempt);
+        }
+    }
+
+    fn spawn_attempt(self: &Arc<Self>, PendingAttempt { mut claim, work }: PendingAttempt) {
+        // Only now can no other attempt or command change the message.
+        let Some(message) = claim.replica.get(claim.id) else { return };
+        let now = self.context.deps.clock.now();
+        // The outcome of a former leader may have deferred it since it was borrowed.
+        let is_due = message.recipients.iter().any(|it| it.is_open() && it.next_due <= now);
+        if message.state != MessageState::Queued || message.not_before > now || !is_due {
+            return;
+        }
+        let dispatcher = Arc::clone(self);
+        self.attempts.spawn(async move {
+            let Self { containment, context, .. } = &*dispatcher;
+            let Claim { replica, cancellation: stop, saved_plan, ended, .. } = &mut claim;
+            *ended = containment.attempt(context, replica, &message, work, stop, saved_plan).await;
+            // The claim ends when the outcome is recorded, not before.
+            drop(claim);
+        });
+    }
+
+    fn close_idle_connections(&self) {
+        let expired = self.context.transmitter.take_expired_sessions();
+        if !expired.is_empty() {
+            self.attempts.spawn(quit_all(expired));
+        }
+    }
+
+    /// Waits until there may be something to start.
+    async fn wait_for_work(&self, replicas: &[Arc<Replica>], watchers: &mut Watchers) {
+        let has_suspects = self.claims.scheduler().has_suspects();
+        let mut pause = if has_suspects { SUSPECTS_INTERVAL } else { TIMER_INTERVAL };
+        let now = self.context.deps.clock.now();
+        for replica in replicas {
+            // A message that is already due waits for room, and the end of an attempt wakes us.
+            if replica.may_deliver()
+                && let Some(due) = replica.next_due()
+                && due > now
+            {
+                pause = pause.min(due.since(now));
+            }
+        }
+        tokio::select! {
+            () = self.claims.wakeup.notified() => {}
+            () = any_change(watchers) => {}
+            () = sleep(pause) => {}
+        }
+    }
+}
+
+/// The attempts that one round has claimed so far.
+struct Round<'a> {
+    dispatcher: &'a Dispatcher,
+    replicas: &'a [Arc<Replica>],
+    /// The replicas whose mail this node may deliver.
+    led_replicas: &'a [Arc<Replica>],
+    pending: Vec<PendingAttempt>,
+}
+
+impl Round<'_> {
+    /// Borrows as many due messages as may start, and starts them.
+    fn borrow_and_start(&mut self, scheduler: &mut Scheduler, replica: &Replica, turn: Turn) {
+        let room = scheduler.room(turn);
+        if room == 0 || !scheduler.has_capacity() {
+            return;
+        }
+        let now = self.dispatcher.context.deps.clock.now();
+        let mut limit = room.min(BORROW_MAX);
+        for _ in 0..BATCHES_MAX {
+            let due = replica.lend(now, turn, limit);
+            for id in &due {
+                scheduler.add((replica.id(), *id), turn);
+            }
+            self.start_ready(scheduler, turn);
+            if due.len() < limit {
+                return;
+            }
+            if scheduler.room(turn) < room {
+                break;
+            }
+            // After a change of leader, fresh mail comes behind all the messages that are waiting here.
+            limit = BORROW_MAX;
+        }
+        // There may be more.
+        self.dispatcher.claims.wakeup.notify_one();
+    }
+
+    fn start_ready(&mut self, scheduler: &mut Scheduler, turn: Turn) {
+        while scheduler.room(turn) > 0
+            && let Some(key) = scheduler.next_ready(turn)
+        {
+            // Suspects take no room while they wait, so that other mail goes past them.
+            if self.dispatcher.containment.suspects.is_suspect(key.1) {
+                scheduler.wait(key, turn, Event::Trial);
+            } else {
+                self.start(scheduler, key, turn);
+            }
+        }
+    }
+
+    /// Starts a ready message, or else gives it another state.
+    fn start(&mut self, scheduler: &mut Scheduler, key: MessageKey, turn: Turn) {
+        let Dispatcher { context, containment, claims, .. } = self.dispatcher;
+        let (partition, id) = key;
+        let Some(replica) = replica_of_partition(self.led_replicas, partition) else {
+            scheduler.remove(key);
+            if let Some(replica) = replica_of_partition(self.replicas, partition) {
+                replica.give_back(id);
+            }
+            return;
+        };
+        let Some(work) = containment.suspects.begin(id, context.deps.clock.instant()) else {
+            scheduler.wait(key, turn, Event::Trial);
+            return;
+        };
+        if let Some(claim) = claims.start(scheduler, replica, id, turn) {
+            self.pending.push(PendingAttempt { claim, work });
+        }
+    }
+}
+
+fn replica_of_partition(
+    replicas: &[Arc<Replica>],
+    partition: PartitionId,
+) -> Option<&Arc<Replica>> {
+    replicas.iter().find(|replica| replica.id() == partition)
+}
+
+async fn any_change(watchers: &mut Watchers) {
+    if watchers.is_empty() {
+        std::future::pending::<()>().await;
+    }
+    let changes = watchers.values_mut().map(|watcher| Box::pin(next_change(watcher)));
+    futures::future::select_all(changes).await;
+}
+
+/// Waits for a queue change. A queue that is gone never changes.
+async fn next_change(watcher: &mut watch::Receiver<QueueChange>) {
+    if watcher.changed().await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}

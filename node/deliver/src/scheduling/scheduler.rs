@@ -1,0 +1,390 @@
+//! Knows the state of every message that the spool has lent to this node's deliverer. Pure.
+//!
+//! A message is ready, running, or waiting for one named event. docs/internals/scheduler.md has the diagram.
+
+use std::{
+    collections::{BTreeMap, HashMap, VecDeque},
+    time::{Duration, Instant},
+};
+
+use ppsw_base::PartitionId;
+use ppsw_client::down::MessageKey;
+use ppsw_spool::queue::Turn;
+use ppsw_sys::limits::MESSAGES_TAKEN_MAX;
+
+use crate::attempt::saved_plan::SavedPlan;
+
+/// Running messages that were tried before. New mail always has the other half, even if no
+/// destination answers.
+const RETRIES_RUNNING_MAX: usize = MESSAGES_TAKEN_MAX / 2;
+
+/// With this many messages, no more are borrowed. They stay due in the spool, which needs less memory.
+const MESSAGES_MAX: usize = 1_000_000;
+
+/// Addresses in all saved plans, each of which takes about 2 KiB. Further messages are routed again after their wait.
+const SAVED_ADDRESSES_MAX: usize = 10_000;
+
+/// Time between two searches for waits that are over.
+pub(crate) const TIMER_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Waits that one search ends, so that fresh mail is not delayed when all must be routed again.
+const TIMEOUTS_MAX: usize = 1_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    /// It starts as soon as the node has room for another attempt.
+    Ready,
+    /// An attempt, or the command of an operator, has it to itself.
+    Running,
+    Waiting(Event),
+}
+
+/// The event that ends the wait of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Event {
+    /// A destination has a slot for it, and allows it by its rates. At `review`, it is routed again anyway.
+    Slot { review: Instant },
+    /// The pause after a local error is over.
+    Backoff { until: Instant },
+    /// The last command of an operator for it has ended.
+    Operator,
+    /// It is suspected of a crash, and may be tried alone.
+    Trial,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    state: State,
+    turn: Turn,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Scheduler {
+    /// Unlike a hash table, a tree gives its memory back when a backlog has gone.
+    messages: BTreeMap<MessageKey, Entry>,
+    /// The ready messages of each turn, in order. A key counts only while its message is ready.
+    ready: [VecDeque<MessageKey>; 2],
+    /// The same for the messages that wait for a trial.
+    crash_suspects: Vec<MessageKey>,
+    /// The number of running messages in each partition, and of those among all that are retries.
+    running_by_partition: BTreeMap<PartitionId, usize>,
+    running_retries: usize,
+    /// The number of commands that operators are applying to a message.
+    operator_command_counts: HashMap<MessageKey, usize>,
+    /// The plans of messages that have been routed, and have not had their slot yet.
+    plans: HashMap<MessageKey, Box<SavedPlan>>,
+    saved_addresses: usize,
+    next_timer_search: Option<Instant>,
+}
+
+impl Scheduler {
+    pub(crate) fn state(&self, key: MessageKey) -> Option<State> {
+        self.messages.get(&key).map(|entry| entry.state)
+    }
+
+    pub(crate) fn running_in(&self, partition: PartitionId) -> usize {
+        self.running_by_partition.get(&partition).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn has_suspects(&self) -> bool {
+        !self.crash_suspects.is_empty()
+    }
+
+    pub(crate) fn has_command(&self, key: MessageKey) -> bool {
+        self.operator_command_counts.contains_key(&key)
+    }
+
+    /// Returns how many more attempts of a turn may start.
+    pub(crate) fn room(&self, turn: Turn) -> usize {
+        let running: usize = self.running_by_partition.values().sum();
+        let room = MESSAGES_TAKEN_MAX.saturating_sub(running);
+        match turn {
+            Turn::First => room,
+            Turn::Again => room.min(RETRIES_RUNNING_MAX.saturating_sub(self.running_retries)),
+        }
+    }
+
+    /// Whether more messages may be borrowed from the spool. Retries that a load limit keeps from
+    /// starting do not count, because they would stop new mail.
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.messages.len() < MESSAGES_MAX + self.ready[Turn::Again as usize].len()
+    }
+
+    /// Adds a due message. After a change of leader, the spool lends messages again, which keep their state.
+    pub(crate) fn add(&mut self, key: MessageKey, turn: Turn) {
+        if !self.messages.contains_key(&key) {
+            self.set_state(key, State::Ready, turn);
+        }
+    }
+
+    /// Returns the next ready message of a turn. The caller must start it, make it wait, or remove it.
+    pub(crate) fn next_ready(&mut self, turn: Turn) -> Option<MessageKey> {
+        while let Some(key) = self.ready[turn as usize].pop_front() {
+            let Some(entry) = self.messages.get(&key) else { continue };
+            if entry.state != State::Ready || entry.turn != turn {
+                continue;
+            }
+            if !self.has_command(key) {
+                return Some(key);
+            }
+            self.wait(key, turn, Event::Operator);
+        }
+        None
+    }
+
+    /// Returns the messages that wait for a trial, with the same duty as [`Self::next_ready`].
+    pub(crate) fn take_suspects(&mut self) -> Vec<(MessageKey, Turn)> {
+        let mut found = Vec::new();
+        for key in std::mem::take(&mut self.crash_suspects) {
+            let Some(&Entry { state, turn }) = self.messages.get(&key) else { continue };
+            if state != State::Waiting(Event::Trial) {
+                continue;
+            }
+            // A key may be listed twice, but must be returned once.
+            self.messages.insert(key, Entry { state: State::Ready, turn });
+            if self.has_command(key) {
+                self.wait(key, turn, Event::Operator);
+            } else {
+                found.push((key, turn));
+            }
+        }
+        found
+    }
+
+    /// Makes a message run, whether it is known or not. Returns false if it is already running.
+    pub(crate) fn start(&mut self, key: MessageKey, turn: Turn) -> bool {
+        if self.state(key) == Some(State::Running) {
+            return false;
+        }
+        self.set_state(key, State::Running, turn);
+        true
+    }
+
+    pub(crate) fn wait(&mut self, key: MessageKey, turn: Turn, event: Event) {
+        self.set_state(key, State::Waiting(event), turn);
+    }
+
+    /// Forgets a message. The caller must give it back to the spool.
+    pub(crate) fn remove(&mut self, key: MessageKey) {
+        self.take_plan(key);
+        let Some(entry) = self.messages.remove(&key) else { return };
+        if entry.state == State::Running {
+            self.count_end(key.0, entry.turn);
+        }
+    }
+
+    /// Keeps the plan of a waiting message for its next attempt, if there is room.
+    pub(crate) fn save_plan(&mut self, key: MessageKey, plan: Box<SavedPlan>) {
+        self.take_plan(key);
+        if self.saved_addresses + plan.size() <= SAVED_ADDRESSES_MAX {
+            self.saved_addresses += plan.size();
+            self.plans.insert(key, plan);
+        }
+    }
+
+    pub(crate) fn take_plan(&mut self, key: MessageKey) -> Option<Box<SavedPlan>> {
+        let plan = self.plans.remove(&key)?;
+        self.saved_addresses -= plan.size();
+        Some(plan)
+    }
+
+    /// Notes that a destination has a slot for a message.
+    pub(crate) fn slot_is_free(&mut self, key: MessageKey) {
+        if let Some(State::Waiting(Event::Slot { .. } | Event::Backoff { .. })) = self.state(key) {
+            self.make_ready(key);
+        }
+    }
+
+    /// Has a message that waits for a slot routed again soon, because it has changed in the spool.
+    pub(crate) fn review(&mut self, key: MessageKey, now: Instant) {
+        if let Some(entry) = self.messages.get_mut(&key)
+            && let State::Waiting(Event::Slot { review }) = &mut entry.state
+        {
+            *review = now;
+        }
+    }
+
+    /// Has all waiting messages routed again soon, because the routes or the partitions have changed.
+    pub(crate) fn review_all(&mut self, now: Instant) {
+        self.plans = HashMap::new();
+        self.saved_addresses = 0;
+        for entry in self.messages.values_mut() {
+            if let Some(deadline) = entry.state.deadline() {
+                *deadline = now;
+            }
+        }
+        self.next_timer_search = None;
+    }
+
+    /// Makes the messages ready whose waits are over.
+    pub(crate) fn run_timers(&mut self, now: Instant) {
+        if self.next_timer_search.is_some_and(|next| now < next) {
+            return;
+        }
+        self.next_timer_search = Some(now + TIMER_INTERVAL);
+        for (_, plan) in self.plans.extract_if(|_, plan| plan.has_expired(now)) {
+            self.saved_addresses -= plan.size();
+        }
+        let mut expired = Vec::new();
+        for (key, entry) in &mut self.messages {
+            if entry.state.deadline().is_some_and(|deadline| *deadline <= now) {
+                expired.push(*key);
+            }
+            if expired.len() == TIMEOUTS_MAX {
+                break;
+            }
+        }
+        for key in expired {
+            self.make_ready(key);
+        }
+    }
+
+    /// Keeps attempts from starting until [`Self::end_command`].
+    pub(crate) fn begin_command(&mut self, key: MessageKey) {
+        // An operator who asks for a retry expects new lookups.
+        self.take_plan(key);
+        *self.operator_command_counts.entry(key).or_default() += 1;
+    }
+
+    pub(crate) fn end_command(&mut self, key: MessageKey) {
+        let Some(count) = self.operator_command_counts.get_mut(&key) else { return };
+        *count -= 1;
+        if *count > 0 {
+            return;
+        }
+        self.operator_command_counts.remove(&key);
+        if self.state(key) == Some(State::Waiting(Event::Operator)) {
+            self.make_ready(key);
+        }
+    }
+
+    fn make_ready(&mut self, key: MessageKey) {
+        if let Some(&Entry { turn, .. }) = self.messages.get(&key) {
+            self.set_state(key, State::Ready, turn);
+        }
+    }
+
+    /// Gives a message its next state, and keeps the lists and counts in step.
+    fn set_state(&mut self, key: MessageKey, state: State, turn: Turn) {
+        if let Some(old) = self.messages.insert(key, Entry { state, turn })
+            && old.state == State::Running
+        {
+            self.count_end(key.0, old.turn);
+        }
+        match state {
+            State::Ready => self.ready[turn as usize].push_back(key),
+            State::Running => {
+                *self.running_by_partition.entry(key.0).or_default() += 1;
+                if turn == Turn::Again {
+                    self.running_retries += 1;
+                }
+            }
+            State::Waiting(Event::Trial) => self.crash_suspects.push(key),
+            State::Waiting(_) => {}
+        }
+    }
+
+    fn count_end(&mut self, partition: PartitionId, turn: Turn) {
+        *self.running_by_partition.entry(partition).or_default() -= 1;
+        if turn == Turn::Again {
+            self.running_retries -= 1;
+        }
+    }
+}
+
+impl State {
+    /// Returns the time at which a wait ends at the latest.
+    const fn deadline(&mut self) -> Option<&mut Instant> {
+        match self {
+            Self::Waiting(Event::Slot { review }) => Some(review),
+            Self::Waiting(Event::Backoff { until }) => Some(until),
+            Self::Waiting(Event::Operator | Event::Trial) | Self::Ready | Self::Running => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_base::{Clock as _, MessageId, SystemClock};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const TURNS: [Turn; 2] = [Turn::First, Turn::Again];
+
+    fn key(number: u8) -> MessageKey {
+        let id = MessageId { second: 1, counter: number.into(), node: 1 };
+        (PartitionId::from(number % 2), id)
+    }
+
+    /// Applies one event, as far as the deliverer could cause it in this state.
+    fn apply(scheduler: &mut Scheduler, event: u8, number: u8, now: Instant) {
+        let key = key(number);
+        let turn = TURNS[usize::from(number / 2 % 2)];
+        let later = now + Duration::from_secs(5);
+        let is_running = scheduler.state(key) == Some(State::Running);
+        match event {
+            0 => scheduler.add(key, turn),
+            1 => assert_eq!(scheduler.start(key, turn), !is_running),
+            2 if is_running => scheduler.remove(key),
+            3 if is_running => scheduler.wait(key, Turn::Again, Event::Slot { review: later }),
+            4 if is_running => scheduler.wait(key, turn, Event::Backoff { until: later }),
+            5 => scheduler.slot_is_free(key),
+            6 => scheduler.review(key, now),
+            7 => scheduler.review_all(now),
+            8 => scheduler.run_timers(now),
+            9 => scheduler.begin_command(key),
+            10 => scheduler.end_command(key),
+            11 | 12 => {
+                let Some(ready) = scheduler.next_ready(turn) else { return };
+                assert!(!scheduler.has_command(ready));
+                if event == 11 {
+                    assert!(scheduler.start(ready, turn));
+                } else {
+                    scheduler.wait(ready, turn, Event::Trial);
+                }
+            }
+            13 => {
+                for (suspect, turn) in scheduler.take_suspects() {
+                    scheduler.wait(suspect, turn, Event::Trial);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn every_message_starts_exactly_once_after_its_event(
+            events in prop::collection::vec((0..14_u8, 0..6_u8), 0..200),
+        ) {
+            let mut now = SystemClock.instant();
+            let mut scheduler = Scheduler::default();
+            for (event, number) in events {
+                now += Duration::from_millis(300);
+                apply(&mut scheduler, event, number, now);
+                let running = scheduler.messages.values().filter(|it| it.state == State::Running);
+                let retries = running.clone().filter(|it| it.turn == Turn::Again).count();
+                prop_assert_eq!(scheduler.room(Turn::First), MESSAGES_TAKEN_MAX - running.count());
+                prop_assert_eq!(scheduler.room(Turn::Again), RETRIES_RUNNING_MAX - retries);
+            }
+
+            // All events happen now: the commands end, and the time passes.
+            for key in (0..6).map(key) {
+                while scheduler.has_command(key) {
+                    scheduler.end_command(key);
+                }
+            }
+            scheduler.run_timers(now + Duration::from_secs(60));
+            for (suspect, turn) in scheduler.take_suspects() {
+                prop_assert!(scheduler.start(suspect, turn));
+            }
+            for turn in TURNS {
+                while let Some(ready) = scheduler.next_ready(turn) {
+                    prop_assert!(scheduler.start(ready, turn));
+                }
+            }
+            prop_assert!(scheduler.messages.values().all(|it| it.state == State::Running));
+        }
+    }
+}

@@ -1,0 +1,515 @@
+//! Interfaces through which delivery uses the rest of ppswitch, so that tests can replace it.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use ppsw_base::{
+    Clock as _, Envelope, FilterVerdict, MessageId, MutexExt as _, PartitionId, Provenance,
+    SystemClock, TlsDemand,
+};
+use ppsw_client::{envelope::RecipientResult, secured::TlsPolicySources, sts::StsPolicies};
+use ppsw_control::Verb;
+use ppsw_lists::List;
+use ppsw_mail::{
+    AddrSpec,
+    message::{Authors, bounce::ReturnPath},
+};
+use ppsw_policy::{
+    Configuration, Options,
+    dns::Dns,
+    offline::changed_targets,
+    retry::{DeliveryError, RULE_OTHERS, RULE_OURS, RetryRule},
+    route::{
+        Acceptance, MessageContext, QueuedRecipient, Target, route_recipients,
+        route_recipients_until,
+    },
+};
+use ppsw_proto::control as pb;
+use ppsw_shared::{
+    batv::BatvSenders,
+    grace::{CurrentGrace, Grace},
+};
+use ppsw_signing::provenance;
+use ppsw_spool::queue::{Created, Outcome, QueuedMessage, Replica, Spool};
+use tokio::{
+    sync::{mpsc, watch},
+    time::Instant,
+};
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::{
+    attempt::grace::ProtectedAddresses,
+    reports::tls::{CountSessions as _, TlsSessions},
+};
+
+/// The partitions of this node.
+pub trait Queues: Send + Sync + 'static {
+    /// All partitions with a replica here.
+    fn partitions(&self) -> Vec<Arc<Replica>>;
+    /// Returns a new id, unique in the cluster, for a message that is created here; `None` if this
+    /// node cannot create any.
+    fn new_id(&self) -> Option<MessageId>;
+}
+
+/// Policy and tables of one version: the same for a whole attempt.
+#[async_trait]
+pub trait Routing: Send + Sync + 'static {
+    /// See [`route_recipients`]; `numbers` are the indexes of recipients.
+    async fn route(&self, message: &QueuedMessage, numbers: &[u32]) -> Vec<Vec<Target>>;
+    /// Like [`Self::route`], but defers the addresses whose lookups take longer than `limit`.
+    async fn route_within(
+        &self,
+        _message: &QueuedMessage,
+        _numbers: &[u32],
+        _limit: Duration,
+    ) -> Vec<Vec<Target>> {
+        Vec::new()
+    }
+    /// Judges whether the return path may be forged, with an SPF check if necessary.
+    async fn return_path(&self, envelope: &Envelope) -> ReturnPath {
+        provenance::return_path(envelope).unwrap_or(ReturnPath::Plausible)
+    }
+    /// Returns the standing rule of the grace period that belongs to this version, if there is one.
+    fn grace_rule(&self) -> Option<u64> {
+        None
+    }
+    /// Finds the final addresses of these recipients that the grace period protects.
+    async fn protected_addresses(
+        &self,
+        _message: &QueuedMessage,
+        _numbers: &[u32],
+    ) -> Option<ProtectedAddresses> {
+        None
+    }
+    fn options(&self) -> &Options;
+    /// Returns the configuration that has the rules and tables of the transports.
+    fn configuration(&self) -> Option<Arc<Configuration>> {
+        None
+    }
+    fn dns(&self) -> Option<&Arc<dyn Dns>> {
+        None
+    }
+    /// Returns the retry rule for an address and a delivery error.
+    fn retry(&self, address: &str, error: &DeliveryError) -> RetryRule;
+    /// Returns the sender that the next hop gets, if it is another one. See
+    /// [`Configuration::tagged_sender`].
+    fn tagged_sender(
+        &self,
+        _sender: &str,
+        _user: &str,
+        _recipient: &str,
+        _forwarded: bool,
+    ) -> Option<String> {
+        None
+    }
+    /// Returns the sender of a list's mail to one member, so that a bounce names the member. `None`: this
+    /// return path belongs to no list.
+    fn verp_sender_for_member(&self, _return_path: &str, _member: &str) -> Option<String> {
+        None
+    }
+    /// See [`Configuration::knows_domain`].
+    fn is_own_domain(&self, _domain: &str) -> bool {
+        false
+    }
+    /// Whether mail of authors in this domain is signed, if there is a key for it.
+    fn dkim_signs_for(&self, _domain: &str) -> bool {
+        true
+    }
+    /// Infers the provenance of a message that an older version has accepted.
+    async fn infer_provenance(&self, _envelope: &Envelope, _authors: Authors) -> Provenance {
+        Provenance::default()
+    }
+}
+
+/// The program for mailing lists.
+#[async_trait]
+pub trait ListProgram: Send + Sync + 'static {
+    /// Handles a message to an address of a list.
+    async fn process(
+        &self,
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+        address: &str,
+    ) -> ListResult;
+    /// Writes the notice for the author of a post that is rejected or has expired. `None`: this is
+    /// another verb, or no list holds the message. Empty: the author is not told.
+    ///
+    /// # Errors
+    /// Why there is no notice now, so that the post has to stay.
+    async fn notice(
+        &self,
+        replica: &Arc<Replica>,
+        message: &QueuedMessage,
+        verb: &Verb,
+    ) -> Result<Option<Vec<Created>>, String>;
+    /// Returns the fields by which a member leaves the list with this return path. Without `member`, those
+    /// that are the same for all.
+    fn member_fields(&self, return_path: &str, member: Option<&str>) -> String;
+}
+
+/// Result of the list program.
+#[derive(Clone, Debug)]
+pub struct ListResult {
+    pub answer: RecipientResult,
+    /// Messages that enter the queue when the result is recorded.
+    pub new_messages: Vec<Created>,
+}
+
+impl From<RecipientResult> for ListResult {
+    fn from(answer: RecipientResult) -> Self {
+        Self { answer, new_messages: Vec::new() }
+    }
+}
+
+/// Provides the routing that is active now.
+pub trait Router: Send + Sync + 'static {
+    fn current(&self) -> Arc<dyn Routing>;
+    /// Returns a number that changes with the routing.
+    fn version(&self) -> u64;
+}
+
+/// Forwards an outcome to the node that leads the partition now.
+#[async_trait]
+pub trait Forward: Send + Sync + 'static {
+    /// # Errors
+    /// Why the outcome was not recorded, or is not known to be.
+    async fn forward(
+        &self,
+        partition: PartitionId,
+        outcome: Outcome,
+        deadline: Duration,
+    ) -> Result<(), String>;
+    /// Whether a name means this node.
+    fn is_here(&self, _node: &str) -> bool {
+        true
+    }
+    /// Has another node run a program. The first piece names it, and the last one starts it.
+    ///
+    /// # Errors
+    /// Why it did not run, or that this is not known.
+    async fn run_program(
+        &self,
+        node: &str,
+        _pieces: mpsc::Receiver<pb::ProgramPiece>,
+    ) -> Result<pb::ProgramEnd, String> {
+        Err(format!("there is no node {node}"))
+    }
+}
+
+impl Queues for Spool {
+    fn partitions(&self) -> Vec<Arc<Replica>> {
+        Self::partitions(self).iter().map(|partition| Arc::clone(partition)).collect()
+    }
+    fn new_id(&self) -> Option<MessageId> {
+        Self::new_id(self)
+    }
+}
+
+#[async_trait]
+impl Forward for ppsw_control::Plane {
+    async fn forward(
+        &self,
+        partition: PartitionId,
+        outcome: Outcome,
+        deadline: Duration,
+    ) -> Result<(), String> {
+        self.forward_outcome(partition, outcome, deadline).await.map_err(|e| e.to_string())
+    }
+
+    fn is_here(&self, node: &str) -> bool {
+        Self::is_here(self, node)
+    }
+
+    async fn run_program(
+        &self,
+        node: &str,
+        chunks: mpsc::Receiver<pb::ProgramPiece>,
+    ) -> Result<pb::ProgramEnd, String> {
+        Self::run_program(self, node, ReceiverStream::new(chunks)).await
+    }
+}
+
+/// Routes by the configuration that is active now.
+#[derive(Clone)]
+pub struct ConfiguredRouter {
+    configuration: watch::Receiver<Arc<Configuration>>,
+    changes: Arc<Mutex<ChangeCounter>>,
+    dns: Arc<dyn Dns>,
+    rules: Arc<RetryRules>,
+    sts: Option<(StsPolicies, TlsSessions)>,
+    batv_senders: BatvSenders,
+    grace: CurrentGrace,
+}
+
+/// Counts the changes of the configuration.
+struct ChangeCounter {
+    configuration: watch::Receiver<Arc<Configuration>>,
+    count: u64,
+}
+
+struct RetryRules {
+    /// Rule for all addresses, whatever the policy says.
+    for_all: Option<RetryRule>,
+    /// Rule for our domains if the policy has none.
+    for_own_domains: RetryRule,
+    for_other_domains: RetryRule,
+}
+
+struct ConfiguredRouting {
+    configuration: Arc<Configuration>,
+    dns: Arc<dyn Dns>,
+    rules: Arc<RetryRules>,
+    sts: Option<(StsPolicies, TlsSessions)>,
+    batv_senders: BatvSenders,
+    grace: Option<Arc<Grace>>,
+}
+
+impl ConfiguredRouter {
+    /// Follows `configuration`.
+    #[must_use]
+    #[allow(clippy::expect_used, reason = "two constant rules, which a test of retry.rs parses")]
+    pub fn new(configuration: watch::Receiver<Arc<Configuration>>, dns: Arc<dyn Dns>) -> Self {
+        let parse = |text: &str| text.parse::<RetryRule>().expect("a constant rule");
+        let rules = Arc::new(RetryRules {
+            for_all: None,
+            for_own_domains: parse(RULE_OURS),
+            for_other_domains: parse(RULE_OTHERS),
+        });
+        let changes = ChangeCounter { configuration: configuration.clone(), count: 0 };
+        Self {
+            configuration,
+            changes: Arc::new(Mutex::new(changes)),
+            dns,
+            rules,
+            sts: None,
+            batv_senders: BatvSenders::default(),
+            grace: CurrentGrace::default(),
+        }
+    }
+
+    /// Obeys what other domains publish about TLS: DANE and MTA-STS. Counts their failures in
+    /// `sessions`.
+    #[must_use]
+    pub fn with_sts(self, sts: StsPolicies, sessions: TlsSessions) -> Self {
+        Self { sts: Some((sts, sessions)), ..self }
+    }
+
+    /// Records there which senders use tagged return paths.
+    #[must_use]
+    pub fn with_batv_senders(self, batv_senders: BatvSenders) -> Self {
+        Self { batv_senders, ..self }
+    }
+
+    /// Follows the grace periods after pushes.
+    pub fn with_grace(self, grace: CurrentGrace) -> Self {
+        Self { grace, ..self }
+    }
+
+    /// Replaces all rules of the policy by this one, if there is one.
+    #[must_use]
+    pub fn with_retry(self, rule: Option<&RetryRule>) -> Self {
+        let Some(rule) = rule else { return self };
+        let RetryRules { for_own_domains, for_other_domains, .. } = &*self.rules;
+        let for_own_domains = for_own_domains.clone();
+        let for_other_domains = for_other_domains.clone();
+        let rules = Arc::new(RetryRules {
+            for_all: Some(rule.clone()),
+            for_own_domains,
+            for_other_domains,
+        });
+        Self { rules, ..self }
+    }
+}
+
+impl std::fmt::Debug for ConfiguredRouter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ConfiguredRouter").finish_non_exhaustive()
+    }
+}
+
+impl Router for ConfiguredRouter {
+    fn version(&self) -> u64 {
+        let mut changes = self.changes.locked();
+        if changes.configuration.borrow_and_update().has_changed() {
+            changes.count += 1;
+        }
+        changes.count
+    }
+
+    fn current(&self) -> Arc<dyn Routing> {
+        // While this is borrowed, no rollback can replace the version and end its grace period.
+        let configuration = self.configuration.borrow();
+        Arc::new(ConfiguredRouting {
+            configuration: Arc::clone(&configuration),
+            grace: self.grace.get(),
+            dns: Arc::clone(&self.dns),
+            rules: Arc::clone(&self.rules),
+            sts: self.sts.clone(),
+            batv_senders: self.batv_senders.clone(),
+        })
+    }
+}
+
+impl ConfiguredRouting {
+    /// Returns where domains publish their demands for TLS, unless these do not apply to the message.
+    fn tls_policy_sources(&self, envelope: &Envelope) -> Option<TlsPolicySources<'_>> {
+        if envelope.tls == TlsDemand::Optional {
+            return None;
+        }
+        let (sts, _) = self.sts.as_ref()?;
+        Some(TlsPolicySources { dns: &*self.dns, sts })
+    }
+}
+
+/// Whether a message must not be sent without verified TLS. Nobody would hear that a bounce has failed
+/// (RFC 8689 §4.2.1, §5).
+fn requires_tls(envelope: &Envelope) -> bool {
+    envelope.tls == TlsDemand::Required && !envelope.sender.is_empty()
+}
+
+/// Returns the context for routing a message now, which may be to its content filter.
+fn delivery_context(message: &QueuedMessage) -> MessageContext<'_> {
+    let awaits_filter = provenance::awaits_filter(&message.envelope);
+    MessageContext { awaits_filter, ..context_of(message) }
+}
+
+#[async_trait]
+impl Routing for ConfiguredRouting {
+    async fn route(&self, message: &QueuedMessage, numbers: &[u32]) -> Vec<Vec<Target>> {
+        let envelope = &message.envelope;
+        let context = delivery_context(message);
+        let recipients = recipients_of(message, numbers);
+        let routes = self.configuration.routes();
+        let mut routed = route_recipients(routes, &*self.dns, &context, &recipients).await;
+        if let Some(publications) = self.tls_policy_sources(envelope)
+            && let Some((sts, sessions)) = &self.sts
+        {
+            for failure in
+                publications.apply_tls_policies(&mut routed, requires_tls(envelope)).await
+            {
+                sessions.count_policy_failure(&failure, sts.now());
+            }
+        }
+        routed
+    }
+    async fn route_within(
+        &self,
+        message: &QueuedMessage,
+        numbers: &[u32],
+        limit: Duration,
+    ) -> Vec<Vec<Target>> {
+        let envelope = &message.envelope;
+        let context = delivery_context(message);
+        let recipients = recipients_of(message, numbers);
+        let routes = self.configuration.routes();
+        let deadline = Instant::now() + limit / 2;
+        let mut routed =
+            route_recipients_until(routes, &*self.dns, &context, &recipients, deadline).await;
+        if let Some(publications) = self.tls_policy_sources(envelope) {
+            publications
+                .apply_tls_policies_within(&mut routed, requires_tls(envelope), limit / 2)
+                .await;
+        }
+        routed
+    }
+    async fn return_path(&self, envelope: &Envelope) -> ReturnPath {
+        provenance::checked_return_path(&self.dns, envelope).await
+    }
+    fn grace_rule(&self) -> Option<u64> {
+        self.grace.as_ref().map(|grace| grace.suspension.rule)
+    }
+    async fn protected_addresses(
+        &self,
+        message: &QueuedMessage,
+        numbers: &[u32],
+    ) -> Option<ProtectedAddresses> {
+        let grace = self.grace.clone()?;
+        let Some(baseline) = &grace.baseline else {
+            return Some(ProtectedAddresses { grace, keys: None });
+        };
+        let context = context_of(message);
+        let recipients = recipients_of(message, numbers);
+        let changed = changed_targets(baseline, &self.configuration, &context, &recipients).await;
+        if changed.is_empty() {
+            return None;
+        }
+        let keys = Some(changed.iter().map(Target::key).collect());
+        Some(ProtectedAddresses { grace, keys })
+    }
+    fn configuration(&self) -> Option<Arc<Configuration>> {
+        Some(Arc::clone(&self.configuration))
+    }
+    fn dns(&self) -> Option<&Arc<dyn Dns>> {
+        Some(&self.dns)
+    }
+    fn options(&self) -> &Options {
+        self.configuration.options()
+    }
+    fn retry(&self, address: &str, error: &DeliveryError) -> RetryRule {
+        let rule = self.rules.for_all.as_ref();
+        if let Some(rule) = rule.or_else(|| self.configuration.retry_rule(address, error)) {
+            return rule.clone();
+        }
+        let domain = AddrSpec::new(address).domain();
+        let ours = self.configuration.retries_longer(domain);
+        if ours { self.rules.for_own_domains.clone() } else { self.rules.for_other_domains.clone() }
+    }
+    fn tagged_sender(
+        &self,
+        sender: &str,
+        user: &str,
+        recipient: &str,
+        forwarded: bool,
+    ) -> Option<String> {
+        let marked = self.configuration.tagged_sender(sender, user, recipient, forwarded);
+        let user = self.configuration.tagging_user(sender, user);
+        self.batv_senders.note(sender, user, marked.is_some(), SystemClock.now());
+        marked
+    }
+    fn verp_sender_for_member(&self, return_path: &str, member: &str) -> Option<String> {
+        let name = self.configuration.list_of_bounces(return_path)?;
+        let (_, domain) = AddrSpec::new(return_path).parts()?;
+        ppsw_lists::return_path(&List { name, domain }, member)
+    }
+    fn is_own_domain(&self, domain: &str) -> bool {
+        self.configuration.knows_domain(domain)
+    }
+    fn dkim_signs_for(&self, domain: &str) -> bool {
+        self.configuration.signs_for(domain)
+    }
+    async fn infer_provenance(&self, envelope: &Envelope, authors: Authors) -> Provenance {
+        provenance::inferred(&self.configuration, envelope, authors).await
+    }
+}
+
+/// Returns what routers may ask about a message.
+pub fn context_of(message: &QueuedMessage) -> MessageContext<'_> {
+    let envelope = &message.envelope;
+    MessageContext {
+        id: Some(message.id),
+        sender: &envelope.sender,
+        personality: &envelope.origin.personality,
+        kind: Some(provenance::kind_of(envelope)),
+        is_spam: envelope.provenance.as_ref().is_some_and(|it| it.filters >= FilterVerdict::Spam),
+        label: &envelope.label,
+        awaits_filter: false,
+    }
+}
+
+/// Returns the recipients with these indexes, as routers see them.
+pub fn recipients_of<'a>(message: &'a QueuedMessage, numbers: &[u32]) -> Vec<QueuedRecipient<'a>> {
+    let received_ms = message.envelope.received.0;
+    let mut recipients = Vec::with_capacity(numbers.len());
+    for number in numbers {
+        let recipient = message.recipients.get(*number as usize).map(|attempt| &attempt.recipient);
+        recipients.push(QueuedRecipient {
+            address: recipient.map_or("", |it| &it.address),
+            ancestors: message.ancestors(*number),
+            accepted: recipient.map(|it| Acceptance { owner: &it.owner, received_ms }),
+        });
+    }
+    recipients
+}

@@ -1,0 +1,107 @@
+//! Delivery to the addresses of mailing lists, which this node handles itself, one address at a
+//! time.
+
+use std::sync::Arc;
+
+use ppsw_base::MessageId;
+use ppsw_client::{
+    envelope::{DeliveryAnswer, RecipientResult},
+    traits::Fence,
+};
+use ppsw_mail::message::Status;
+use ppsw_spool::queue::{Created, Outcome, QueuedMessage, RecordError, Replica, Verdict};
+use tracing::error;
+
+use crate::{
+    attempt::{
+        lease::Lease,
+        plan::{Delivery, Plan},
+        record::record_here,
+        result::{AddressResult, AttemptContext, RecordedEarly, success_report_kind},
+    },
+    context::DeliveryContext,
+    traits::{ListResult, Routing},
+};
+
+/// Gives a message to the list program for the only address of a delivery, and queues what it
+/// makes.
+pub(crate) async fn deliver_to_list(
+    context: &DeliveryContext,
+    replica: &Arc<Replica>,
+    message: &QueuedMessage,
+    routing: &dyn Routing,
+    delivery: &Delivery,
+    fence: &Lease<'_>,
+) -> Vec<DeliveryAnswer> {
+    let Some(address) = delivery.addresses.first() else { return Vec::new() };
+    let clock = &context.deps.clock;
+    let begin = clock.instant();
+    let begun = tokio::select! {
+        begun = fence.begun() => begun,
+        () = fence.broken() => false,
+    };
+    if !begun || !fence.is_open() || !fence.holds() {
+        return vec![DeliveryAnswer::new(RecipientResult::Fenced)];
+    }
+    let ListResult { answer, new_messages } =
+        context.deps.list_processor.process(replica, message, &address.rcpt.address).await;
+    let duration = clock.instant().saturating_duration_since(begin);
+    let text = match answer {
+        RecipientResult::Delivered(what) if !new_messages.is_empty() => what.text,
+        // A failure to read or write may only mean that another node leads by now.
+        _ if !fence.holds() => return vec![DeliveryAnswer::new(RecipientResult::Fenced)],
+        answer => return vec![DeliveryAnswer { duration, ..DeliveryAnswer::new(answer) }],
+    };
+    let result = AddressResult {
+        router: delivery.destination.router.clone(),
+        transport: delivery.destination.transport.clone(),
+        duration,
+        status: Status::SUCCESS,
+        success_report: Some(success_report_kind(delivery.destination.protocol)),
+        ..AddressResult::without_host(address.clone(), Verdict::Delivered, text)
+    };
+    let attempted = context.attempt_context(message, routing);
+    let answer = tokio::select! {
+        answer = queue_list_messages(context, replica, &attempted, result, new_messages) => answer,
+        () = fence.broken() => RecipientResult::Fenced,
+    };
+    vec![DeliveryAnswer { duration, sends_dsn: true, ..DeliveryAnswer::new(answer) }]
+}
+
+/// Queues the messages that a list has made, in the same log entry that marks its address as done.
+/// They do not wait for the other recipients, and the end of the attempt only finishes the
+/// recipient.
+///
+/// The outcome is never forwarded to a new leader: nothing has left the cluster yet, so that node
+/// can simply start again.
+async fn queue_list_messages(
+    context: &DeliveryContext,
+    replica: &Arc<Replica>,
+    attempted: &AttemptContext<'_>,
+    result: AddressResult,
+    made: Vec<Created>,
+) -> RecipientResult {
+    let id = attempted.message.id;
+    let results = [result];
+    let outcome = attempted.outcome(&Plan::default(), &results, &RecordedEarly::default());
+    let mut outcome = Outcome { creates: made, partial: true, ..outcome };
+    if let Err(why) = context.add_reports(replica, attempted, &results, &mut outcome).await {
+        return cannot_queue(id, why.to_string());
+    }
+    match record_here(replica, &outcome).await {
+        Ok(()) => {}
+        Err(RecordError::Propose(_)) => return RecipientResult::Fenced,
+        Err(why @ RecordError::Refused(_)) => return cannot_queue(id, why.to_string()),
+    }
+    context.log(attempted, &results);
+    context.log_created(id, &outcome.creates);
+    let [AddressResult { address, text, .. }] = results;
+    context.logged_deliveries.lock().insert((id, address.key));
+    RecipientResult::Delivered(text.into())
+}
+
+/// Logs a local failure, and returns the answer that defers the address of the list.
+fn cannot_queue(id: MessageId, why: String) -> RecipientResult {
+    error!(%id, "cannot queue the messages that a list generated: {why}");
+    RecipientResult::Unread(why)
+}

@@ -1,0 +1,693 @@
+//! Sends one message to one destination: tries the hosts until each recipient has an answer.
+
+mod borrowed;
+mod checks;
+mod paths;
+
+use std::{
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use ppsw_base::Clock;
+use ppsw_client::{
+    connect::{Connector, ExitNode, is_shared},
+    connections::ConnectionCounter,
+    diagnostic::Diagnostic,
+    down::{DownHosts, MessageKey, ProbeTarget},
+    envelope::{DeliveryAnswer, Mail, Rcpt, RecipientResult},
+    hosts::{AddressPicker, HostAddress, HostPermits},
+    open::open,
+    pool::SessionPool,
+    race::{RacedConnector, race},
+    session::{ConnectionKey, RemoteServer, Session, SessionError},
+    surplus::NextTransaction,
+    tls::{Encryption, Trust},
+    tls_failure::TlsResultType,
+    tokens::Tokens,
+    traits::{BodySource, Fence},
+    transaction::{self, SessionState},
+};
+use ppsw_config::Sources;
+use ppsw_healing::{
+    detours::{Detours, Ends},
+    paths::Path,
+};
+use ppsw_mail::{
+    AddrSpec,
+    message::{
+        Status,
+        bounce::{Event, asks},
+    },
+};
+use ppsw_observe::trace::Tracer;
+use ppsw_policy::{
+    retry::{Cause, DeliveryError, RetryRule},
+    route::{Destination, Protocol, Tls},
+};
+use ppsw_proto::control::Egress;
+use ppsw_sys::limits::CONNECT_TIMEOUT;
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::reports::tls::{CountSessions as _, TlsSessions};
+
+const SMTP_PORT: u16 = 25;
+
+/// The longest pause between two probes of a host.
+const PROBE_PAUSE_MAX: Duration = Duration::from_secs(3_600);
+
+/// Answers of one host in one transaction.
+struct HostReplies {
+    /// One for each recipient.
+    answers: Vec<RecipientResult>,
+    /// See [`transaction::Outcome`].
+    next_transaction: Option<NextTransaction>,
+    /// Whether the host sends notifications (DSN).
+    sends_dsn: bool,
+    /// How the connection was encrypted.
+    encryption: Encryption,
+    /// The host is this cluster.
+    is_us: bool,
+    /// The connection that was tried in vain, and why it gave no session.
+    failure: Option<Box<(ConnectionKey, SessionError)>>,
+}
+
+impl HostReplies {
+    /// Returns the answers if there is no session.
+    fn without_session(error: &SessionError, recipients: usize) -> Self {
+        let answer = match error {
+            SessionError::Fenced => RecipientResult::Fenced,
+            _ => RecipientResult::Deferred {
+                why: error.diagnostic(),
+                elsewhere: true,
+                cause: error.cause(),
+            },
+        };
+        Self::same_for_all(answer, recipients)
+    }
+
+    fn same_for_all(answer: RecipientResult, recipients: usize) -> Self {
+        Self {
+            answers: vec![answer; recipients],
+            next_transaction: None,
+            sends_dsn: false,
+            encryption: Encryption::default(),
+            is_us: false,
+            failure: None,
+        }
+    }
+}
+
+pub(crate) struct Transmitter {
+    connector: Arc<dyn Connector>,
+    clock: Arc<dyn Clock>,
+    /// Host name of this node, for EHLO.
+    own_hostname: String,
+    pool: SessionPool,
+    down_hosts: DownHosts,
+    detours: Mutex<Detours<Arc<checks::DetourConnections>>>,
+    host_permits: HostPermits,
+    /// The word by which the greeting of this cluster is recognised.
+    own_greeting_tag: Option<String>,
+    source_addresses: Sources,
+    tokens: Option<Tokens>,
+    tls_sessions: TlsSessions,
+    tracer: Tracer,
+}
+
+/// One message for one destination, and everything that is needed to send it.
+pub(crate) struct Transmission<'a> {
+    pub(crate) destination: &'a Destination,
+    /// The mail is for our own domains.
+    pub(crate) is_own: bool,
+    /// The message, which follows when a host that is down returns.
+    pub(crate) message: Option<MessageKey>,
+    /// Returns what counts a new connection against the limit of its destination.
+    pub(crate) connection_counter: &'a (dyn Fn() -> Option<ConnectionCounter> + Send + Sync),
+    /// Personality through which the message arrived.
+    pub(crate) personality: &'a str,
+    /// Returns the retry rule. A host that could not be reached is asked at least so often.
+    pub(crate) retry_rule: &'a (dyn Fn(DeliveryError) -> RetryRule + Send + Sync),
+    pub(crate) mail: &'a Mail,
+    pub(crate) recipients: &'a [Rcpt],
+    /// Opens the content of the message, again for each host.
+    pub(crate) body: &'a (dyn Fn() -> Box<dyn BodySource> + Send + Sync),
+    pub(crate) fence: &'a dyn Fence,
+}
+
+impl Transmission<'_> {
+    /// Returns what another node must know to connect to a host. `None` if only this node may.
+    fn egress(&self, host: &HostAddress) -> Option<Egress> {
+        let client = &self.destination.client;
+        if client.via.is_some() || !is_shared(host.address) {
+            return None;
+        }
+        Some(Egress { source: client.source.clone(), personality: self.personality.to_owned() })
+    }
+}
+
+impl Transmitter {
+    pub(crate) fn new(
+        connector: Arc<dyn Connector>,
+        clock: Arc<dyn Clock>,
+        name: String,
+        sources: Sources,
+    ) -> Self {
+        let pool = SessionPool::new(Arc::clone(&clock));
+        let down_hosts = DownHosts::new(Arc::clone(&clock));
+        Self {
+            connector,
+            clock,
+            own_hostname: name,
+            pool,
+            down_hosts,
+            detours: Mutex::default(),
+            host_permits: HostPermits::default(),
+            own_greeting_tag: None,
+            source_addresses: sources,
+            tokens: None,
+            tls_sessions: TlsSessions::default(),
+            tracer: Tracer::default(),
+        }
+    }
+
+    /// Shows its sessions to the watchers of `tracer`.
+    pub(crate) fn with_tracer(self, tracer: Tracer) -> Self {
+        Self { tracer, ..self }
+    }
+
+    /// Counts its sessions there.
+    pub(crate) fn with_tls_counters(self, sessions: TlsSessions) -> Self {
+        Self { tls_sessions: sessions, ..self }
+    }
+
+    /// Authenticates with access tokens where a transport says so.
+    pub(crate) fn with_tokens(self, tokens: Tokens) -> Self {
+        Self { tokens: Some(tokens), ..self }
+    }
+
+    /// Does not deliver to a host whose greeting contains this word.
+    pub(crate) fn with_own_greeting_tag(self, own_tag: String) -> Self {
+        Self { own_greeting_tag: Some(own_tag), ..self }
+    }
+
+    pub(crate) fn down_hosts(&self) -> &DownHosts {
+        &self.down_hosts
+    }
+
+    /// Takes out sessions that were idle for too long. The caller ends them.
+    pub(crate) fn take_expired_sessions(&self) -> Vec<Session> {
+        self.pool.take_expired()
+    }
+
+    /// Takes out all idle sessions. The caller ends them.
+    pub(crate) fn take_idle_sessions(&self) -> Vec<Session> {
+        self.pool.drain()
+    }
+
+    /// Tries the hosts by one path, for the recipients at the indexes `wanted`. Returns one answer for each recipient of the
+    /// transmission, in their order.
+    async fn try_hosts(
+        &self,
+        transmission: &Transmission<'_>,
+        hosts: &[HostAddress],
+        path: Path,
+        wanted: &[usize],
+        begin: Instant,
+    ) -> Vec<DeliveryAnswer> {
+        let why = "no host to deliver to".into();
+        let untried = DeliveryAnswer::new(RecipientResult::Deferred {
+            why,
+            elsewhere: true,
+            cause: Cause::Other,
+        });
+        let mut sent = vec![untried; transmission.recipients.len()];
+        let mut tries = AddressPicker::new(hosts.to_vec());
+        // The hosts that this message could not have used anyway begin here.
+        let mut own_preference = None;
+        loop {
+            let mut asked: Vec<usize> =
+                wanted.iter().copied().filter(|index| sent[*index].is_open()).collect();
+            if asked.is_empty() {
+                break;
+            }
+            let next = tokio::select! {
+                biased;
+                next = self.next_host(transmission, path, &mut tries) => next,
+                () = transmission.fence.broken() => {
+                    for index in &asked {
+                        sent[*index].answer = RecipientResult::Fenced;
+                    }
+                    break;
+                }
+            };
+            let Some((candidate, raced, _permit)) = next else { break };
+            let connector =
+                raced.as_ref().map_or(&*self.connector, |raced| raced as &dyn Connector);
+            // A host that accepts fewer recipients at once gets the message again for the others.
+            let mut room = asked.len();
+            while !asked.is_empty() {
+                let later = asked.split_off(asked.len().min(room));
+                transmission.fence.settled(&sent).await;
+                let HostReplies {
+                    answers,
+                    next_transaction: further,
+                    sends_dsn,
+                    encryption,
+                    is_us,
+                    failure,
+                } = self.transact(transmission, &candidate, connector, path, &asked).await;
+                let is_unreached = failure.as_ref().is_some_and(|it| it.1.is_unreached());
+                if path == Path::Direct
+                    && let Some(failure) = failure
+                {
+                    self.note_failure(transmission, &candidate, *failure);
+                }
+                if is_us {
+                    tries.end_at(&candidate);
+                    own_preference = Some(candidate.preference);
+                }
+                if answers.iter().any(is_without_route) {
+                    tries.give_back(&candidate);
+                }
+                let duration = self.clock.instant().saturating_duration_since(begin);
+                for (index, answer) in asked.iter().zip(answers) {
+                    let host = Some(candidate.clone());
+                    let is_mx = Some(candidate.is_mx);
+                    let encryption = encryption.clone();
+                    let sends_dsn =
+                        sends_dsn && asks(&transmission.recipients[*index].notify, Event::Success);
+                    sent[*index].merge(DeliveryAnswer {
+                        host,
+                        is_mx,
+                        is_unreached,
+                        duration,
+                        sends_dsn,
+                        encryption,
+                        ..DeliveryAnswer::new(answer)
+                    });
+                }
+                let Some(further) = further else { break };
+                room = further.recipient_limit.unwrap_or(room);
+                let surplus = further.recipients.iter().filter_map(|at| asked.get(*at).copied());
+                asked = surplus.chain(later).collect();
+            }
+        }
+        if path == Path::Direct {
+            for host in hosts {
+                if own_preference.is_none_or(|own| host.preference < own) {
+                    self.note_down(transmission, host, wanted, &mut sent);
+                }
+            }
+        }
+        for answer in &mut sent {
+            answer.finalise();
+        }
+        sent
+    }
+
+    /// Chooses the next address, and waits for its permit. If it has won a race, it comes with its
+    /// connection.
+    async fn next_host(
+        &self,
+        transmission: &Transmission<'_>,
+        path: Path,
+        tries: &mut AddressPicker,
+    ) -> Option<(HostAddress, Option<RacedConnector>, Option<OwnedSemaphorePermit>)> {
+        let first = tries.next(|host| self.may_try(transmission, path, host))?;
+        let permit = self.host_permits.acquire(first.address, transmission.is_own).await;
+        let client = &transmission.destination.client;
+        let rival =
+            tries.other_family_address(&first, |host| self.may_try(transmission, path, host));
+        let Some(rival) = rival else { return Some((first, None, permit)) };
+        if client.via.is_some() || self.pool.has_idle_session(first.address) || path != Path::Direct
+        {
+            return Some((first, None, permit));
+        }
+        let Some(first_ends) = self.connection_addresses(transmission, &first) else {
+            return Some((first, None, permit));
+        };
+        let Some(rival_ends) = self.connection_addresses(transmission, &rival) else {
+            return Some((first, None, permit));
+        };
+        let raced = if self.pool.has_idle_session(rival.address) {
+            None
+        } else {
+            Some(Box::pin(race(&self.connector, first_ends, rival_ends, CONNECT_TIMEOUT)).await)
+        };
+        if raced.as_ref().is_some_and(|raced| !raced.has_other_family_won) {
+            return Some((first, raced, permit));
+        }
+        drop(permit);
+        tries.swap_with(first, &rival);
+        let permit = self.host_permits.acquire(rival.address, transmission.is_own).await;
+        Some((rival, raced, permit))
+    }
+
+    /// Whether a host may be tried by a path.
+    fn may_try(&self, transmission: &Transmission<'_>, path: Path, host: &HostAddress) -> bool {
+        match path {
+            Path::Direct => self.down_hosts.is_down(host.address).is_none(),
+            Path::Through(_) => transmission.egress(host).is_some(),
+        }
+    }
+
+    /// Returns the addresses of a direct connection. `None` if this node lacks the transport's
+    /// source.
+    fn connection_addresses(
+        &self,
+        transmission: &Transmission<'_>,
+        host: &HostAddress,
+    ) -> Option<Ends> {
+        let name = transmission.destination.client.source.as_deref();
+        let source =
+            self.source_addresses.choose(name, transmission.personality, host.address.ip()).ok()?;
+        Some((source.map(|source| source.address), host.address))
+    }
+
+    /// Has deferred mail follow when a host is back, and explains why the host was left out, if
+    /// nothing tells more.
+    fn note_down(
+        &self,
+        transmission: &Transmission<'_>,
+        host: &HostAddress,
+        wanted: &[usize],
+        sent: &mut [DeliveryAnswer],
+    ) {
+        let has_deferral = wanted.iter().any(|index| {
+            matches!(sent[*index].answer, RecipientResult::Deferred { elsewhere: true, .. })
+        });
+        if !has_deferral {
+            return;
+        }
+        if let Some(message) = transmission.message {
+            self.down_hosts.add_waiting_message(host.address, message);
+        }
+        let Some((cause, _)) = self.down_hosts.is_down(host.address) else { return };
+        let text = format!(
+            "retry time not reached for host {} [{}]: {cause}",
+            host.name,
+            host.address.ip()
+        );
+        let answer = RecipientResult::Deferred { why: text.into(), elsewhere: true, cause };
+        for index in wanted {
+            if sent[*index].is_open() {
+                let skipped = DeliveryAnswer::new(answer.clone());
+                sent[*index].merge(DeliveryAnswer {
+                    is_mx: Some(host.is_mx),
+                    is_unreached: true,
+                    ..skipped
+                });
+            }
+        }
+    }
+
+    /// Finds out whether a host that is down is back.
+    pub(crate) async fn probe(&self, target: ProbeTarget) {
+        let address = target.connection.to;
+        match self.open_and_quit(&target.connection, &target.name, CONNECT_TIMEOUT).await {
+            Err(error) if !has_answered(&error) => {
+                self.down_hosts.mark_down(target, error.cause(), PROBE_PAUSE_MAX);
+            }
+            _ => self.note_reached((target.connection.from, address)),
+        }
+        self.down_hosts.note_probe_end(address);
+    }
+
+    /// Opens a session, and ends it.
+    async fn open_and_quit(
+        &self,
+        connection: &ConnectionKey,
+        name: &str,
+        limit: Duration,
+    ) -> Result<(), SessionError> {
+        let remote = RemoteServer { connection, name, token: None, tracer: &self.tracer };
+        let tokens = self.tokens.as_ref();
+        open(&*self.connector, tokens, remote, &self.own_hostname, limit).await?.quit().await;
+        Ok(())
+    }
+
+    /// Describes the connection to a host by a path.
+    fn connection_key(
+        &self,
+        transmission: &Transmission<'_>,
+        candidate: &HostAddress,
+        path: Path,
+    ) -> Result<ConnectionKey, SessionError> {
+        let name = transmission.destination.client.source.as_deref();
+        let source = match self.source_addresses.choose(
+            name,
+            transmission.personality,
+            candidate.address.ip(),
+        ) {
+            Ok(source) => source,
+            // A demo has none of the site's source addresses.
+            Err(_) if self.connector.is_confined() => None,
+            Err(error) => {
+                return Err(SessionError::Connect {
+                    text: error.to_string(),
+                    cause: Cause::NoRoute,
+                });
+            }
+        };
+        let from = source.map(|source| source.address);
+        let sender =
+            transmission.mail.original_sender.as_ref().unwrap_or(&transmission.mail.sender);
+        let mut connection = ConnectionKey::new(
+            &*self.connector,
+            transmission.destination,
+            candidate,
+            from,
+            sender,
+        )?;
+        if let Path::Through(node) = path {
+            connection.exit =
+                transmission.egress(candidate).map(|egress| Box::new(ExitNode { node, egress }));
+        }
+        if connection.identity.helo_name.is_none() && connection.exit.is_none() {
+            connection.identity.helo_name = source.and_then(|source| source.helo_name.clone());
+        }
+        Ok(connection)
+    }
+
+    /// Runs one transaction with one host, for the recipients at the indexes `asked`.
+    async fn transact(
+        &self,
+        transmission: &Transmission<'_>,
+        candidate: &HostAddress,
+        connector: &dyn Connector,
+        path: Path,
+        asked: &[usize],
+    ) -> HostReplies {
+        let recipients: Vec<Rcpt> =
+            asked.iter().map(|i| transmission.recipients[*i].clone()).collect();
+        let connection = match self.connection_key(transmission, candidate, path) {
+            Ok(connection) => connection,
+            Err(error) => return HostReplies::without_session(&error, recipients.len()),
+        };
+        // Number of transactions that a connection had carried when the host accepted no more over
+        // it.
+        let mut limit = None;
+        if let Some(mut session) = self.pool.take(&connection).await {
+            let carried = session.transaction_count;
+            let outcome = self.run_transaction(transmission, &mut session, &recipients).await;
+            match outcome.session_state {
+                _ if outcome.answers.iter().any(RecipientResult::is_rate_limited) => {
+                    return self.pool_or_quit_session(transmission, session, outcome).await;
+                }
+                SessionState::Stale => {}
+                SessionState::Spent => {
+                    limit = Some(carried);
+                    // The host may accept only one connection at a time.
+                    session.quit().await;
+                }
+                SessionState::Reusable | SessionState::Over => {
+                    return self.pool_or_quit_session(transmission, session, outcome).await;
+                }
+            }
+        }
+        let counted = (transmission.connection_counter)();
+        while let Some(counter) = &counted
+            && let Some(session) = self.pool.take_surplus(counter)
+        {
+            session.quit().await;
+        }
+        let opened = tokio::select! {
+            opened = self.open_session(transmission, candidate, connector, &connection) => opened,
+            () = transmission.fence.broken() => Err(SessionError::Fenced),
+        };
+        match opened {
+            Ok(session) if self.is_us(candidate, &session) => {
+                session.quit().await;
+                let text = format!(
+                    "remote host address is the local host: {} greets as this cluster",
+                    candidate.name
+                );
+                let why = Diagnostic::local(Status::LOOP, &text);
+                // It ranks below the failure of any better host.
+                let answer =
+                    RecipientResult::Deferred { why, elsewhere: true, cause: Cause::NoRoute };
+                HostReplies { is_us: true, ..HostReplies::same_for_all(answer, recipients.len()) }
+            }
+            Ok(mut session) => {
+                session.connection_counter = counted;
+                let outcome = self.run_transaction(transmission, &mut session, &recipients).await;
+                if let Some(limit) = limit
+                    && matches!(outcome.session_state, SessionState::Reusable | SessionState::Over)
+                {
+                    self.pool.learn_limit(candidate.address, limit);
+                }
+                self.pool_or_quit_session(transmission, session, outcome).await
+            }
+            Err(error) => {
+                let replies = HostReplies::without_session(&error, recipients.len());
+                HostReplies { failure: Some(Box::new((connection, error))), ..replies }
+            }
+        }
+    }
+
+    /// On other ports, a route may lead back here on purpose, or to a filter that passes our
+    /// greeting on.
+    fn is_us(&self, host: &HostAddress, session: &Session) -> bool {
+        if !host.is_mx && host.address.port() != SMTP_PORT {
+            return false;
+        }
+        let Some(tag) = &self.own_greeting_tag else { return false };
+        session.greeting.split(' ').any(|word| word == tag)
+    }
+
+    async fn pool_or_quit_session(
+        &self,
+        transmission: &Transmission<'_>,
+        session: Session,
+        outcome: transaction::Outcome,
+    ) -> HostReplies {
+        let sends_dsn = session.extensions.dsn;
+        let encryption = session.encryption.clone();
+        let announced = session.extensions.limits.messages.unwrap_or(u32::MAX);
+        let most = transmission.destination.client.connection_max_messages.min(announced);
+        let ended = match outcome.session_state {
+            SessionState::Reusable => self.pool.put(session, most),
+            SessionState::Spent => Some(session),
+            SessionState::Over | SessionState::Stale => None,
+        };
+        if let Some(session) = ended {
+            session.quit().await;
+        }
+        HostReplies {
+            answers: outcome.answers,
+            next_transaction: outcome.next_transaction,
+            sends_dsn,
+            encryption,
+            is_us: false,
+            failure: None,
+        }
+    }
+
+    async fn run_transaction(
+        &self,
+        transmission: &Transmission<'_>,
+        session: &mut Session,
+        recipients: &[Rcpt],
+    ) -> transaction::Outcome {
+        let mut body = (transmission.body)();
+        let client = &transmission.destination.client;
+        transaction::send(
+            session,
+            client,
+            transmission.mail,
+            recipients,
+            body.as_mut(),
+            transmission.fence,
+        )
+        .await
+    }
+
+    /// Counts a session for the reports to the recipients' domain.
+    fn count_tls_session(
+        &self,
+        transmission: &Transmission<'_>,
+        candidate: &HostAddress,
+        connection: &ConnectionKey,
+        opened: &Result<Session, SessionError>,
+    ) {
+        let Some(to) = transmission.recipients.first() else { return };
+        let domain = AddrSpec::new(&to.address).domain();
+        let domain = candidate.demands.gateway.as_deref().unwrap_or(domain);
+        let is_public = candidate.is_mx || candidate.name.eq_ignore_ascii_case(domain);
+        let fault = match opened {
+            Ok(session) => session.tls_fault.as_ref(),
+            Err(SessionError::Tls(why)) => Some(why),
+            // Not about TLS.
+            Err(_) => return,
+        };
+        if is_public && connection.protocol == Protocol::Smtp && connection.tls != Tls::Never {
+            let dane = matches!(connection.trust, Trust::Records(..));
+            let failure = fault.and_then(TlsResultType::of_session);
+            if fault.is_some() && failure.is_none() {
+                // The domain cannot help a fault of this node.
+                return;
+            }
+            self.tls_sessions.count(domain, &candidate.name, dane, failure, self.clock.now());
+        }
+    }
+
+    async fn open_session(
+        &self,
+        transmission: &Transmission<'_>,
+        candidate: &HostAddress,
+        connector: &dyn Connector,
+        connection: &ConnectionKey,
+    ) -> Result<Session, SessionError> {
+        let remote =
+            RemoteServer { connection, name: &candidate.name, token: None, tracer: &self.tracer };
+        let tokens = self.tokens.as_ref();
+        // Boxed, because most transactions reuse a session, and a TLS handshake needs much memory.
+        let opening =
+            Box::pin(open(connector, tokens, remote, &self.own_hostname, CONNECT_TIMEOUT));
+        let opened = opening.await;
+        self.count_tls_session(transmission, candidate, connection, &opened);
+        if connection.exit.is_none() && opened.as_ref().err().is_none_or(has_answered) {
+            self.note_reached((connection.from, candidate.address));
+        }
+        opened
+    }
+
+    /// Marks a host as down, if that is why no path has led to a session.
+    fn note_failure(
+        &self,
+        transmission: &Transmission<'_>,
+        host: &HostAddress,
+        (connection, error): (ConnectionKey, SessionError),
+    ) {
+        let cause = error.cause();
+        let is_our_fault = cause == Cause::NoRoute
+            || matches!(error, SessionError::File(_) | SessionError::Fenced);
+        if is_our_fault || has_answered(&error) {
+            return;
+        }
+        let rule = (transmission.retry_rule)(DeliveryError { cause, mx: Some(host.is_mx) });
+        let domain =
+            transmission.recipients.first().map_or("", |to| AddrSpec::new(&to.address).domain());
+        let target = ProbeTarget {
+            name: host.name.clone(),
+            connection,
+            domain: domain.to_owned(),
+            is_own: transmission.is_own,
+        };
+        self.down_hosts.mark_down(
+            target,
+            cause,
+            rule.next(Duration::ZERO).unwrap_or(PROBE_PAUSE_MAX),
+        );
+    }
+}
+
+fn is_without_route(answer: &RecipientResult) -> bool {
+    matches!(answer, RecipientResult::Deferred { cause: Cause::NoRoute, .. })
+}
+
+/// A host that answers is not down, even if it is busy or has no TLS, which others may not need.
+const fn has_answered(error: &SessionError) -> bool {
+    matches!(error, SessionError::Refused { .. } | SessionError::Tls(_) | SessionError::Auth { .. })
+}

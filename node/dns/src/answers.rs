@@ -1,0 +1,157 @@
+//! Caches DNS answers for as long as their records are valid, including those without records.
+
+use std::{
+    borrow::Cow,
+    net::IpAddr,
+    sync::{Arc, OnceLock},
+    time::{Duration, Instant},
+};
+
+use metrics::Counter;
+use moka::sync::Cache as Bounded;
+use ppsw_policy::dns::{Dane, DnsError, Mx};
+use ppsw_sys::limits::DNS_TTL_MAX;
+
+use super::expiry;
+
+/// Memory for the cache of each record type: some 40,000 usual answers. An answer of 64 KiB, which
+/// any server may send, takes the room of many.
+const CACHE_BYTES: u64 = 16 << 20;
+
+/// Memory that the cache itself needs for each answer.
+const OVERHEAD_BYTES: usize = 300;
+
+/// Cached answers of one type, by name.
+pub(super) struct Answers<T> {
+    known: Bounded<String, (Instant, Answer<T>)>,
+    /// Label of this type in the metrics.
+    kind: &'static str,
+    hits: OnceLock<Counter>,
+}
+
+/// Records, or the reason why there are none. Never a temporary error.
+type Answer<T> = Result<Arc<[T]>, DnsError>;
+
+pub(super) type Hosts = Answers<Mx>;
+pub(super) type Addresses = Answers<IpAddr>;
+pub(super) type Texts = Answers<String>;
+pub(super) type Certificates = Answers<Dane>;
+
+impl<T: Clone + Send + Sync + 'static> Answers<T> {
+    /// Creates a cache. `heap` returns the memory that a record uses in addition to its own size.
+    pub(super) fn new(kind: &'static str, heap: fn(&T) -> usize) -> Self {
+        let size = move |name: &String, (_, answer): &(Instant, Answer<T>)| {
+            let records = answer.iter().flat_map(|records| records.iter());
+            let records: usize = records.map(|record| size_of::<T>() + heap(record)).sum();
+            u32::try_from(OVERHEAD_BYTES + name.len() + records).unwrap_or(u32::MAX)
+        };
+        // Most names are never asked for again, and their answers would otherwise stay until the cache is full.
+        let known =
+            Bounded::builder().time_to_live(DNS_TTL_MAX).max_capacity(CACHE_BYTES).weigher(size);
+        Self { known: known.build(), kind, hits: OnceLock::new() }
+    }
+
+    /// Returns an answer that is still valid.
+    pub(super) fn get(&self, name: &str, now: Instant) -> Option<Result<Vec<T>, DnsError>> {
+        let (until, found) = self.known.get(&*key(name))?;
+        if until <= now {
+            return None;
+        }
+        expiry::note(until);
+        let hits = || metrics::counter!("ppsw_dns_cache_hits_total", "type" => self.kind);
+        self.hits.get_or_init(hits).increment(1);
+        Some(found.map(|found| found.to_vec()))
+    }
+
+    /// Stores an answer that is valid for `time`. Ignores temporary errors.
+    pub(super) fn put(
+        &self,
+        name: &str,
+        answer: &Result<Vec<T>, DnsError>,
+        now: Instant,
+        time: Duration,
+    ) {
+        let answer = match answer {
+            Ok(found) => Ok(Arc::from(found.as_slice())),
+            Err(DnsError::Temporary(_)) => return expiry::note(now),
+            Err(error) => Err(error.clone()),
+        };
+        let until = now + time.min(DNS_TTL_MAX);
+        expiry::note(until);
+        if !time.is_zero() {
+            self.known.insert(key(name).into_owned(), (until, answer));
+        }
+    }
+}
+
+fn key(name: &str) -> Cow<'_, str> {
+    let name = name.strip_suffix('.').unwrap_or(name);
+    if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        Cow::Owned(name.to_ascii_lowercase())
+    } else {
+        Cow::Borrowed(name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_base::{Clock as _, SystemClock};
+
+    use super::*;
+
+    #[test]
+    fn answers_expire_with_their_records() {
+        let answers = Addresses::new("addresses", |_| 0);
+        let (now, address) = (SystemClock.instant(), IpAddr::from([192, 0, 2, 1]));
+        let found = Ok(vec![address]);
+        assert_eq!(answers.get("a.example", now), None);
+        answers.put("A.example.", &found, now, Duration::from_secs(60));
+        for name in ["a.example", "A.EXAMPLE", "a.example."] {
+            assert_eq!(answers.get(name, now + Duration::from_secs(59)), Some(found.clone()));
+        }
+        assert_eq!(answers.get("a.example", now + Duration::from_secs(60)), None);
+        assert_eq!(answers.get("b.example", now), None);
+        // Answers with a long TTL do not stay for days.
+        answers.put("a.example", &found, now, Duration::from_secs(1 << 30));
+        assert_eq!(answers.get("a.example", now + DNS_TTL_MAX), None);
+
+        answers.put("a.example", &Err(DnsError::NoName), now, Duration::from_secs(60));
+        assert_eq!(answers.get("a.example", now), Some(Err(DnsError::NoName)));
+        let failed = Err(DnsError::Temporary("SERVFAIL".to_owned()));
+        answers.put("c.example", &failed, now, Duration::from_secs(60));
+        answers.put("d.example", &found, now, Duration::ZERO);
+        assert_eq!((answers.get("c.example", now), answers.get("d.example", now)), (None, None));
+    }
+
+    #[tokio::test]
+    async fn caller_learns_when_the_first_of_its_answers_expires() {
+        let answers = Addresses::new("addresses", |_| 0);
+        let now = SystemClock.instant();
+        let after = |seconds| now + Duration::from_secs(seconds);
+        let found = Ok(vec![IpAddr::from([192, 0, 2, 1])]);
+        let asking = async {
+            answers.put("short.example", &found, now, Duration::from_secs(5));
+            answers.put("long.example", &found, now, Duration::from_secs(300));
+        };
+        assert_eq!(expiry::with_expiry(after(60), asking).await.1, after(5));
+        for (name, seconds) in [("short.example", 5), ("long.example", 60)] {
+            let reading = async { answers.get(name, after(1)) };
+            assert_eq!(expiry::with_expiry(after(60), reading).await.1, after(seconds));
+        }
+        let failed = Err(DnsError::Temporary("SERVFAIL".to_owned()));
+        let failing = async { answers.put("broken.example", &failed, now, Duration::ZERO) };
+        assert_eq!(expiry::with_expiry(after(60), failing).await.1, now);
+    }
+
+    #[test]
+    fn long_answers_take_the_place_of_many() {
+        let answers = Texts::new("TXT", String::len);
+        let (now, long) = (SystemClock.instant(), Ok(vec!["x".repeat(1 << 16); 16]));
+        for n in 0..100 {
+            answers.put(&n.to_string(), &long, now, Duration::from_secs(60));
+        }
+        answers.known.run_pending_tasks();
+        let kept = answers.known.entry_count();
+        assert!((8..=16).contains(&kept), "{kept}");
+    }
+}

@@ -1,0 +1,15 @@
+//! The DNS: a resolver that asks recursive servers.
+
+mod answers;
+pub mod expiry;
+mod hosts_file;
+pub mod name;
+mod referrals;
+mod resolv_conf;
+mod resolver;
+mod servers;
+#[cfg(test)]
+mod tests;
+mod upstream;
+
+pub use resolver::Resolver;

@@ -1,0 +1,107 @@
+//! Follows the `nameserver` lines of `/etc/resolv.conf`. No other line matters, because every name
+//! that we look up is complete.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use ppsw_sys::files;
+
+/// A change of the file takes effect after this time.
+const KEPT: Duration = Duration::from_secs(1);
+
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The C library uses only three.
+const SERVERS_MAX: usize = 16;
+
+const PORT: u16 = 53;
+
+/// The server that the C library asks if the file names none.
+pub(super) const DEFAULT_SERVER: SocketAddr =
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), PORT);
+
+pub(super) struct ResolvConf {
+    path: PathBuf,
+    read_at: Option<Instant>,
+    /// Whether the last reading failed. Only the first failure in a row is logged.
+    is_failing: bool,
+}
+
+impl ResolvConf {
+    pub(super) fn new(path: &Path) -> Self {
+        Self { path: path.to_owned(), read_at: None, is_failing: false }
+    }
+
+    /// Returns the servers, unless they were read a moment ago. It also returns `None` while the
+    /// file is missing or empty, as it is while a program replaces it.
+    pub(super) fn poll(&mut self, now: Instant) -> Option<Vec<SocketAddr>> {
+        if self.read_at.is_some_and(|read_at| now < read_at + KEPT) {
+            return None;
+        }
+        self.read_at = Some(now);
+        let servers = self.read();
+        if let (Err(error), false) = (&servers, self.is_failing) {
+            tracing::warn!(path = %self.path.display(), %error,
+                "cannot read the DNS servers, so the last known ones or 127.0.0.1 are asked; \
+                 repair the file, or set dns in ppswd.toml");
+        }
+        self.is_failing = servers.is_err();
+        servers.ok()
+    }
+
+    fn read(&self) -> io::Result<Vec<SocketAddr>> {
+        let bytes = files::read(&self.path, FILE_BYTES_MAX)?;
+        let servers = servers(&String::from_utf8_lossy(&bytes));
+        if servers.is_empty() {
+            return Err(io::Error::other("expected a nameserver line with an address, found none"));
+        }
+        Ok(servers)
+    }
+}
+
+fn servers(text: &str) -> Vec<SocketAddr> {
+    let addresses = text.lines().filter_map(address).take(SERVERS_MAX);
+    addresses.map(|address| SocketAddr::new(address, PORT)).collect()
+}
+
+fn address(line: &str) -> Option<IpAddr> {
+    let mut words = line.split_ascii_whitespace();
+    let (Some("nameserver"), Some(value)) = (words.next(), words.next()) else { return None };
+    // A comment or an interface may follow the address.
+    value.split(['#', ';', '%']).next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_base::{Clock as _, SystemClock};
+
+    use super::*;
+
+    #[test]
+    fn only_nameserver_lines_are_read() {
+        let text = "# nameserver 192.0.2.1\ndomain (none)\nsearch a..b\nnameserver 192.0.2.53#a\r\n\
+                    options odd\nnameserver\nnameserver none\nnameservers 192.0.2.2\n\
+                    \tnameserver\t2001:db8::53 ; b";
+        let expected = ["192.0.2.53:53", "[2001:db8::53]:53"].map(|text| text.parse().unwrap());
+        assert_eq!(servers(text), expected);
+        assert_eq!(servers(&"nameserver ::1\n".repeat(99)).len(), SERVERS_MAX);
+    }
+
+    #[test]
+    fn file_without_servers_changes_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("resolv.conf");
+        let mut file = ResolvConf::new(&path);
+        let start = SystemClock.instant();
+        assert_eq!(file.poll(start), None);
+        files::replace(&path, b"# B\xfcro\nnameserver 127.0.0.1\n").unwrap();
+        assert_eq!(file.poll(start), None, "it was read a moment ago");
+        assert_eq!(file.poll(start + KEPT), Some(vec![DEFAULT_SERVER]));
+        files::replace(&path, b"").unwrap();
+        assert_eq!(file.poll(start + KEPT * 2), None);
+    }
+}

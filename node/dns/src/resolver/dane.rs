@@ -1,0 +1,157 @@
+//! The questions of DANE (RFC 7672 §2). A question that fails is always an error: otherwise, whoever
+//! can suppress an answer could switch DANE off (§2.1.2).
+
+use std::{net::IpAddr, time::Duration};
+
+use hickory_resolver::proto::rr::{Name, RData, RecordType};
+use ppsw_base::{Clock as _, SystemClock};
+use ppsw_policy::dns::{Dane, DnsError, Tlsa};
+
+use super::{Care, Found, Missing, Resolver};
+use crate::name;
+
+/// TLSA records of a server that count. During a change of keys, some publish four.
+const TLSA_RECORDS_MAX: usize = 32;
+
+/// Questions that lead to one result.
+struct Inquiry<'a> {
+    resolver: &'a Resolver,
+    /// Time for which all answers so far are valid.
+    time: Duration,
+}
+
+impl Resolver {
+    pub(super) async fn dane(&self, host: &str, port: u16) -> Result<Dane, DnsError> {
+        let Some(generation) = self.trusted_generation() else { return Ok(Dane::default()) };
+        let key = format!("{generation} _{port}._tcp.{host}");
+        let answer = match self.certificates.get(&key, SystemClock.instant()) {
+            Some(known) => known,
+            None => {
+                let mut inquiry = Inquiry { resolver: self, time: Duration::MAX };
+                let answer = inquiry.dane(host, port).await.map(Vec::from_iter);
+                self.confirm(generation)?;
+                self.certificates.put(&key, &answer, SystemClock.instant(), inquiry.time);
+                answer
+            }
+        };
+        Ok(answer?.pop().unwrap_or_default())
+    }
+
+    /// Returns the TLSA records of one of our own mail servers, and for how long caches may keep them. They count even
+    /// without DNSSEC, because other servers may validate them although our resolver does not.
+    pub async fn own_tlsa(&self, host: &str) -> Result<(Vec<Tlsa>, Duration), DnsError> {
+        let mut inquiry = Inquiry { resolver: self, time: Duration::MAX };
+        let found = match name::parse(&format!("_25._tcp.{host}")) {
+            Some(owner) => inquiry.ask(owner, RecordType::TLSA).await?,
+            None => None,
+        };
+        let records = found.iter().flat_map(|found| found.records.iter()).filter_map(tlsa);
+        Ok((records.take(TLSA_RECORDS_MAX).collect(), inquiry.time))
+    }
+
+    pub(super) async fn owner_of_signed_mx(
+        &self,
+        domain: &str,
+    ) -> Result<Option<String>, DnsError> {
+        let Some(generation) = self.trusted_generation() else { return Ok(None) };
+        let key = format!("{generation} {domain}");
+        if let Some(known) = self.signed_mx.get(&key, SystemClock.instant()) {
+            return Ok(known?.pop());
+        }
+        let name = name::parse(domain).ok_or(DnsError::NoName)?;
+        let mut inquiry = Inquiry { resolver: self, time: Duration::MAX };
+        let found = inquiry.ask(name, RecordType::MX).await?;
+        self.confirm(generation)?;
+        let owner = found.filter(|found| found.signed).map(|found| name::text(&found.name));
+        let answer = Ok(Vec::from_iter(owner.clone()));
+        self.signed_mx.put(&key, &answer, SystemClock.instant(), inquiry.time);
+        Ok(owner)
+    }
+
+    /// Identifies the servers, if their word on DNSSEC counts. Results are cached for these servers
+    /// only, because their predecessors may not have validated anything.
+    fn trusted_generation(&self) -> Option<u64> {
+        let servers = self.upstream.servers();
+        servers.is_local().then_some(servers.generation)
+    }
+
+    /// Fails if some answers may have come from other servers, whose word may not count.
+    fn confirm(&self, generation: u64) -> Result<(), DnsError> {
+        if self.trusted_generation() == Some(generation) {
+            return Ok(());
+        }
+        Err(DnsError::Temporary("the DNS servers have changed during the lookup".to_owned()))
+    }
+}
+
+impl Inquiry<'_> {
+    async fn dane(&mut self, host: &str, port: u16) -> Result<Option<Dane>, DnsError> {
+        let host = name::parse(host).filter(|_| host.parse::<IpAddr>().is_err());
+        let Some(host) = host else { return Ok(None) };
+        for base in self.base_domains(host).await? {
+            let base = name::text(&base);
+            let Some(owner) = name::parse(&format!("_{port}._tcp.{base}")) else { continue };
+            if let Some(found) = self.ask(owner, RecordType::TLSA).await?
+                && found.signed
+            {
+                let records =
+                    found.records.iter().filter_map(tlsa).take(TLSA_RECORDS_MAX).collect();
+                return Ok(Some(Dane { base, records, domains: Vec::new() }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the names that may have a host's TLSA records, in the order in which they are tried
+    /// (§2.2.2). An unsigned zone has none, and some of its servers would never answer.
+    async fn base_domains(&mut self, host: Name) -> Result<Vec<Name>, DnsError> {
+        let addresses = match self.ask(host.clone(), RecordType::A).await {
+            Ok(Some(found)) => Some(found),
+            // Either family tells whether the name is signed.
+            four => match self.ask(host.clone(), RecordType::AAAA).await? {
+                Some(found) => Some(found),
+                None => four?,
+            },
+        };
+        Ok(match addresses {
+            Some(Found { signed: true, name, .. }) if name == host => vec![host],
+            Some(Found { signed: true, name, .. }) => vec![name, host],
+            Some(Found { name, .. }) if name == host => Vec::new(),
+            // An alias may be signed although its target is not, or seems to have gone.
+            _ => match self.ask(host.clone(), RecordType::CNAME).await? {
+                Some(Found { signed: true, .. }) => vec![host],
+                _ => Vec::new(),
+            },
+        })
+    }
+
+    /// Asks for records and their DNSSEC state. Returns `None` if they do not exist.
+    async fn ask(&mut self, name: Name, kind: RecordType) -> Result<Option<Found>, DnsError> {
+        let (answer, time) = match self.resolver.question(name, kind, Care::Checked).await {
+            Ok(found) => {
+                let time = found.time;
+                (Some(found), time)
+            }
+            Err(Missing { error: DnsError::NoName | DnsError::NoRecord, time }) => (None, time),
+            Err(Missing { error, .. }) => return Err(error),
+        };
+        self.time = self.time.min(time);
+        Ok(answer)
+    }
+}
+
+fn tlsa(data: &RData) -> Option<Tlsa> {
+    let RData::TLSA(tlsa) = data else { return None };
+    Some(Tlsa {
+        usage: tlsa.cert_usage.into(),
+        selector: tlsa.selector.into(),
+        matching: tlsa.matching.into(),
+        data: tlsa.cert_data.clone(),
+    })
+}
+
+/// Returns the memory that an entry of the cache uses in addition to its own size.
+pub(super) fn heap_bytes(dane: &Dane) -> usize {
+    let records = dane.records.iter().map(|record| size_of::<Tlsa>() + record.data.len());
+    dane.base.len() + records.sum::<usize>()
+}

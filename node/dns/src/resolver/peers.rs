@@ -1,0 +1,430 @@
+//! Asks other nodes before a name counts as missing, because this node's resolver may be the only one that lacks it.
+//! [`ppsw_healing::names`] decides whose answer counts.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    pin::pin,
+    sync::{
+        Arc, Mutex, OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use hickory_resolver::{
+    net::{DnsError, NetError},
+    proto::{
+        op::{DnsResponse, Message, OpCode, Query, ResponseCode},
+        rr::{Name, RData, RecordType},
+    },
+};
+use moka::sync::Cache;
+use ppsw_base::{Clock as _, MutexExt as _, NodeId, SystemClock};
+use ppsw_control::Plane;
+use ppsw_healing::{
+    fitness,
+    names::{Answer, Health, Question, Verdict},
+};
+use ppsw_proto::control::{FaultKind, NodeFault, ResolveRequest};
+use ppsw_sys::limits::DNS_QUESTIONS_MAX;
+use tokio::{sync::Semaphore, time::timeout};
+
+use super::{
+    Care, Resolver,
+    checks::{Response, addresses_in, answer_of},
+};
+use crate::name;
+
+/// Time for the answers of the peers, if this node has none that it can believe.
+const PEER_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// The same if they only confirm this node's answer.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// For this long, nobody waits for the confirmation of a peer that has missed that time.
+const LATE_FOR: Duration = Duration::from_secs(30);
+
+/// The second peer is asked as well if the first has not answered in this time.
+const HEAD_START: Duration = Duration::from_millis(50);
+
+/// How long servers that fail their checks have to answer before the peers are asked.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// How long other nodes are not asked again about a name that they lack too.
+const AGREED_FOR: Duration = Duration::from_secs(30);
+const AGREED_MAX: u64 = 10_000;
+
+/// The number of new clients in a second whose lack of a name is confirmed. Most junk comes from
+/// such clients, and each would otherwise keep two nodes and their resolvers busy.
+pub(crate) const CLIENTS_CONFIRMED_MAX: u32 = 30;
+
+/// How long a name that was wrongly denied is reported.
+const REPORTED_FOR: Duration = Duration::from_secs(120);
+
+/// The other nodes, as a resolver sees them.
+#[async_trait]
+pub trait Peers: Send + Sync {
+    fn nodes(&self) -> Vec<NodeId>;
+    async fn resolve(&self, node: NodeId, request: ResolveRequest) -> Option<Bytes>;
+    /// Whether their resolvers have just passed a check that ours has failed.
+    fn know_better(&self) -> bool;
+    /// Whether their records may be used. If not, they only turn a denial into a temporary error.
+    fn may_stand_in(&self) -> bool;
+}
+
+#[async_trait]
+impl Peers for Plane {
+    fn nodes(&self) -> Vec<NodeId> {
+        self.substitutes()
+    }
+
+    async fn resolve(&self, node: NodeId, request: ResolveRequest) -> Option<Bytes> {
+        self.resolve_at(node, request).await
+    }
+
+    fn know_better(&self) -> bool {
+        self.doubts_resolver()
+    }
+
+    fn may_stand_in(&self) -> bool {
+        self.is_self_healing()
+    }
+}
+
+pub(super) struct Comparisons {
+    peers: OnceLock<Arc<dyn Peers>>,
+    /// Questions to which no other node has had a better answer than this one.
+    agreed: Cache<(Query, Care, Answer), ()>,
+    /// The last name that only the peers have found, as a sentence without its subject.
+    missed: Mutex<Option<(Instant, String)>>,
+    /// The peer that answered first last time.
+    quickest: AtomicU64,
+    /// The peers that have been too slow for a confirmation, and when.
+    late: Mutex<BTreeMap<NodeId, Instant>>,
+    /// Our servers fail their checks, and have not answered the last question in time either.
+    is_silent: AtomicBool,
+    /// The start of the current second, and the number of new clients since then.
+    clients: Mutex<(Instant, u32)>,
+    /// Questions of other nodes have their own limit, so that two busy nodes do not wait for each other.
+    serving: Semaphore,
+}
+
+impl Default for Comparisons {
+    fn default() -> Self {
+        Self {
+            peers: OnceLock::new(),
+            agreed: Cache::builder().time_to_live(AGREED_FOR).max_capacity(AGREED_MAX).build(),
+            missed: Mutex::default(),
+            quickest: AtomicU64::default(),
+            late: Mutex::default(),
+            is_silent: AtomicBool::default(),
+            clients: Mutex::new((SystemClock.instant(), 0)),
+            serving: Semaphore::new(DNS_QUESTIONS_MAX),
+        }
+    }
+}
+
+/// The answers of the peers to one question.
+#[derive(Default)]
+struct Views {
+    answers: Vec<(NodeId, Answer)>,
+    responses: BTreeMap<NodeId, Response>,
+}
+
+impl Views {
+    /// Only mail hosts are compared, because large providers give each resolver other addresses for the same host.
+    fn add(&mut self, node: NodeId, response: Response) {
+        let hosts = mail_hosts(&response);
+        let mut earlier = self.responses.values().map(mail_hosts).filter(|it| !it.is_empty());
+        let differs = !hosts.is_empty() && earlier.any(|it| it.is_disjoint(&hosts));
+        self.answers
+            .push((node, if differs { Answer::OtherRecords } else { answer_of(&response) }));
+        self.responses.insert(node, response);
+    }
+
+    fn take(&mut self, node: NodeId) -> Response {
+        self.responses.remove(&node).unwrap_or_else(unreliable)
+    }
+}
+
+impl Resolver {
+    /// Compares answers with these nodes from now on.
+    pub fn compare_with(&self, peers: Arc<dyn Peers>) {
+        self.comparisons.peers.get_or_init(|| peers);
+    }
+
+    /// Counts a new client, and returns the care with which its name is looked up. During a flood,
+    /// only a sample is confirmed, unless our servers have wrongly denied a name of late.
+    pub(super) fn care_for_client(&self) -> Care {
+        let now = SystemClock.instant();
+        let (since, count) = &mut *self.comparisons.clients.locked();
+        if now >= *since + Duration::from_secs(1) {
+            *since = now;
+            *count = 0;
+        }
+        *count += 1;
+        let is_flood = *count > CLIENTS_CONFIRMED_MAX;
+        if is_flood && self.fault().is_none() { Care::Alone } else { Care::Confirmed }
+    }
+
+    /// Asks our servers, and the peers if they have no records.
+    pub(super) async fn ask(&self, query: &Query, care: Care) -> Response {
+        let servers = self.upstream.servers();
+        let mut own = pin!(servers.ask(query, care == Care::Checked));
+        let Some(peers) = self.comparisons.peers.get().map(|peers| &**peers) else {
+            return own.await;
+        };
+        let is_silent = &self.comparisons.is_silent;
+        while !(is_silent.load(Ordering::Relaxed) && self.health(peers) != Health::Sound) {
+            match timeout(PATIENCE, &mut own).await {
+                Ok(own) => return self.compare(peers, query, care, own).await,
+                Err(_) => is_silent.store(self.health(peers) != Health::Sound, Ordering::Relaxed),
+            }
+        }
+        // Boxed, so that the future of every question does not grow.
+        let borrowed = Box::pin(self.borrow(peers, query, care));
+        tokio::select! {
+            biased;
+            own = own => self.compare(peers, query, care, own).await,
+            Some(theirs) = borrowed => theirs,
+        }
+    }
+
+    fn health(&self, peers: &dyn Peers) -> Health {
+        let findings = self.findings.locked();
+        if findings.denies && peers.know_better() {
+            Health::Lying
+        } else if findings.fails || !findings.invented.is_empty() && peers.know_better() {
+            Health::Failing
+        } else {
+            Health::Sound
+        }
+    }
+
+    /// Returns the answer of the peers in place of ours, if it may be used.
+    async fn borrow(&self, peers: &dyn Peers, query: &Query, care: Care) -> Option<Response> {
+        if !peers.may_stand_in() {
+            return None;
+        }
+        let question = question(query, care, Answer::Failure, self.health(peers));
+        let mut views = self.ask_peers(peers, query, care, question).await;
+        let Verdict::Borrowed(node) = question.judge(&views.answers) else {
+            // Waiting for servers that answer nothing would end with the same error.
+            let has_answer = views.answers.iter().any(|(_, answer)| *answer != Answer::Failure);
+            return (has_answer && self.findings.locked().is_dead).then(unreliable);
+        };
+        self.note_missed("gives no answer for", query, &views);
+        Some(views.take(node))
+    }
+
+    /// Returns our own response, unless the peers overrule it.
+    async fn compare(
+        &self,
+        peers: &dyn Peers,
+        query: &Query,
+        care: Care,
+        own: Response,
+    ) -> Response {
+        let health = self.health(peers);
+        let own =
+            if health != Health::Sound && self.is_invented(&own) { unreliable() } else { own };
+        let question = question(query, care, answer_of(&own), health);
+        if question.own != Answer::Failure {
+            self.comparisons.is_silent.store(false, Ordering::Relaxed);
+        }
+        let lacks_only_ipv6 =
+            question.own == Answer::NoRecord && query.query_type() == RecordType::AAAA;
+        // A failure may mean that DNSSEC has exposed a forgery, which another resolver might not notice.
+        let may_be_forged = question.own == Answer::Failure && care == Care::Checked;
+        let is_final = care == Care::Alone || lacks_only_ipv6 || may_be_forged;
+        if question.own == Answer::Records || is_final && question.is_believed() {
+            return own;
+        }
+        let key = (query.clone(), care, question.own);
+        if question.is_believed() && self.comparisons.agreed.contains_key(&key) {
+            return own;
+        }
+        let mut views = Box::pin(self.ask_peers(peers, query, care, question)).await;
+        match question.judge(&views.answers) {
+            Verdict::Own => {
+                // A denial that nobody has confirmed is compared again the next time.
+                if question.is_settled(&views.answers) || question.own == Answer::Failure {
+                    self.comparisons.agreed.insert(key, ());
+                }
+                own
+            }
+            Verdict::Unknown => unreliable(),
+            Verdict::Borrowed(node) => {
+                if let Some(again) = Box::pin(self.ask_again(query, care, question, &views)).await {
+                    return again;
+                }
+                if peers.may_stand_in() { views.take(node) } else { unreliable() }
+            }
+        }
+    }
+
+    /// Returns the records if our servers have them after all. Otherwise, it notes their fault if they have one.
+    async fn ask_again(
+        &self,
+        query: &Query,
+        care: Care,
+        question: Question,
+        views: &Views,
+    ) -> Option<Response> {
+        if question.own == Answer::Failure {
+            // Strangers can make a healthy resolver fail.
+            if question.health != Health::Sound {
+                self.note_missed("gives no answer for", query, views);
+            }
+            return None;
+        }
+        let servers = self.upstream.servers();
+        // Without a second answer in time, the verdict of the peers stands, but nobody is blamed.
+        let again = timeout(PATIENCE, servers.ask(query, care == Care::Checked)).await.ok()?;
+        match answer_of(&again) {
+            Answer::Records if !self.is_invented(&again) => return Some(again),
+            Answer::NoName | Answer::NoRecord => self.note_missed("denies", query, views),
+            Answer::Records | Answer::OtherRecords | Answer::Failure => {}
+        }
+        None
+    }
+
+    fn is_invented(&self, response: &Response) -> bool {
+        let findings = self.findings.locked();
+        addresses_in(response).any(|address| findings.invented.contains(&address))
+    }
+
+    fn note_missed(&self, verb: &str, query: &Query, views: &Views) {
+        let finders = views.answers.iter().filter(|(_, answer)| *answer == Answer::Records);
+        let finders: BTreeSet<NodeId> = finders.map(|(node, _)| *node).collect();
+        if finders.is_empty() {
+            return;
+        }
+        let name = name::text(query.name());
+        let finders = fitness::nodes(&finders);
+        let text =
+            format!("has a resolver that {verb} {}; {finders} can find it", name.escape_debug());
+        *self.comparisons.missed.locked() = Some((SystemClock.instant(), text));
+    }
+
+    /// Asks the peers until their answers settle the question, or the time is over.
+    async fn ask_peers(
+        &self,
+        peers: &dyn Peers,
+        query: &Query,
+        care: Care,
+        question: Question,
+    ) -> Views {
+        let begun = SystemClock.instant();
+        let is_confirmation = question.is_believed();
+        let is_late = |node: &NodeId| {
+            let late = self.comparisons.late.locked();
+            is_confirmation && late.get(node).is_some_and(|at| begun < *at + LATE_FOR)
+        };
+        let quickest = self.comparisons.quickest.load(Ordering::Relaxed);
+        let mut waiting = peers.nodes();
+        waiting.sort_by_key(|node| (is_late(node), *node != quickest));
+        let mut unasked = waiting.clone().into_iter();
+        let mut views = Views::default();
+        let mut under_way = FuturesUnordered::new();
+        let ask_all = async {
+            while !waiting.is_empty() && !question.is_settled(&views.answers) {
+                let is_disputed = views.answers.iter().any(|(_, it)| question.contradicts(*it));
+                if !is_disputed && waiting.iter().all(is_late) {
+                    return;
+                }
+                under_way.extend(unasked.next().map(|node| ask_peer(peers, node, query, care)));
+                let pause = if unasked.len() > 0 { HEAD_START } else { PEER_TIMEOUT };
+                let Ok(Some((node, response))) = timeout(pause, under_way.next()).await else {
+                    continue;
+                };
+                waiting.retain(|it| *it != node);
+                if views.answers.is_empty() && response.is_ok() {
+                    self.comparisons.quickest.store(node, Ordering::Relaxed);
+                }
+                views.add(node, response);
+            }
+        };
+        let limit = if is_confirmation { CONFIRMATION_TIMEOUT } else { PEER_TIMEOUT };
+        // A name that has failed here is slow everywhere, which says nothing about a peer.
+        if timeout(limit, ask_all).await.is_err() && question.own != Answer::Failure {
+            let now = SystemClock.instant();
+            self.comparisons.late.locked().extend(waiting.into_iter().map(|node| (node, now)));
+        }
+        views
+    }
+
+    /// Answers the question of another node, if this one has a reliable answer.
+    pub async fn answer_peer(&self, request: &ResolveRequest) -> Option<Bytes> {
+        let peers = self.comparisons.peers.get();
+        let is_lying = peers.is_some_and(|peers| self.health(&**peers) == Health::Lying);
+        let invents = !self.findings.locked().invented.is_empty();
+        let servers = self.upstream.servers();
+        if is_lying || invents || request.checked && !servers.is_local() {
+            return None;
+        }
+        let kind = u16::try_from(request.record_type).ok()?;
+        let query = Query::query(name::parse(&request.name)?, kind.into());
+        let _place = self.comparisons.serving.try_acquire().ok()?;
+        let response = timeout(PEER_TIMEOUT, servers.ask(&query, request.checked)).await.ok()?;
+        // Our servers may have begun to invent addresses since the last check.
+        if addresses_in(&response).next().is_some()
+            && timeout(PATIENCE, self.invented()).await.is_ok_and(|it| !it.is_empty())
+        {
+            return None;
+        }
+        match response {
+            Ok(response) => Some(response.into_buffer().into()),
+            Err(NetError::Dns(DnsError::NoRecordsFound(none))) => {
+                let denial = Message::error_msg(0, OpCode::Query, none.response_code);
+                denial.to_vec().ok().map(Bytes::from)
+            }
+            Err(_) => None,
+        }
+    }
+
+    /// Describes a name that only the peers have found lately.
+    pub fn fault(&self) -> Option<NodeFault> {
+        let (at, text) = self.comparisons.missed.locked().clone()?;
+        (SystemClock.instant() < at + REPORTED_FOR)
+            .then(|| NodeFault { kind: FaultKind::Names.into(), text })
+    }
+}
+
+fn question(query: &Query, care: Care, own: Answer, health: Health) -> Question {
+    // DNS lists use address records too, but their absence is good news.
+    let is_needed = care != Care::Alone;
+    let needs_records = is_needed && matches!(query.query_type(), RecordType::A | RecordType::PTR);
+    let needs_name = needs_records || is_needed && query.query_type() == RecordType::MX;
+    Question { own, health, needs_name, needs_records }
+}
+
+fn mail_hosts(response: &Response) -> BTreeSet<&Name> {
+    let records = response.iter().flat_map(|it| &it.answers);
+    records
+        .filter_map(|it| if let RData::MX(mx) = &it.data { Some(&mx.exchange) } else { None })
+        .collect()
+}
+
+fn unreliable() -> Response {
+    Err(DnsError::ResponseCode(ResponseCode::ServFail).into())
+}
+
+async fn ask_peer(
+    peers: &dyn Peers,
+    node: NodeId,
+    query: &Query,
+    care: Care,
+) -> (NodeId, Response) {
+    let request = ResolveRequest {
+        name: name::text(query.name()),
+        record_type: u16::from(query.query_type()).into(),
+        checked: care == Care::Checked,
+    };
+    let bytes = peers.resolve(node, request).await;
+    let response = bytes.and_then(|bytes| DnsResponse::from_buffer(bytes.into()).ok());
+    (node, response.map_or_else(unreliable, Ok))
+}

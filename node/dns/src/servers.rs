@@ -1,0 +1,292 @@
+//! Asks the configured servers, each by UDP, by TCP, and without EDNS. A server that is silent or
+//! answers with an error does not keep the others from answering.
+//!
+//! hickory's own pool takes the first answer, even if it is an error, and never tries TCP after
+//! lost datagrams. So each server has its own pools here.
+
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use hickory_resolver::{
+    NameServerPool, PoolContext, TlsConfig,
+    config::{ConnectionConfig, NameServerConfig, ResolverOpts},
+    net::{
+        DnsError, NetError,
+        xfer::{DnsHandle as _, FirstAnswer as _},
+    },
+    proto::op::{DnsRequest, DnsRequestOptions, DnsResponse, Query, ResponseCode},
+};
+use ppsw_base::{Clock as _, MutexExt as _, SystemClock};
+use ppsw_sys::limits;
+use tokio::time::timeout;
+
+use super::referrals::Connections;
+
+/// Time without an answer after which the next server is asked as well.
+pub(crate) const DNS_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Timeout for an answer, as a multiple of [`DNS_ATTEMPT_TIMEOUT`].
+const DNS_ATTEMPTS: usize = 2;
+
+/// How long a server is asked last after another one had to answer in its place. Then one question
+/// tries it first again, so that a dead server delays only one question a minute.
+const REPLACED_FOR: Duration = Duration::from_secs(60);
+
+/// How long an answer with EDNS proves that questions about DNSSEC need not do without it.
+const EDNS_PROVEN_FOR: Duration = Duration::from_secs(3_600);
+
+/// The servers of a resolver.
+pub(super) struct Servers {
+    pub(super) addresses: Vec<SocketAddr>,
+    /// The number of times that the resolver had changed its servers before it got these.
+    pub(super) generation: u64,
+    /// Each server by the first protocol, then each by the second, and so on.
+    ways: Vec<Way>,
+}
+
+/// A server and a protocol.
+struct Way {
+    server: SocketAddr,
+    protocol: Protocol,
+    pool: NameServerPool<Connections>,
+    standing: Mutex<Standing>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Protocol {
+    Udp,
+    Tcp,
+    /// UDP, for old servers and firewalls that refuse or drop EDNS (RFC 6891 §6.2.2).
+    WithoutEdns,
+}
+
+impl Protocol {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Udp => "UDP",
+            Self::Tcp => "TCP",
+            Self::WithoutEdns => "UDP without EDNS",
+        }
+    }
+
+    const fn has_edns(self) -> bool {
+        !matches!(self, Self::WithoutEdns)
+    }
+}
+
+/// Recent results of a way.
+#[derive(Debug, Default)]
+struct Standing {
+    answered: Option<Instant>,
+    /// Last time that another way answered in its place.
+    replaced: Option<Instant>,
+}
+
+impl Servers {
+    pub(super) fn new(addresses: &[SocketAddr], generation: u64) -> Result<Self, NetError> {
+        let mut ways = Vec::new();
+        for protocol in [Protocol::Udp, Protocol::Tcp, Protocol::WithoutEdns] {
+            for server in addresses {
+                ways.push(Way::new(*server, protocol)?);
+            }
+        }
+        Ok(Self { addresses: addresses.to_vec(), generation, ways })
+    }
+
+    /// Whether all servers are on this machine. Only then nobody can change what they say about
+    /// DNSSEC on the way (RFC 7672 §2.1.1).
+    pub(super) fn is_local(&self) -> bool {
+        self.addresses.iter().all(|server| server.ip().is_loopback())
+    }
+
+    /// Asks one server after the other, until one returns records or says that there are none. The
+    /// caller limits the time. `checked`: the answer tells whether DNSSEC protects it.
+    pub(super) async fn ask(&self, query: &Query, checked: bool) -> Result<DnsResponse, NetError> {
+        let begun = SystemClock.instant();
+        // A server may leave out the AD bit without EDNS. So a question that is merely slow or
+        // difficult, which a stranger can arrange, must not lead there.
+        let knows_edns = self.has_answered_with_edns(begun);
+        let needs_edns = checked && knows_edns;
+        let mut ways = self.by_standing(begun);
+        ways.retain(|way| way.protocol.has_edns() || !needs_edns);
+        let mut asked = Vec::new();
+        let mut under_way = FuturesUnordered::new();
+        let mut error = NetError::NoConnections;
+        loop {
+            if !ways.is_empty() {
+                let way = ways.remove(0);
+                asked.push(way);
+                under_way.push(async move { (way, way.ask(query.clone(), checked).await) });
+            }
+            match timeout(DNS_ATTEMPT_TIMEOUT, under_way.next()).await {
+                Ok(Some((way, Err(e)))) if is_temporary(&e) => {
+                    let is_answer = matches!(e, NetError::Dns(_));
+                    if is_answer {
+                        // The server would give the same answer again, unless EDNS is the cause.
+                        let blames_edns = may_refuse_edns(&e, knows_edns);
+                        let may_help = |it: &Way| blames_edns && !it.protocol.has_edns();
+                        ways.retain(|it| it.server != way.server || may_help(it));
+                    }
+                    // Prefer a server's answer to a timeout, because it says more.
+                    if is_answer || !matches!(error, NetError::Dns(_)) {
+                        error = e;
+                    }
+                }
+                Ok(Some((way, answer))) => {
+                    note(way, &asked, begun);
+                    return answer;
+                }
+                Ok(None) => return Err(error),
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn has_answered_with_edns(&self, now: Instant) -> bool {
+        let ways = self.ways.iter().filter(|way| way.protocol.has_edns());
+        let mut times = ways.filter_map(|way| way.with_standing(|standing| standing.answered));
+        times.any(|answered| now < answered + EDNS_PROVEN_FOR)
+    }
+
+    /// Returns the ways in the order of the configuration, but those that were recently replaced
+    /// last.
+    fn by_standing(&self, now: Instant) -> Vec<&Way> {
+        let (mut ways, replaced): (Vec<_>, Vec<_>) =
+            self.ways.iter().partition(|way| way.with_standing(|standing| standing.is_good(now)));
+        ways.extend(replaced);
+        ways
+    }
+}
+
+impl Way {
+    fn new(server: SocketAddr, protocol: Protocol) -> Result<Self, NetError> {
+        let mut options = ResolverOpts::default();
+        // The next way is tried after one DNS_ATTEMPT_TIMEOUT, while this one may still answer. The
+        // last resort gets less time, so that a name without an answer does not fail later.
+        let attempts = if protocol.has_edns() { DNS_ATTEMPTS } else { 1 };
+        options.timeout = DNS_ATTEMPT_TIMEOUT * attempts as u32;
+        // Sessions, deliveries and other nodes each have their own limit.
+        options.max_active_requests = 3 * limits::DNS_QUESTIONS_MAX;
+        let context = Arc::new(PoolContext::new(options, TlsConfig::new()?));
+        let mut connections = match protocol {
+            Protocol::Tcp => vec![ConnectionConfig::tcp()],
+            // Include TCP, for answers that do not fit into a datagram.
+            _ => vec![ConnectionConfig::udp(), ConnectionConfig::tcp()],
+        };
+        for connection in &mut connections {
+            connection.port = server.port();
+        }
+        let config = NameServerConfig::new(server.ip(), true, connections);
+        let pool = NameServerPool::from_config([config], context, Connections::default());
+        Ok(Self { server, protocol, pool, standing: Mutex::default() })
+    }
+
+    async fn ask(&self, query: Query, checked: bool) -> Result<DnsResponse, NetError> {
+        let mut options = DnsRequestOptions::default();
+        options.use_edns = self.protocol.has_edns();
+        options.edns_set_dnssec_ok = checked;
+        let mut request = DnsRequest::from_query(query, options);
+        // Without EDNS, only this bit asks for the DNSSEC state (RFC 6840 §5.7). It is set even if
+        // `checked` is not, because the pool lets questions that differ only in it share an answer.
+        request.metadata.authentic_data = !self.protocol.has_edns();
+        let answer = self.pool.send(request).first_answer().await?;
+        match answer.response_code {
+            ResponseCode::NoError | ResponseCode::NXDomain => Ok(answer),
+            code => Err(DnsError::ResponseCode(code).into()),
+        }
+    }
+
+    fn with_standing<T>(&self, work: impl FnOnce(&mut Standing) -> T) -> T {
+        work(&mut self.standing.locked())
+    }
+}
+
+impl Standing {
+    /// Whether to ask this way before those that were replaced.
+    fn is_good(&mut self, now: Instant) -> bool {
+        match self.replaced {
+            None => true,
+            Some(since) if now.saturating_duration_since(since) < REPLACED_FOR => false,
+            Some(_) => {
+                // Try this way again with this question. The others avoid it until there is a
+                // result.
+                self.replaced = Some(now);
+                true
+            }
+        }
+    }
+
+    const fn note_answer(&mut self, now: Instant) {
+        *self = Self { answered: Some(now), replaced: None };
+    }
+
+    /// Records that another way answered a question in place of this one. If this way has answered
+    /// other questions since `begun`, it works, and only that question was difficult. Returns
+    /// whether the way was good until now.
+    fn note_replaced(&mut self, begun: Instant, now: Instant) -> bool {
+        if self.answered.is_some_and(|answered| answered >= begun) {
+            return false;
+        }
+        self.replaced.replace(now).is_none()
+    }
+}
+
+/// Records which way answered a question, and which ways did not.
+fn note(answered: &Way, asked: &[&Way], begun: Instant) {
+    let now = SystemClock.instant();
+    for way in asked {
+        if std::ptr::eq(*way, answered) {
+            way.with_standing(|standing| standing.note_answer(now));
+        } else if way.with_standing(|standing| standing.note_replaced(begun, now)) {
+            let server = way.server;
+            let protocol = way.protocol.name();
+            let by = answered.server;
+            tracing::info!(%server, protocol, %by, "DNS server did not answer, but the next one did");
+        }
+    }
+}
+
+/// Whether this is how a server without EDNS answers (RFC 6891 §7, RFC 2671 §5.3). SERVFAIL and
+/// REFUSED are far more often about the name or the client, so they count only until a server has shown that it `knows_edns`.
+const fn may_refuse_edns(error: &NetError, knows_edns: bool) -> bool {
+    let NetError::Dns(DnsError::ResponseCode(code)) = error else { return false };
+    match code {
+        ResponseCode::FormErr | ResponseCode::NotImp => true,
+        // These two have the same number.
+        ResponseCode::BADVERS | ResponseCode::BADSIG => true,
+        ResponseCode::ServFail | ResponseCode::Refused => !knows_edns,
+        _ => false,
+    }
+}
+
+/// Whether another server may give a better answer.
+const fn is_temporary(error: &NetError) -> bool {
+    !matches!(error, NetError::Dns(DnsError::NoRecordsFound(_)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replaced_server_is_retried_by_one_question_a_minute() {
+        let start = SystemClock.instant();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut standing = Standing::default();
+        assert!(standing.is_good(start));
+        assert!(standing.note_replaced(start, at(3)));
+        assert!(!standing.note_replaced(start, at(3)), "no news");
+        assert!(!standing.is_good(at(62)));
+        assert!(standing.is_good(at(63)));
+        assert!(!standing.is_good(at(63)), "the second question does not wait for it");
+        standing.note_answer(at(64));
+        assert!(standing.is_good(at(64)));
+        // The server works, but did not answer a question that began earlier.
+        assert!(!standing.note_replaced(at(61), at(65)));
+        assert!(standing.is_good(at(65)));
+    }
+}

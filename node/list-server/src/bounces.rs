@@ -1,0 +1,78 @@
+//! Bounces of list members. Hundreds can come within seconds, so one change of the tables counts many.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Mutex,
+};
+
+use ppsw_base::MutexExt as _;
+use ppsw_client::envelope::RecipientResult;
+use ppsw_lists::{Notice, failed_members, is_from_mail_system};
+use ppsw_manage::count_bounces;
+
+use super::{Job, discarded, done};
+
+/// Bounces that are not counted yet.
+#[derive(Default)]
+pub(super) struct Bounces {
+    /// Members by list.
+    waiting: Mutex<BTreeMap<String, BTreeSet<String>>>,
+    /// Held by the writer. Meanwhile, new bounces accumulate for the next batch.
+    writing: tokio::sync::Mutex<()>,
+}
+
+impl Bounces {
+    fn add(&self, list: &str, members: impl IntoIterator<Item = String>) {
+        let mut waiting = self.waiting.locked();
+        waiting.entry(list.to_owned()).or_default().extend(members);
+    }
+
+    fn take(&self, list: &str) -> Vec<String> {
+        let mut waiting = self.waiting.locked();
+        waiting.remove(list).unwrap_or_default().into_iter().collect()
+    }
+}
+
+impl Job<'_> {
+    /// Counts a bounce. Answers when it is stored.
+    pub(super) async fn bounced(&mut self, member: &str) -> Result<RecipientResult, String> {
+        let (program, list) = (self.program, self.list.name);
+        let member = member.to_owned();
+        if !is_from_mail_system(&self.message.envelope.sender) && !self.is_automatic() {
+            // Some mail programs send a person's reply to the return path.
+            return self.pass_to_managers().await;
+        }
+        let failed = self.head.parse(move |head| failed_members(&member, head)).await;
+        if failed.is_empty() {
+            return Ok(discarded("it reports no failure of a member's address"));
+        }
+        let counted = done(format!("counted as a bounce of {}", failed.join(", ")));
+        program.bounces.add(list, failed);
+        let _turn = program.bounces.writing.lock().await;
+        let members = program.bounces.take(list);
+        // Empty: another bounce was written together with this one.
+        if members.is_empty() {
+            return Ok(counted);
+        }
+        let (site, name, failed) = (program.parts.site.clone(), list.to_owned(), members.clone());
+        let count = async move { count_bounces(&site, &name, &failed).await };
+        let suspended = match ppsw_sys::blocking::drive(count).await {
+            Ok(suspended) => suspended,
+            Err(why) => {
+                program.bounces.add(list, members);
+                return Err(why);
+            }
+        };
+        if !suspended.is_empty() {
+            let text = format!(
+                "Delivery to these members has been suspended, because their mail keeps bouncing:\n\n{}\n\nYou can resume \
+                 it on the list's page Members, or by adding them again.",
+                suspended.join(", ")
+            );
+            let owner = self.list.other("owner");
+            self.send(&Notice::note(&self.list, &owner, "members suspended by bounces", &text))
+                .await?;
+        }
+        Ok(counted)
+    }
+}

@@ -1,0 +1,142 @@
+//! Returns or drops mail that has been held for too long. The node that leads a message does it.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::{StreamExt as _, stream};
+use metrics::{describe_gauge, gauge};
+use ppsw_base::{Clock, FilterVerdict, MessageId, Owner, Quarantine, Recipient, UnixMs};
+use ppsw_control::{Plane, Verb, Wanted};
+use ppsw_deliver::Deliverer;
+use ppsw_policy::{Configuration, Options};
+use ppsw_spool::{
+    queue::{Partition, QueuedMessage},
+    ticks,
+};
+use ppsw_sys::blocking;
+use tokio::sync::watch;
+
+use crate::is_held_by_list;
+
+/// Shortest and longest time between two searches. In between, it is a tenth of the shorter expiry.
+const PERIOD_MIN: Duration = Duration::from_secs(1);
+const PERIOD_MAX: Duration = Duration::from_secs(600);
+
+/// Messages that are returned in parallel, so that their log entries share syncs.
+const RETURNED_AT_ONCE: usize = 16;
+
+pub struct Expiry {
+    pub plane: Plane,
+    pub deliverer: Deliverer,
+    pub configuration: watch::Receiver<Arc<Configuration>>,
+    pub clock: Arc<dyn Clock>,
+}
+
+impl Expiry {
+    /// Never returns.
+    pub async fn run(self) {
+        describe_gauge!(
+            "ppsw_queue_awaiting_review",
+            "Held messages that are not in a quarantine, in the partitions that this node leads."
+        );
+        let awaiting = gauge!("ppsw_queue_awaiting_review");
+        let mut searched = self.clock.instant();
+        loop {
+            // In short steps, because a new policy may shorten the period.
+            ticks::pause(PERIOD_MIN).await;
+            let configuration = Arc::clone(&self.configuration.borrow());
+            awaiting.set(self.awaiting_review(&configuration) as f64);
+            let Options { hold_expiry, lists_hold_expiry, .. } = configuration.options();
+            let tenths = hold_expiry.iter().chain(lists_hold_expiry).map(|expiry| *expiry / 10);
+            let period = tenths.fold(PERIOD_MAX, Duration::min);
+            let waited = self.clock.instant().saturating_duration_since(searched);
+            if waited < period {
+                continue;
+            }
+            if configuration.options().soft_bounce
+                || self.plane.active_rules().soft_bounce_until(self.clock.now()).is_some()
+            {
+                continue;
+            }
+            for partition in self.plane.spool().partitions() {
+                if partition.may_deliver() && self.plane.confirmed_clock().is_some() {
+                    self.round(&partition, Arc::clone(&configuration)).await;
+                }
+            }
+            searched = self.clock.instant();
+        }
+    }
+
+    /// Counts the held messages about which somebody other than their recipients must decide.
+    fn awaiting_review(&self, configuration: &Configuration) -> usize {
+        let has_quarantine =
+            configuration.offers_quarantine() || configuration.options().hold_expiry.is_some();
+        let led = self.plane.spool().partitions().into_iter().filter(|it| it.group().leads());
+        let summaries = led.map(|partition| partition.summary());
+        summaries.map(|it| if has_quarantine { it.for_review } else { it.held }).sum()
+    }
+
+    async fn round(&self, partition: &Partition, configuration: Arc<Configuration>) {
+        let held = partition.held();
+        let now = self.clock.now();
+        let expired: Vec<(MessageId, Wanted)> = blocking::run(move || {
+            held.filter_map(|it| Some((it.id, expiry(&it, &configuration, now)?))).collect()
+        })
+        .await;
+        let expire = async |(id, wanted): (MessageId, Wanted)| {
+            let Some(message) = partition.get(id) else { return };
+            let recipients: Vec<u32> = (0_u32..).take(message.recipients.len()).collect();
+            if let Err(why) = self.deliverer.operate(partition, id, &recipients, &wanted).await {
+                // The message stays, and the next round finds it again.
+                tracing::warn!(%id, "cannot remove a message whose hold has expired: {why}");
+            }
+        };
+        stream::iter(expired).for_each_concurrent(RETURNED_AT_ONCE, expire).await;
+    }
+}
+
+/// Returns how long a held message is kept, and the option that says so. `None`: it is kept until somebody acts.
+pub fn hold_limit(
+    message: &QueuedMessage,
+    configuration: &Configuration,
+) -> Option<(Duration, &'static str)> {
+    let reason = message.envelope.quarantine.as_ref().map_or("", |hold| &hold.reason);
+    Some(match is_held_by_list(message) {
+        true => (configuration.options().lists_hold_expiry?, "lists_hold_expiry"),
+        false => (configuration.hold_expiry(reason)?, "hold_expiry"),
+    })
+}
+
+/// Returns the end of a held message, if it has expired.
+fn expiry(message: &QueuedMessage, configuration: &Configuration, now: UnixMs) -> Option<Wanted> {
+    let (expiry, option) = hold_limit(message, configuration)?;
+    (now.since(message.envelope.received) >= expiry).then(|| Wanted {
+        verb: if is_backscatter(message, configuration) {
+            Verb::ExpireSilently
+        } else {
+            Verb::Expire
+        },
+        by: "ppswd".to_owned(),
+        reason: format!("held for longer than {option} allows"),
+    })
+}
+
+/// Whether a bounce would probably go to a forged sender (RFC 5321 §6.2). The site's own senders
+/// must learn that their outgoing mail has never left.
+fn is_backscatter(message: &QueuedMessage, configuration: &Configuration) -> bool {
+    let envelope = &message.envelope;
+    let Some(hold) = &envelope.quarantine else { return false };
+    if message.is_from_stranger() {
+        let is_bad =
+            envelope.provenance.as_ref().is_some_and(|it| it.filters >= FilterVerdict::Spam);
+        return hold.is_spam || is_bad || hold.reason.starts_with(Quarantine::UNWANTED);
+    }
+    let mut open = message.recipients.iter().filter(|attempt| attempt.is_open());
+    let has_owner = |recipient: &Recipient| match recipient.owner {
+        Owner::Account(_) => true,
+        Owner::Nobody => false,
+        Owner::Unrecorded | Owner::Redirected => {
+            configuration.owner_of(&recipient.address).is_some()
+        }
+    };
+    hold.is_spam && configuration.offers_quarantine() && open.all(|it| has_owner(&it.recipient))
+}

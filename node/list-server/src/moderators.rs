@@ -1,0 +1,136 @@
+//! Tells moderators about held messages: about each one, or in summaries when there are many.
+//!
+//! A summary is due when a message to `LIST-moderate+summary.TIME` is. The list queues that message
+//! together with a held one and defers it, so the summary survives the failure of a node.
+
+use std::{cmp::Reverse, time::Duration};
+
+use ppsw_base::{Envelope, MessageId, SenderKind, UnixMs, levels::SUMMARY_LEVEL};
+use ppsw_client::envelope::RecipientResult;
+use ppsw_lists::{Notice, Received, Settings, Waiting};
+use ppsw_policy::route::{MessageContext, RouteResult, route};
+use ppsw_sys::blocking;
+use tokio::time::timeout;
+
+use super::{Job, done, held::held_recipients};
+
+/// Begins the key in the address of a summary. Its time follows, in seconds.
+const SUMMARY: &str = "summary.";
+
+/// Time for the last messages of a period to be stored.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// Held messages that a summary counts, and those that it shows.
+const COUNTED_MAX: usize = 10_000;
+const SHOWN_MAX: usize = 200;
+
+/// Bytes that are read of each, for its author and subject.
+const HEAD_BYTES_MAX: usize = 32 << 10;
+
+/// Time to find out whether any moderator can be reached. After it, they are assumed to be.
+const ROUTING_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The kinds of message that wait for a moderator.
+#[derive(Clone, Copy)]
+pub(super) enum Held<'a> {
+    Post {
+        why: &'a str,
+    },
+    /// A request to subscribe.
+    Request {
+        who: &'a str,
+    },
+}
+
+impl Job<'_> {
+    /// Asks the moderators about the message that is held as `id`, now or in the next summary.
+    pub(super) async fn tell_moderators(
+        &mut self,
+        id: MessageId,
+        held: Held<'_>,
+    ) -> Result<(), String> {
+        let (parts, decide) = (self.parts(), self.decision_address(id)?);
+        if !Settings::of(self.configuration.tables(), &self.list).batches_notices
+            || !parts.plane.supports(SUMMARY_LEVEL)
+            || parts.is_repeated(self.message.id, &self.list.other("moderators")).await
+            || parts.may_notify(&self.list).await
+        {
+            let page = self.held_page();
+            let (list, page) = (&self.list, page.as_deref());
+            let notice = match held {
+                Held::Post { why } => Notice::held(list, &self.received, why, decide, page),
+                Held::Request { who } => Notice::requested(list, who, decide, page),
+            };
+            return self.send_to_moderators(notice).await;
+        }
+        let Some(due) = parts.next_summary(&self.list).await else { return Ok(()) };
+        let ending = format!("moderate+{SUMMARY}{}", due.plus(GRACE).0 / 1_000);
+        let envelope = Envelope {
+            sender: String::new(),
+            message_id_field: String::new(),
+            ..self.envelope_to(&ending)
+        };
+        let from = self.list.other("request");
+        self.queue_own(envelope, &from, "Summary of held messages").await.map(drop)
+    }
+
+    /// Returns the time of the summary that this message stands for, if it does.
+    pub(super) fn summary_time(&self, key: &str) -> Option<UnixMs> {
+        let seconds: u64 = key.strip_prefix(SUMMARY).filter(|_| self.is_own())?.parse().ok()?;
+        Some(UnixMs(seconds.saturating_mul(1_000)))
+    }
+
+    pub(super) async fn summarise(&mut self, due: UnixMs) -> Result<RecipientResult, String> {
+        if self.parts().clock.now() < due {
+            let text = "the next summary for the moderators is not due yet".to_owned();
+            return Ok(RecipientResult::Suspended { text, rule: None, until: due });
+        }
+        let (plane, mut held) = (&self.parts().plane, Vec::new());
+        for recipient in held_recipients(&self.list) {
+            held.extend(plane.held(recipient, COUNTED_MAX).await);
+        }
+        if held.is_empty() {
+            return Ok(done("no summary is needed, because nothing is held"));
+        }
+        held.sort_by_key(|item| Reverse(item.received_ms));
+        let mut newest = Vec::new();
+        for id in held.iter().take(SHOWN_MAX).filter_map(|item| item.id.parse::<MessageId>().ok()) {
+            let Some(head) = plane.read_message(id.to_string(), HEAD_BYTES_MAX).await else {
+                continue;
+            };
+            let message = blocking::run(move || Received::read(&head)).await;
+            newest.push(Waiting { message, decide: self.decision_address(id)? });
+        }
+        let notice = Notice::summary(&self.list, held.len(), &newest, self.held_page().as_deref());
+        self.send_to_moderators(notice).await?;
+        Ok(done("sent a summary to the moderators"))
+    }
+
+    /// Sends a notice to the moderators, or to the managers if routing fails for every moderator.
+    async fn send_to_moderators(&mut self, mut notice: Notice) -> Result<(), String> {
+        if self.configuration.tables().len(&self.list.table("moderators")) > 0 {
+            let origin = self.parts().origin();
+            let context = MessageContext {
+                personality: &origin.personality,
+                kind: Some(SenderKind::Notice),
+                ..MessageContext::default()
+            };
+            let (routes, dns) = (self.configuration.routes(), &*self.parts().dns);
+            let targets =
+                timeout(ROUTING_TIMEOUT, Box::pin(route(routes, dns, &context, &notice.to))).await;
+            let all_fail = targets.is_ok_and(|targets| {
+                let mut own = targets.iter().filter(|target| target.copy.is_none());
+                own.all(|target| matches!(target.result, RouteResult::Fail(_)))
+            });
+            if all_fail {
+                notice.to = self.list.other("owner");
+            }
+        }
+        self.send(&notice).await
+    }
+
+    fn held_page(&self) -> Option<String> {
+        let url = &self.parts().site.settings.url;
+        (!url.is_empty()).then(|| format!("{url}/manage/lists/{}/held", self.list.name))
+    }
+}

@@ -1,0 +1,147 @@
+//! Writes the message history: what this node's replicas learn about messages. `ppswctl log` uses it
+//! when the node with the mail log is gone.
+
+use std::sync::{Arc, Mutex};
+
+use ppsw_base::{Clock, Envelope, MessageId, MutexExt as _, PartitionId, UnixMs};
+use ppsw_mail::{AddrSpec, message::date::Stamps};
+use ppsw_search::{History, Kind, Line};
+use ppsw_spool::queue::{Delivered, Expand, MessageChange, Observer, Outcome, Verdict};
+
+/// Enough for most changes.
+const LINE_BYTES: usize = 512;
+
+/// Partition and index of a log entry.
+type Entry = (PartitionId, u64);
+
+/// Describes changes of messages as events.
+pub struct HistoryWriter {
+    history: Arc<History>,
+    clock: Arc<dyn Clock>,
+    stamps: Mutex<Stamps>,
+}
+
+impl HistoryWriter {
+    pub fn new(history: Arc<History>, clock: Arc<dyn Clock>) -> Self {
+        Self { history, clock, stamps: Mutex::default() }
+    }
+
+    fn time(&self, time: UnixMs) -> String {
+        self.stamps.locked().rfc3339(time)
+    }
+
+    fn arrival(
+        &self,
+        lines: &mut Vec<u8>,
+        entry: Entry,
+        id: MessageId,
+        envelope: &Envelope,
+        about: Option<MessageId>,
+    ) {
+        let time = self.time(envelope.received);
+        let mut line = Line::begin(lines, &time, Kind::Arrival, &id.to_string(), entry);
+        line.even_empty("sender", &envelope.sender)
+            .texts("recipients", envelope.recipients.iter().map(|to| &*to.address))
+            .texts("given", envelope.given_addresses().into_iter())
+            .texts("replaced", envelope.replaced.iter().map(|to| &*to.address))
+            .texts("accounts", envelope.logged_accounts().iter().map(String::as_str))
+            .text("client", &envelope.origin.client)
+            .text("client_name", &envelope.origin.client_name)
+            .text("authenticated", &envelope.origin.authenticated)
+            .text("message_id", &envelope.message_id_field)
+            .text("about", &about.map(|id| id.to_string()).unwrap_or_default());
+        let senders =
+            [("sender_account", &envelope.sender_owner), ("user_account", &envelope.user_owner)];
+        for (name, owner) in senders {
+            if let Some(account) = owner.logged() {
+                line.even_empty(name, &account);
+            }
+        }
+    }
+
+    fn outcome(&self, lines: &mut Vec<u8>, entry: Entry, now: &str, outcome: &Outcome) {
+        let id = outcome.message.to_string();
+        // Next hops mostly give all recipients the same answer, which fits on one line.
+        let same = |a: &Delivered, b: &Delivered| {
+            (&a.verdict, &a.text, &a.host) == (&b.verdict, &b.text, &b.host)
+        };
+        for results in outcome.results.chunk_by(same) {
+            let [first, others @ ..] = results else { continue };
+            let (kind, next_due) = match first.verdict {
+                Verdict::Delivered => (Kind::Delivery, String::new()),
+                Verdict::Failed => (Kind::Failure, String::new()),
+                Verdict::Deferred { next_due } => (Kind::Deferral, self.time(next_due)),
+            };
+            let mut line = Line::begin(lines, now, kind, &id, entry);
+            if others.is_empty() {
+                line.text("address", AddrSpec::leading(&first.address));
+            } else {
+                line.texts(
+                    "addresses",
+                    results.iter().map(|result| AddrSpec::leading(&result.address)),
+                );
+            }
+            line.text("host", &first.host)
+                .text("text", &first.text)
+                .text("next_due", &next_due)
+                .numbers("numbers", results.iter().map(|result| result.recipient));
+        }
+        // A recipient is also finished when it shares the delivery of another one.
+        let has_ended = |result: &Delivered| !matches!(result.verdict, Verdict::Deferred { .. });
+        let ended = outcome.results.iter().filter(|result| has_ended(result));
+        if !ended.map(|result| result.recipient).eq(outcome.finished.iter().copied()) {
+            Line::begin(lines, now, Kind::Finish, &id, entry)
+                .numbers("numbers", outcome.finished.iter().copied());
+        }
+        for created in &outcome.creates {
+            self.arrival(lines, entry, created.id, &created.envelope, Some(outcome.message));
+        }
+    }
+}
+
+impl Observer for HistoryWriter {
+    fn describe(&self, partition: PartitionId, index: u64, change: MessageChange<'_>) -> Vec<u8> {
+        let (entry, mut lines) = ((partition, index), Vec::with_capacity(LINE_BYTES));
+        // Replicas apply a change within milliseconds after it was made.
+        let now = self.time(self.clock.now());
+        let mut add = |kind, id: MessageId, members: &dyn Fn(&mut Line<'_>)| {
+            members(&mut Line::begin(&mut lines, &now, kind, &id.to_string(), entry));
+        };
+        match change {
+            MessageChange::Accepted { id, envelope } => {
+                self.arrival(&mut lines, entry, id, envelope, None);
+            }
+            MessageChange::Tried(outcome) => self.outcome(&mut lines, entry, &now, outcome),
+            MessageChange::Aborted { id } => add(Kind::Abort, id, &|_| {}),
+            MessageChange::Expanded(Expand { message, from, into, first, .. }) => {
+                add(Kind::Expansion, *message, &|line| {
+                    line.numbers("numbers", [from.recipient])
+                        .number("first", (*first).into())
+                        .number("count", into.len() as u64);
+                });
+            }
+            MessageChange::Held { id } => add(Kind::Operator, id, &|line| {
+                line.text("verb", "held");
+            }),
+            MessageChange::Released { id } => add(Kind::Operator, id, &|line| {
+                line.text("verb", "released");
+            }),
+            MessageChange::Redirected { id, recipient, address } => {
+                add(Kind::Operator, id, &|line| {
+                    line.text("verb", "redirected")
+                        .text("to", address)
+                        .numbers("numbers", [recipient]);
+                });
+            }
+        }
+        lines
+    }
+
+    fn record(&self, description: Vec<u8>) {
+        self.history.add(&description);
+    }
+
+    fn write(&self) {
+        self.history.write();
+    }
+}

@@ -1,0 +1,222 @@
+//! HTTP server of a node: `/livez`, `/readyz`, `/metrics` and the status page.
+//!
+//! * `/livez` answers 200 as long as the process can answer at all.
+//! * `/readyz` answers 200 when the node accepts new connections, else 503 with one reason per line. Load balancers and
+//!   the agent check follow it: it changes when the node is drained, or when a majority is lost.
+//! * `/metrics` is the Prometheus text format; its recorder is installed by [`install_metrics`].
+
+mod listen;
+mod page;
+mod process;
+pub mod runbook;
+mod series;
+mod serve;
+
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+
+use axum::{
+    Router,
+    extract::State,
+    http::{StatusCode, Uri, header},
+    response::{Html, IntoResponse, Response},
+    routing::get,
+};
+use futures::future::BoxFuture;
+use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
+use ppsw_control::ClusterView;
+
+pub(crate) use self::process::describe as describe_process;
+pub use self::serve::Tls;
+
+/// Histogram buckets for times in seconds: from one sync of a fast disk to the longest command
+/// timeout.
+const HISTOGRAM_SECONDS: &[f64] = &[
+    0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
+    10.0, 30.0, 60.0, 300.0,
+];
+
+/// Histogram buckets for sizes in bytes: from a small bounce to a message of 100 MiB.
+const HISTOGRAM_BYTES: &[f64] = &[
+    1_024.0,
+    4_096.0,
+    16_384.0,
+    65_536.0,
+    262_144.0,
+    1_048_576.0,
+    4_194_304.0,
+    16_777_216.0,
+    104_857_600.0,
+];
+
+/// How often histogram samples are moved into their buckets: they wait in memory until then.
+const METRICS_UPKEEP: Duration = Duration::from_secs(5);
+
+/// Returns the reasons why the node should get no new connections; empty if it is ready.
+pub type Readiness = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
+
+/// Returns the node's view of the cluster, or `None` while the node shuts down. Views are cached, so frequent calls are cheap.
+pub type Views = Arc<dyn Fn() -> BoxFuture<'static, Option<Arc<ClusterView>>> + Send + Sync>;
+
+/// Installs the Prometheus recorder for this process.
+///
+/// Metrics whose names end in `_seconds` or `_bytes` become histograms with the buckets above.
+///
+/// # Errors
+/// Fails if a recorder is already installed.
+pub fn install_metrics() -> Result<PrometheusHandle, BuildError> {
+    builder()?.install_recorder()
+}
+
+/// Returns the metrics in the text format of Prometheus.
+pub fn metrics_text(handle: &PrometheusHandle) -> String {
+    process::collect();
+    series::without_stopped_groups(handle.render())
+}
+
+/// The HTTP endpoints. `handle` renders `/metrics`, `ready` is for `/readyz`, and `views` for the status page.
+pub fn router(handle: PrometheusHandle, ready: Readiness, views: Views) -> Router {
+    Router::new()
+        .route("/livez", get(|| async { "ok\n" }))
+        .route("/readyz", get(readyz))
+        .route("/metrics", get(metrics))
+        .route("/runbook/{entry}", get(runbook::serve))
+        .route("/", get(status_page))
+        .with_state(Endpoints { handle, ready, views })
+}
+
+/// Serves HTTP, by TLS if there is `tls`. Returns only with an error.
+///
+/// # Errors
+/// The address cannot be bound.
+pub async fn serve(address: SocketAddr, tls: Option<Tls>, router: Router) -> io::Result<()> {
+    let setting = if tls.is_some() { "manage.address" } else { "http" };
+    serve_setting(setting, address, tls, router).await
+}
+
+/// Like [`serve`], for the address of another setting.
+pub async fn serve_setting(
+    setting: &str,
+    address: SocketAddr,
+    tls: Option<Tls>,
+    router: Router,
+) -> io::Result<()> {
+    let listener = listen::bind(address, setting).await?;
+    serve::serve(listener, tls, router).await;
+    Ok(())
+}
+
+/// Periodically moves samples into the histograms, so that they do not accumulate between two scrapes.
+pub async fn upkeep(handle: PrometheusHandle) {
+    loop {
+        tokio::time::sleep(METRICS_UPKEEP).await;
+        handle.run_upkeep();
+    }
+}
+
+#[derive(Clone)]
+struct Endpoints {
+    handle: PrometheusHandle,
+    ready: Readiness,
+    views: Views,
+}
+
+fn builder() -> Result<PrometheusBuilder, BuildError> {
+    PrometheusBuilder::new()
+        .set_buckets_for_metric(Matcher::Suffix("_seconds".to_owned()), HISTOGRAM_SECONDS)?
+        .set_buckets_for_metric(Matcher::Suffix("_bytes".to_owned()), HISTOGRAM_BYTES)
+}
+
+async fn readyz(State(endpoints): State<Endpoints>) -> impl IntoResponse {
+    let reasons = (endpoints.ready)();
+    if reasons.is_empty() {
+        return (StatusCode::OK, "ok\n".to_owned());
+    }
+    let mut body = reasons.join("\n");
+    body.push('\n');
+    (StatusCode::SERVICE_UNAVAILABLE, body)
+}
+
+async fn metrics(State(endpoints): State<Endpoints>) -> impl IntoResponse {
+    let text = metrics_text(&endpoints.handle);
+    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
+}
+
+async fn status_page(State(endpoints): State<Endpoints>, uri: Uri) -> Response {
+    let Some(view) = (endpoints.views)().await else {
+        return (StatusCode::SERVICE_UNAVAILABLE, "this node is shutting down\n").into_response();
+    };
+    let headers = [
+        (header::CONTENT_SECURITY_POLICY, page::POLICY.as_str()),
+        (header::CACHE_CONTROL, "no-store"),
+        (header::REFERRER_POLICY, "no-referrer"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+    ];
+    let refreshes = uri.query() != Some(page::PAUSED);
+    let refresh = refreshes.then(|| [(header::REFRESH, page::PAGE_REFRESH.as_secs().to_string())]);
+    (headers, refresh, Html(page::render(&(endpoints.ready)(), &view, refreshes))).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    async fn get(address: SocketAddr, path: &str) -> String {
+        let socket =
+            socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+        socket.connect(&address.into()).unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let mut stream = tokio::net::TcpStream::from_std(socket.into()).unwrap();
+        let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.unwrap();
+        answer
+    }
+
+    #[tokio::test]
+    async fn endpoints_follow_the_node() {
+        let recorder = builder().unwrap().build_recorder();
+        let handle = recorder.handle();
+        metrics::with_local_recorder(&recorder, || {
+            metrics::counter!("ppsw_test_messages_total").increment(3);
+            metrics::histogram!("ppsw_test_commit_seconds").record(0.003);
+            metrics::gauge!("ppsw_raft_leading", "group" => "1").set(0.0);
+            metrics::gauge!("ppsw_raft_leading", "group" => "2").set(f64::NAN);
+        });
+        let up = Arc::new(AtomicBool::new(false));
+        let seen = Arc::clone(&up);
+        let ready: Readiness = Arc::new(move || {
+            if seen.load(Ordering::Relaxed) {
+                vec![]
+            } else {
+                vec!["no quorum".to_owned(), "draining".to_owned()]
+            }
+        });
+        let views: Views =
+            Arc::new(|| Box::pin(async { Some(Arc::new(ClusterView::default())) }) as _);
+        let listener = listen::bind("127.0.0.1:0".parse().unwrap(), "http").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let server = tokio::spawn(serve::serve(listener, None, router(handle, ready, views)));
+
+        assert!(get(address, "/livez").await.starts_with("HTTP/1.1 200 "));
+        let answer = get(address, "/readyz").await;
+        assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
+        assert!(answer.ends_with("\r\n\r\nno quorum\ndraining\n"), "{answer}");
+        let answer = get(address, "/").await;
+        assert!(answer.contains("no quorum; draining"), "{answer}");
+        let policy = answer.lines().find(|line| line.starts_with("content-security-policy: "));
+        assert!(policy.unwrap().contains("default-src 'none'; style-src 'sha256-"), "{answer}");
+        up.store(true, Ordering::Relaxed);
+        assert!(get(address, "/readyz").await.starts_with("HTTP/1.1 200 "));
+        let answer = get(address, "/metrics").await;
+        assert!(answer.contains("ppsw_test_messages_total 3"), "{answer}");
+        assert!(answer.contains("ppsw_test_commit_seconds_bucket{le=\"0.005\"} 1"), "{answer}");
+        assert!(answer.contains("ppsw_raft_leading{group=\"1\"} 0"), "{answer}");
+        assert!(!answer.contains("group=\"2\""), "a stopped group: {answer}");
+        server.abort();
+    }
+}

@@ -1,0 +1,101 @@
+//! Serves HTTP connections, with or without TLS. Slow clients hold nobody else up.
+
+use std::{convert::Infallible, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+
+use axum::{Router, body::Body, response::IntoResponse as _};
+use hyper::{Request, StatusCode, body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use ppsw_manage::Client;
+use ppsw_spool::env::descriptors;
+use ppsw_sys::{
+    contain::{Panicked, Scope, Task, faults},
+    limits::ACCEPT_BACK_OFF,
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpListener,
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
+use tokio_rustls::TlsAcceptor;
+use tower::ServiceExt as _;
+
+/// Connections to one address at the same time. More wait until others end.
+const CONNECTIONS_MAX: usize = 1_000;
+
+/// Time for a TLS handshake.
+const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
+
+/// Time for the header of the next request. So it also ends idle connections.
+const HEADER_TIME: Duration = Duration::from_secs(60);
+
+/// Longest header of a request. Anybody may send one on each connection.
+const HEADER_BYTES_MAX: usize = 64 << 10;
+
+/// Time for a client to take more of an answer. Otherwise one that never reads would keep its connection forever.
+const WRITE_TIME_MS: u32 = 60_000;
+
+/// Returns the certificate for new connections. `None`: there is none now.
+pub type Tls = Arc<dyn Fn() -> Option<TlsAcceptor> + Send + Sync>;
+
+/// Accepts connections. Never returns.
+pub(super) async fn serve(listener: TcpListener, tls: Option<Tls>, router: Router) {
+    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        // Fails only if the semaphore is closed, and nobody does that.
+        let Ok(place) = Arc::clone(&room).acquire_owned().await else { return };
+        let (stream, client) = match descriptors::accept(&listener).await {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::debug!(%error, "cannot accept an HTTP connection");
+                sleep(ACCEPT_BACK_OFF).await;
+                continue;
+            }
+        };
+        if let Err(error) = rustix::net::sockopt::set_tcp_user_timeout(&stream, WRITE_TIME_MS) {
+            tracing::debug!(%error, "cannot set the write timeout of an HTTP connection");
+        }
+        let (router, tls) = (router.clone(), tls.clone());
+        tokio::spawn(async move {
+            let _place = place;
+            let connection = pin!(async {
+                let Some(tls) = tls else { return talk(stream, client, router).await };
+                let Some(acceptor) = tls() else { return };
+                // A failure is the client's: it does not trust the certificate, or speaks no TLS.
+                if let Ok(Ok(stream)) = timeout(HANDSHAKE_TIME, acceptor.accept(stream)).await {
+                    talk(stream, client, router).await;
+                }
+            });
+            // After a panic outside a handler, the connection can only be closed.
+            let _ = Scope::of(Task::Web).catch(connection).await;
+        });
+    }
+}
+
+/// Answers the requests of one connection.
+async fn talk<S>(stream: S, client: SocketAddr, router: Router)
+where
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+{
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(Client(client.ip().to_canonical()));
+        let router = router.clone();
+        async move {
+            let answer = pin!(async {
+                faults::provoke("web", request.uri().path().as_bytes());
+                router.oneshot(request.map(Body::new)).await
+            });
+            Scope::of(Task::Web).catch(answer).await.unwrap_or_else(|Panicked| {
+                let text = "Internal error. The log of this node has the details.\n";
+                Ok::<_, Infallible>((StatusCode::INTERNAL_SERVER_ERROR, text).into_response())
+            })
+        }
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIME)
+        .max_buf_size(HEADER_BYTES_MAX)
+        .serve_connection(TokioIo::new(stream), service);
+    // Clients may close connections whenever they like.
+    let _ = connection.await;
+}

@@ -1,0 +1,179 @@
+//! Passes the lines of one session to the traces of its node.
+
+use std::net::IpAddr;
+
+use ppsw_base::{Clock as _, SystemClock};
+use ppsw_proto::control::{self as pb, trace_line::Way};
+
+use super::{
+    filter::{Direction, Facts, Names},
+    line::{self, SECRET, Step},
+    recent::RecentLines,
+    tracer::Tracer,
+};
+
+/// Connects a session with the operators who watch it.
+#[derive(Debug)]
+pub struct Tap {
+    tracer: Tracer,
+    direction: Direction,
+    peer: IpAddr,
+    /// Number of the session; 0 if it has none yet.
+    number: u64,
+    /// Whether the session has had a line, watched or not.
+    begun: bool,
+    auth: bool,
+    /// Bytes of content that have not been reported yet.
+    octets: u64,
+    recent: Option<Box<RecentLines>>,
+}
+
+impl Tap {
+    pub fn new(tracer: Tracer, direction: Direction, peer: IpAddr) -> Self {
+        let peer = peer.to_canonical();
+        Self {
+            tracer,
+            direction,
+            peer,
+            number: 0,
+            begun: false,
+            auth: false,
+            octets: 0,
+            recent: None,
+        }
+    }
+
+    /// Whether anybody watches. Call this before each line.
+    pub fn is_on(&mut self) -> bool {
+        if self.tracer.watching() != 0 {
+            return true;
+        }
+        self.begun = true;
+        if self.recent.is_some() {
+            self.recent = None;
+        }
+        false
+    }
+
+    /// Records a command from the client.
+    pub fn heard(&mut self, names: Names<'_>, command: &[u8]) {
+        let text = line::command(command, &mut self.auth);
+        self.record(names, Way::Heard, text);
+    }
+
+    /// Records the client's part of an AUTH exchange, without its text.
+    pub fn heard_secret(&mut self, names: Names<'_>) {
+        self.record(names, Way::Heard, SECRET.to_owned());
+    }
+
+    /// Records our part of an AUTH exchange, without its text.
+    pub fn said_secret(&mut self, names: Names<'_>) {
+        self.record(names, Way::Said, SECRET.to_owned());
+    }
+
+    /// Records commands that we send, each with its line end.
+    pub fn said(&mut self, names: Names<'_>, commands: &[u8]) {
+        for command in lines(commands) {
+            let text = line::command(command, &mut self.auth);
+            self.record(names, Way::Said, text);
+        }
+    }
+
+    /// Records replies that we send, as they are on the wire.
+    pub fn replied(&mut self, names: Names<'_>, replies: &[u8]) {
+        for reply in lines(replies) {
+            let text = line::printable(&String::from_utf8_lossy(reply));
+            self.record(names, Way::Said, text);
+        }
+    }
+
+    /// Records one reply of a server.
+    pub fn answered(&mut self, names: Names<'_>, code: u16, texts: &[String]) {
+        for (number, text) in texts.iter().enumerate() {
+            let mark = if number + 1 < texts.len() { '-' } else { ' ' };
+            let text = line::printable(&format!("{code}{mark}{text}"));
+            self.record(names, Way::Heard, text);
+        }
+    }
+
+    /// Records an event that is not part of the dialogue.
+    pub fn note(&mut self, names: Names<'_>, text: &str) {
+        self.record(names, Way::Note, line::printable(text));
+    }
+
+    /// Counts bytes of content. The trace never gets the content itself.
+    pub fn count(&mut self, octets: usize) {
+        self.octets += octets as u64;
+    }
+
+    /// Reports the size of the content when it has ended or was interrupted.
+    pub fn end_of_content(&mut self, names: Names<'_>) {
+        let octets = std::mem::take(&mut self.octets);
+        if octets > 0 && self.is_on() {
+            let way = match self.direction {
+                Direction::In => Way::Heard,
+                Direction::Out => Way::Said,
+            };
+            self.record(names, way, format!("{octets} octets of data"));
+        }
+    }
+
+    fn record(&mut self, names: Names<'_>, way: Way, text: String) {
+        let watching = self.tracer.watching();
+        let fresh = self.recent.as_ref().is_none_or(|recent| recent.watching != watching);
+        if self.number == 0 {
+            self.number = self.tracer.number_session();
+        }
+        let line = |way: Way, text: String| pb::TraceLine {
+            time_ms: SystemClock.now().0,
+            session: self.number,
+            incoming: self.direction == Direction::In,
+            peer: self.peer.to_string(),
+            host: names.into_iter().flatten().next().unwrap_or_default().to_owned(),
+            way: way.into(),
+            text,
+            lost: 0,
+        };
+        let (begun, line) = (
+            fresh.then(|| line(Way::Note, "the session began before the trace".to_owned())),
+            line(way, text),
+        );
+        let recent = match &mut self.recent {
+            Some(recent) if !fresh => recent,
+            recent => recent.insert(Box::new(RecentLines::new(watching))),
+        };
+        if let Some(note) = begun.filter(|_| std::mem::replace(&mut self.begun, true)) {
+            recent.push(note);
+        }
+        let watches = self.tracer.watches();
+        let command = matches!(
+            (self.direction, way),
+            (Direction::In, Way::Heard) | (Direction::Out, Way::Said)
+        );
+        // Take the address from the line, although that may be truncated: longer addresses are
+        // refused.
+        let text = line.text.clone();
+        let step = if command { line::step(&text) } else { Step::Other };
+        let recipient = match step {
+            Step::Mail(sender) => {
+                recent.begin(sender, &watches);
+                None
+            }
+            Step::Rcpt(recipient) => Some(recipient),
+            Step::Other => None,
+        };
+        recent.push(line);
+        let sender = recent.sender.clone();
+        let sender = sender.as_deref();
+        let Self { direction, peer, .. } = *self;
+        let facts = Facts { direction, peer, names, sender, recipient };
+        if let Some(recent) = &mut self.recent {
+            recent.show(&watches, &facts);
+        }
+    }
+}
+
+fn lines(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let text = bytes.split(|byte| *byte == b'\n');
+    text.map(|line| line.strip_suffix(b"\r").unwrap_or(line)).filter(|line| !line.is_empty())
+}

@@ -1,0 +1,103 @@
+//! Counts the mail of this node by outcome, sender, destination and reason of refusal.
+
+use std::sync::{Arc, Mutex};
+
+use ppsw_base::{Envelope, MutexExt as _, SenderKind};
+use ppsw_control::Tally;
+use ppsw_mail::{AddrSpec, smtp::reply::Reply};
+use ppsw_proto::control as pb;
+
+/// Names of one kind that are counted at the same time.
+const COUNTED_MAX: usize = 2_000;
+
+/// Names of one kind that are kept for an hour. Every node keeps the hours of all nodes for a month.
+const KEPT_MAX: usize = 12;
+const NAME_BYTES_MAX: usize = 120;
+
+/// The counters of the current hour. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct TrafficCounters(Arc<Mutex<Counts>>);
+
+#[derive(Debug)]
+struct Counts {
+    outcomes: pb::Outcomes,
+    refusals: Tally<String>,
+    senders: Tally<String>,
+    destinations: Tally<String>,
+}
+
+impl Default for Counts {
+    fn default() -> Self {
+        Self {
+            outcomes: pb::Outcomes::default(),
+            refusals: Tally::new(COUNTED_MAX),
+            senders: Tally::new(COUNTED_MAX),
+            destinations: Tally::new(COUNTED_MAX),
+        }
+    }
+}
+
+impl TrafficCounters {
+    /// Counts a message under its login, or else its sender. Of a stranger, only the domain is kept.
+    pub fn accepted(&self, envelope: &Envelope) {
+        let provenance = envelope.provenance.as_ref();
+        if provenance.is_some_and(|it| it.is_reinjected) {
+            return;
+        }
+        let is_stranger = provenance.is_none_or(|it| it.kind == SenderKind::Stranger);
+        let name = match (envelope.origin.authenticated.as_str(), envelope.sender.as_str()) {
+            ("", "") => "<>",
+            ("", sender) if is_stranger => AddrSpec::new(sender).domain(),
+            ("", sender) => sender,
+            (user, _) => user,
+        };
+        let mut counts = self.0.locked();
+        counts.outcomes.accepted += 1;
+        counts.senders.add(&shortened(name).to_ascii_lowercase(), envelope.recipients.len() as u64);
+    }
+
+    pub fn delivered(&self, address: &str) {
+        let mut counts = self.0.locked();
+        counts.outcomes.delivered += 1;
+        counts.destinations.add(shortened(&AddrSpec::new(address).canonical_domain()), 1);
+    }
+
+    pub fn deferred(&self) {
+        self.0.locked().outcomes.deferred += 1;
+    }
+
+    pub fn failed(&self) {
+        self.0.locked().outcomes.failed += 1;
+    }
+
+    /// Counts a refusal under its codes and its rule. Its text would differ for each address.
+    pub fn refused(&self, stage: &str, reply: &Reply) {
+        let rule = reply.rule().map_or("a built-in check", |rule| &rule.text);
+        let reason = format!("{} at {stage}: {rule}", reply.codes());
+        let mut counts = self.0.locked();
+        counts.outcomes.refused += 1;
+        counts.refusals.add(shortened(&reason), 1);
+    }
+
+    /// Returns the counts so far, and begins anew if the hour `has_ended`.
+    pub fn read(&self, has_ended: bool) -> pb::TrafficHour {
+        let mut counts = self.0.locked();
+        let pb::Outcomes { accepted, delivered, deferred, failed, refused } = counts.outcomes;
+        let hour = pb::TrafficHour {
+            revision: accepted + delivered + deferred + failed + refused,
+            outcomes: Some(counts.outcomes),
+            refusals: counts.refusals.top_counts(KEPT_MAX),
+            senders: counts.senders.top_counts(KEPT_MAX),
+            destinations: counts.destinations.top_counts(KEPT_MAX),
+            ..<_>::default()
+        };
+        if has_ended {
+            *counts = Counts::default();
+        }
+        hour
+    }
+}
+
+fn shortened(name: &str) -> &str {
+    &name[..name.floor_char_boundary(NAME_BYTES_MAX)]
+}

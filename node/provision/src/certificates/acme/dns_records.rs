@@ -1,0 +1,59 @@
+//! Has the operator's command publish the TXT records for `dns-01` (RFC 8555 §8.4).
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::AcmeError;
+use crate::command;
+
+/// Time to remove all records of an order.
+const CLEANUP_TIME_MAX: Duration = Duration::from_secs(120);
+
+/// The records of one attempt.
+pub(super) struct DnsRecords<'a> {
+    command: Option<&'a [String]>,
+    published: Vec<Record>,
+}
+
+#[derive(Clone)]
+struct Record {
+    name: String,
+    value: String,
+}
+
+impl<'a> DnsRecords<'a> {
+    pub(super) const fn new(command: Option<&'a [String]>) -> Self {
+        Self { command, published: Vec::new() }
+    }
+
+    pub(super) async fn publish(&mut self, host: &str, value: String) -> Result<(), AcmeError> {
+        let record = Record { name: format!("_acme-challenge.{host}."), value };
+        if self.published.iter().any(|it| it.name == record.name) {
+            return Ok(());
+        }
+        // A command that fails or is stopped may have added the record nevertheless.
+        self.published.push(record.clone());
+        self.run("present", &record).await
+    }
+
+    /// A record that stays behind does no harm, so this cannot make an order fail.
+    pub(super) async fn clean_up(self) {
+        let all = async {
+            for record in &self.published {
+                if let Err(error) = self.run("cleanup", record).await {
+                    tracing::warn!(name = record.name, "cannot remove a TXT record: {error}");
+                }
+            }
+        };
+        if timeout(CLEANUP_TIME_MAX, all).await.is_err() {
+            tracing::warn!("acme_dns_command has not removed its TXT records in time");
+        }
+    }
+
+    async fn run(&self, action: &str, record: &Record) -> Result<(), AcmeError> {
+        let mut words = self.command.ok_or(AcmeError::NoDnsCommand)?.to_vec();
+        words.extend([action.to_owned(), record.name.clone(), record.value.clone()]);
+        command::output(&words).await.map(drop).map_err(AcmeError::DnsCommand)
+    }
+}

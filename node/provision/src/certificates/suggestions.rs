@@ -1,0 +1,113 @@
+//! Stores the times at which CAs want their certificates to be renewed, for example before they
+//! revoke them (RFC 9773). One node does this for all.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use ppsw_base::{Clock as _, SystemClock, UnixMs, levels::ACME_LEVEL};
+use ppsw_client::https::Call;
+use ppsw_control::Plane;
+use ppsw_proto::control as pb;
+use ppsw_shared::leader::OnLeader;
+
+use super::acme::{RenewalInfo, renewal_info};
+
+const TURN: Duration = Duration::from_secs(1);
+
+/// Pause between two questions, unless the CA names one (RFC 9773 §4.3).
+const PAUSE: Duration = Duration::from_secs(6 * 3600);
+
+const PAUSE_MIN: Duration = Duration::from_secs(60);
+
+const PAUSE_AFTER_OUTAGE: Duration = Duration::from_secs(30 * 60);
+
+/// Never returns.
+pub async fn follow_suggestions(plane: Plane, web: Arc<dyn Call>) {
+    let mut job = OnLeader::every(TURN, || plane.leads_control() && plane.supports(ACME_LEVEL));
+    // The encrypted key stays the same over renewals, but changes with each `certificates order`.
+    let mut ask_at = BTreeMap::<Bytes, UnixMs>::new();
+    loop {
+        job.turn().await;
+        let all = plane.certificates().all();
+        ask_at.retain(|key, _| all.values().flat_map(|it| &it.acme).any(|it| it.key == *key));
+        for certificate in all.values() {
+            let now = SystemClock.now();
+            if let Some(acme) = &certificate.acme
+                && acme.issued
+                && ask_at.get(&acme.key).is_none_or(|at| *at <= now)
+                && let Some(settings) = &acme.settings
+            {
+                let mut pauses = Vec::new();
+                for issued in certificate.active.iter().chain(&certificate.next) {
+                    if issued.expires_ms > now.0 {
+                        pauses.push(ask(&plane, &*web, &certificate.name, settings, issued).await);
+                    }
+                }
+                let pause = pauses.into_iter().max().unwrap_or_default().max(PAUSE_MIN);
+                ask_at.insert(acme.key.clone(), now.plus(pause));
+            }
+        }
+    }
+}
+
+/// Returns the pause before the next question.
+async fn ask(
+    plane: &Plane,
+    web: &dyn Call,
+    name: &str,
+    settings: &pb::AcmeSettings,
+    issued: &pb::IssuedCertificate,
+) -> Duration {
+    let info = match renewal_info(web, settings, issued).await {
+        Ok(Some(info)) => info,
+        Ok(None) => return PAUSE,
+        Err(error) => {
+            tracing::warn!(name, error = error.to_string(), "cannot get renewal information");
+            let usual = if error.is_temporary() { PAUSE_AFTER_OUTAGE } else { PAUSE };
+            return error.retry_after().unwrap_or(usual);
+        }
+    };
+    let (renewal_ms, pause) = plan(info, issued.suggested_renewal_ms, SystemClock.now());
+    if renewal_ms == issued.suggested_renewal_ms {
+        return pause;
+    }
+    let store = plane.certificates();
+    let stored = store.change(name, |it| {
+        let same = it.active.iter_mut().chain(&mut it.next).find(|it| it.chain == issued.chain);
+        let Some(same) = same else { return false };
+        same.suggested_renewal_ms = renewal_ms;
+        true
+    });
+    if let Err(error) = stored.await {
+        tracing::warn!(name, "cannot store renewal information: {error}");
+        return PAUSE_MIN;
+    }
+    pause
+}
+
+/// Returns a time in the window, and the pause before the next question.
+fn plan(info: RenewalInfo, stored_ms: u64, now: UnixMs) -> (u64, Duration) {
+    let is_kept = info.window_ms.contains(&stored_ms);
+    let renewal_ms = if is_kept { stored_ms } else { rand::random_range(info.window_ms) };
+    let mut pause = info.retry_after.unwrap_or(PAUSE).max(PAUSE_MIN);
+    if renewal_ms <= now.plus(pause).0 {
+        // A CA that calls every certificate due must not make us order one after another.
+        pause = pause.max(PAUSE);
+    }
+    (renewal_ms.max(1), pause)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_stays_while_the_window_has_it_and_renewals_cannot_loop() {
+        let info =
+            || RenewalInfo { window_ms: 500_000..600_000, retry_after: Some(Duration::ZERO) };
+        assert_eq!(plan(info(), 512_345, UnixMs(0)), (512_345, PAUSE_MIN));
+        let (renewal_ms, pause) = plan(info(), 900_000, UnixMs(700_000));
+        assert!(info().window_ms.contains(&renewal_ms));
+        assert_eq!(pause, PAUSE);
+    }
+}

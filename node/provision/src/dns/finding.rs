@@ -1,0 +1,80 @@
+//! The result of a check.
+
+use ppsw_client::reply::printable;
+use ppsw_mail::{AddrSpec, smtp::address::is_domain};
+use ppsw_policy::dns::DnsError;
+use ppsw_proto::control::{self as pb, dns_finding::State};
+
+/// The findings of a check, or the temporary failure that prevented it.
+pub(super) type Checked = Result<Vec<Finding>, DnsError>;
+
+#[derive(Debug)]
+pub(super) struct Finding {
+    state: State,
+    message: String,
+    fix: String,
+}
+
+impl Finding {
+    pub(super) fn ok(message: impl Into<String>) -> Self {
+        Self { state: State::Ok, message: message.into(), fix: String::new() }
+    }
+
+    pub(super) fn warning(message: impl Into<String>) -> Self {
+        Self { state: State::Warning, ..Self::ok(message) }
+    }
+
+    pub(super) fn error(message: impl Into<String>) -> Self {
+        Self { state: State::Error, ..Self::ok(message) }
+    }
+
+    /// Turns an error into a warning unless `is_serious`.
+    pub(super) fn error_only_if(self, is_serious: bool) -> Self {
+        match self.state {
+            State::Error if !is_serious => Self { state: State::Warning, ..self },
+            _ => self,
+        }
+    }
+
+    /// Adds the lines of a zone file that repair the problem.
+    pub(super) fn fix(self, fix: String) -> Self {
+        Self { fix, ..self }
+    }
+
+    pub(super) fn of(self, domain: &str, check: &str) -> pb::DnsFinding {
+        let (domain, check, state) = (domain.to_owned(), check.to_owned(), self.state.into());
+        // Messages quote records, which are anybody's text.
+        pb::DnsFinding { domain, check, state, message: printable(&self.message), fix: self.fix }
+    }
+}
+
+/// Takes a name without such records for an empty answer.
+pub(super) fn or_none<T>(answer: Result<Vec<T>, DnsError>) -> Result<Vec<T>, DnsError> {
+    match answer {
+        Err(DnsError::NoName | DnsError::NoRecord) => Ok(Vec::new()),
+        answer => answer,
+    }
+}
+
+/// Keeps the TXT records that begin with a version tag such as `v=spf1`.
+pub(super) fn of_version(mut texts: Vec<String>, version: &str) -> Vec<String> {
+    texts.retain(|text| {
+        text.split([';', ' ']).next().is_some_and(|it| it.eq_ignore_ascii_case(version))
+    });
+    texts
+}
+
+/// Returns the value of a tag in a record of the form `name=value; name=value`.
+pub(super) fn tag<'a>(record: &'a str, name: &str) -> Option<&'a str> {
+    let mut tags = record.split(';').filter_map(|tag| tag.split_once('='));
+    tags.find(|(found, _)| found.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value.trim())
+}
+
+/// Returns the domain of a `mailto:` URI for reports, if it has a complete address.
+pub(super) fn mailto_domain(uri: &str) -> Option<String> {
+    let uri = uri.trim().to_ascii_lowercase();
+    let address = uri.strip_prefix("mailto:")?.split(['!', '?']).next()?;
+    let (local, domain) = AddrSpec::new(address).parts()?;
+    let is_complete = !local.is_empty() && domain.contains('.') && is_domain(domain);
+    (is_complete && !address.contains(' ')).then(|| domain.to_owned())
+}

@@ -1,0 +1,157 @@
+//! Answers "will my mail be accepted?": compares the DNS with what the cluster knows about itself.
+//!
+//! `appearance` describes this node, and `site` combines all nodes. `sending`, `sources`,
+//! `receiving` and `tls` are the checks, `zone` writes the records that they want to find, and
+//! `daily` repeats them for the alert.
+
+mod appearance;
+mod daily;
+mod finding;
+mod receiving;
+mod scope;
+mod sending;
+mod site;
+mod sources;
+#[cfg(test)]
+mod tests;
+mod tls;
+mod zone;
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+pub use appearance::Addresses;
+pub use daily::check_daily;
+use finding::Finding;
+use futures::{FutureExt as _, StreamExt as _, future::join_all, stream};
+use ppsw_client::{dane, https::HttpsFetcher, sts::StsPolicies};
+use ppsw_control::{Appearances, HookError, Plane};
+use ppsw_dns::Resolver;
+use ppsw_mail::{canonical, smtp::address::is_domain};
+use ppsw_policy::Configuration;
+use ppsw_proto::control as pb;
+use ppsw_smtp::Certificates;
+use site::Site;
+use tokio::{sync::watch, time::timeout};
+
+/// Domains that are checked at once.
+const DOMAINS_AT_ONCE: usize = 8;
+
+/// Time for one check, which may need several queries and a web server.
+const CHECK_TIME_MAX: Duration = Duration::from_secs(25);
+
+pub struct DnsChecker {
+    pub plane: Plane,
+    pub configuration: watch::Receiver<Arc<Configuration>>,
+    pub dns: Arc<Resolver>,
+    pub sts: StsPolicies,
+    pub certificates: Certificates,
+    /// Ignores `https_ca_file`, which senders do not have.
+    pub public_web: HttpsFetcher,
+    /// CAs that senders are taken to trust instead of the public ones.
+    pub sts_ca_file: Option<PathBuf>,
+    pub addresses: Addresses,
+}
+
+impl DnsChecker {
+    pub fn appearance(&self) -> pb::NodeAppearance {
+        self.addresses.appearance(&self.certificates)
+    }
+
+    pub fn records(&self, nodes: Appearances, domain: &str) -> Result<String, HookError> {
+        Ok(zone::all(&self.site(nodes), &checked_name(domain)?))
+    }
+
+    pub async fn has_tlsa(&self, host: &str) -> Result<bool, HookError> {
+        let answer = self.dns.own_tlsa(host).await;
+        let (records, _) = answer.map_err(|error| HookError::Refused(error.to_string()))?;
+        Ok(records.iter().any(dane::is_usable))
+    }
+
+    /// Checks one domain, or all if `domain` is empty.
+    pub async fn check(
+        &self,
+        nodes: Appearances,
+        domain: &str,
+    ) -> Result<Vec<pb::DnsFinding>, HookError> {
+        let mut site = self.site(nodes);
+        let only = if domain.is_empty() { None } else { Some(checked_name(domain)?) };
+        let domains = only.clone().map_or_else(|| site.domains(), |domain| vec![domain]);
+        let configuration = Arc::clone(&self.configuration.borrow());
+        let listed = domains
+            .iter()
+            .filter(|it| !site.hosted.contains(*it) && configuration.knows_domain(it));
+        let listed = Vec::from_iter(listed.cloned());
+        site.hosted.extend(listed);
+        let checks: Vec<_> =
+            domains.iter().map(|domain| self.check_domain(&site, domain).boxed()).collect();
+        let mut findings = stream::iter(checks).buffered(DOMAINS_AT_ONCE).concat().await;
+        let dns = &*self.dns;
+        let of_sources = site.sources.iter().chain(&site.private).flat_map(|source| {
+            let name = only.as_deref().unwrap_or(&source.helo_name);
+            [
+                run(name, "ptr", sources::ptr(dns, &site, source)).boxed(),
+                run(name, "dnsbl", sources::dnsbl(dns, &site, source)).boxed(),
+            ]
+        });
+        findings.extend(join_all(Vec::from_iter(of_sources)).await.concat());
+        for node in &site.silent {
+            let text = format!(
+                "Node {node} has not answered, so its addresses and certificates were not checked."
+            );
+            findings.push(
+                Finding::warning(text).of(only.as_deref().unwrap_or(&site.main_domain), "spf"),
+            );
+        }
+        Ok(findings)
+    }
+
+    async fn check_domain(&self, site: &Site, domain: &str) -> Vec<pb::DnsFinding> {
+        let dns = &*self.dns;
+        let ca_file = self.sts_ca_file.as_deref();
+        let checks = [
+            run(domain, "mx", receiving::mx(dns, site, domain)).boxed(),
+            run(domain, "spf", sending::spf(dns, site, domain)).boxed(),
+            run(domain, "dkim", sending::dkim(dns, site, domain)).boxed(),
+            run(domain, "dmarc", sending::dmarc(dns, domain)).boxed(),
+            run(
+                domain,
+                "mta-sts",
+                tls::mta_sts(dns, &self.sts, &self.public_web, ca_file, site, domain),
+            )
+            .boxed(),
+            run(domain, "tlsrpt", tls::tlsrpt(dns, domain)).boxed(),
+            run(domain, "tlsa", tls::tlsa(dns, site, domain)).boxed(),
+        ];
+        join_all(checks).await.concat()
+    }
+
+    fn site(&self, nodes: Appearances) -> Site {
+        let configuration = Arc::clone(&self.configuration.borrow());
+        Site::new(&configuration, self.plane.state().dkim_keys.values().cloned().collect(), nodes)
+    }
+}
+
+/// Runs one check. A failure of the DNS is an error, because other servers get no answer either.
+async fn run(
+    domain: &str,
+    check: &str,
+    work: impl Future<Output = finding::Checked>,
+) -> Vec<pb::DnsFinding> {
+    let unknown = |why: &dyn std::fmt::Display| {
+        vec![Finding::error(format!("This could not be checked: {why}."))]
+    };
+    let findings = match timeout(CHECK_TIME_MAX, work).await {
+        Ok(Ok(findings)) => findings,
+        Ok(Err(error)) => unknown(&error),
+        Err(_) => unknown(&"no answer came in time"),
+    };
+    findings.into_iter().map(|finding| finding.of(domain, check)).collect()
+}
+
+fn checked_name(domain: &str) -> Result<String, HookError> {
+    let name = canonical(domain.trim_end_matches('.')).to_string();
+    if name.len() <= 253 && name.contains('.') && is_domain(&name) {
+        return Ok(name);
+    }
+    Err(HookError::Invalid(format!("expected a domain such as example.org, found {domain:?}")))
+}

@@ -1,0 +1,261 @@
+//! Checks the records by which other servers judge our mail.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use ppsw_auth::{
+    dkim::check_record,
+    dmarc::{self, Policy},
+    spf::{self, Query, SpfResult},
+};
+use ppsw_control::secrets::dkim::is_published;
+use ppsw_policy::dns::{Dns, DnsError};
+use ppsw_proto::control as pb;
+use ppsw_signing::verify::Records;
+
+use super::{
+    finding::{Checked, Finding, mailto_domain, of_version, or_none, tag},
+    site::{Site, Source},
+    sources::unknown_outside,
+    zone,
+};
+
+/// An address that nobody can send from (RFC 1112 §4).
+const NOBODY: IpAddr = IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1));
+
+pub(super) async fn spf(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
+    let mut findings = spf_problems(dns, site, domain).await?;
+    findings.extend(site.private.iter().map(unknown_outside));
+    if findings.is_empty() {
+        findings.push(if site.sources.is_empty() {
+            Finding::warning("No node knows its source address. Add a [[source]] to ppswd.toml.")
+        } else {
+            site.ok_for_all("The SPF record allows all addresses of the nodes.")
+        });
+    }
+    Ok(findings)
+}
+
+async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
+    let texts = or_none(dns.texts(domain).await)?;
+    let is_mistyped = texts.iter().any(|text| text.to_ascii_lowercase().contains("v=spf"));
+    let records = of_version(texts, "v=spf1");
+    let Some(record) = records.first() else {
+        let hint = if is_mistyped {
+            " One TXT record looks like it, but does not begin with v=spf1 and a space."
+        } else {
+            ""
+        };
+        return Ok(vec![
+            Finding::error(format!("There is no SPF record.{hint}")).fix(zone::spf(site, domain)),
+        ]);
+    };
+    // A repair keeps the other senders of the domain.
+    let terms = Vec::from_iter(records.iter().flat_map(|record| record.split_whitespace().skip(1)));
+    let repaired = |ours: &[&Source], terms: &[&str]| zone::spf_with(domain, ours, terms);
+    let everybody = Vec::from_iter(&site.sources);
+    if records.len() > 1 {
+        let text = "There are several SPF records, so none counts. Merge them.";
+        return Ok(vec![Finding::error(text).fix(repaired(&everybody, &terms))]);
+    }
+    let (lookup, sender) = (Records(dns), format!("postmaster@{domain}"));
+    let check = |client| spf::check(&lookup, Query { client, helo: domain, sender: &sender });
+    // A stranger's address makes the evaluation reach every term.
+    let stranger = check(NOBODY).await;
+    match stranger.result {
+        SpfResult::Pass => {
+            let finding = Finding::error(
+                "The SPF record, or one that it includes, allows everybody to send.",
+            );
+            let is_own = terms.iter().any(|term| matches!(*term, "all" | "+all"));
+            return Ok(vec![if is_own {
+                finding.fix(repaired(&everybody, &terms))
+            } else {
+                finding
+            }]);
+        }
+        SpfResult::PermError => {
+            let text = format!(
+                "The SPF record is invalid: {}. Correct or remove that term in {record:?}.",
+                stranger.why
+            );
+            return Ok(vec![Finding::error(text)]);
+        }
+        SpfResult::TempError => return Err(DnsError::Temporary(stranger.why)),
+        _ => {}
+    }
+    let mut missing = Vec::new();
+    for source in &site.sources {
+        if check(source.address).await.result != SpfResult::Pass {
+            missing.push(source);
+        }
+    }
+    let finding = if !missing.is_empty() {
+        let named =
+            Vec::from_iter(missing.iter().map(|it| format!("{} (node {})", it.address, it.node)));
+        Finding::error(format!("The SPF record does not allow {}.", named.join(", ")))
+    } else if terms
+        .iter()
+        .copied()
+        .skip_while(|term| !zone::is_all(term))
+        .skip(1)
+        .any(|term| !term.contains('='))
+    {
+        Finding::warning("The SPF record has terms after all, which are never read.")
+    } else {
+        return Ok(Vec::new());
+    };
+    Ok(vec![finding.fix(repaired(&missing, &terms))])
+}
+
+pub(super) async fn dkim(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
+    let keys = site.keys_of(domain);
+    let Some(signer) = keys.iter().find(|key| key.retired_ms == 0).map(|key| &key.domain) else {
+        return Ok(vec![Finding::warning(format!(
+            "Mail is not signed. The postmaster can create a key with: ppswctl dkim add {domain}"
+        ))]);
+    };
+    let any_signs = keys.iter().any(|key| key.signing_ms != 0);
+    let mut findings = Vec::new();
+    for key in &keys {
+        let is_spare = key.retired_ms != 0 || key.signing_ms == 0 && any_signs;
+        findings.push(key_record(dns, key).await?.error_only_if(!is_spare));
+    }
+    if keys.iter().all(|key| key.algorithm != "rsa" || key.retired_ms != 0) {
+        findings.push(Finding::warning(format!(
+            "Few receivers verify Ed25519. Add an RSA key with: ppswctl dkim add {signer}"
+        )));
+    }
+    let lookup = Records(dns);
+    if signer != domain
+        && let Some(published) = dmarc::published(&lookup, domain).await.map_err(temporary)?
+        && !dmarc::are_aligned(&lookup, domain, signer).await.map_err(temporary)?
+    {
+        let why = if published.is_dkim_strict {
+            "has adkim=s"
+        } else {
+            "makes it a separate organisation"
+        };
+        findings.push(Finding::warning(format!(
+            "Signatures of {signer} are not aligned with {domain}, whose DMARC record {why}, so \
+             forwarded mail fails DMARC. Create a key with: ppswctl dkim add {domain}"
+        )));
+    }
+    Ok(findings)
+}
+
+async fn key_record(dns: &dyn Dns, key: &pb::DkimKey) -> Result<Finding, DnsError> {
+    let name = format!("{}._domainkey.{}", key.selector, key.domain);
+    let texts = or_none(dns.texts(&name).await)?;
+    let ours = texts.iter().find(|text| is_published(&key.value, std::slice::from_ref(*text)));
+    let Some(record) = ours else {
+        let problem = if texts.is_empty() {
+            "does not exist"
+        } else {
+            "has another key, or only a part of ours"
+        };
+        return Ok(Finding::error(format!("{name} {problem}.")).fix(zone::dkim(key)));
+    };
+    let finding = if let Err(why) = check_record(record, &key.algorithm) {
+        Finding::error(format!("Receivers cannot use {name}: {why}."))
+    } else if texts.len() > 1 {
+        Finding::warning(format!(
+            "{name} has several TXT records, and receivers may read any. Keep one."
+        ))
+    } else if tag(record, "v").is_some() && !record.trim_start().starts_with('v') {
+        Finding::warning(format!("{name} does not begin with its v=, so receivers may ignore it."))
+    } else if tag(record, "t").is_some_and(|flags| flags.split(':').any(|it| it.trim() == "y")) {
+        Finding::warning(format!(
+            "{name} has t=y, which tells receivers to treat mail as unsigned."
+        ))
+    } else {
+        return Ok(Finding::ok(format!("{name} has the right key.")));
+    };
+    Ok(finding.fix(zone::dkim(key)))
+}
+
+pub(super) async fn dmarc(dns: &dyn Dns, domain: &str) -> Checked {
+    let records = of_version(or_none(dns.texts(&format!("_dmarc.{domain}")).await)?, "v=DMARC1");
+    let first = records.first().map_or("", String::as_str);
+    let wrong = |text: &str| Ok(vec![Finding::error(text).fix(zone::dmarc_like(domain, first))]);
+    let is_invalid = |name| tag(first, name).is_some_and(|word| !zone::is_policy(word));
+    if records.len() > 1 {
+        return wrong("There are several DMARC records, so none counts.");
+    } else if !records.is_empty() && !first.starts_with("v=DMARC1") {
+        return wrong("The DMARC record must begin with v=DMARC1, in exactly this case.");
+    } else if !records.is_empty()
+        && (tag(first, "p").is_none() || is_invalid("p") || is_invalid("sp"))
+    {
+        return wrong("The policy in the DMARC record must be none, quarantine or reject.");
+    }
+    let published = dmarc::published(&Records(dns), domain).await;
+    let Some(published) = published.map_err(temporary)? else {
+        return wrong("There is no DMARC record, which the large providers require.");
+    };
+    let policy =
+        if published.domain == domain { published.policy } else { published.for_subdomains };
+    let mut findings = vec![Finding::ok(match policy {
+        Policy::None => "The policy is none, so forged mail is not refused yet.".to_owned(),
+        policy if published.is_testing => {
+            format!("The policy is {}, but only as a test.", policy.word())
+        }
+        policy if published.percent < 100 => {
+            format!("The policy is {}, for {}% of the mail.", policy.word(), published.percent)
+        }
+        policy => format!("The policy is {}.", policy.word()),
+    })];
+    findings.extend(first.split(';').filter(|it| is_faulty(it)).map(|faulty| {
+        Finding::warning(format!(
+            "Receivers ignore {:?} in the DMARC record, or the whole record. Correct or remove it.",
+            faulty.trim()
+        ))
+    }));
+    let owner = &published.domain;
+    for uri in &published.report_to {
+        let Some(receiver) = mailto_domain(uri) else {
+            let finding = Finding::warning(format!(
+                "Expected mailto: and an address in the rua of {owner}, found {uri:?}, which gets no reports."
+            ));
+            let is_repairable = owner == domain && !uri.contains(':');
+            findings.push(if is_repairable {
+                finding.fix(zone::dmarc_like(domain, first))
+            } else {
+                finding
+            });
+            continue;
+        };
+        if dmarc::is_aligned(&Records(dns), owner, &receiver, false).await == Ok(true) {
+            continue;
+        }
+        let name = format!("{owner}._report._dmarc.{receiver}");
+        match or_none(dns.texts(&name).await) {
+            Ok(texts) if texts.iter().any(|text| text.starts_with("v=DMARC1")) => {}
+            Ok(_) => {
+                let text =
+                    format!("{receiver} has not agreed to get the reports, so none are sent.");
+                findings.push(Finding::warning(text).fix(zone::txt(&name, "v=DMARC1")));
+            }
+            Err(error) => findings.push(Finding::warning(format!(
+                "It could not be checked whether {receiver} has agreed to get the reports: {error}."
+            ))),
+        }
+    }
+    Ok(findings)
+}
+
+/// Whether an optional tag of a DMARC record is malformed.
+fn is_faulty(tag: &str) -> bool {
+    let tag = tag.trim().to_ascii_lowercase();
+    let Some((name, value)) = tag.split_once('=') else { return !tag.is_empty() };
+    let value = value.trim();
+    match name.trim() {
+        "adkim" | "aspf" => !matches!(value, "r" | "s"),
+        "np" => !zone::is_policy(value),
+        "pct" => !matches!(value.parse::<u8>(), Ok(0..=100)),
+        "t" => !matches!(value, "y" | "n"),
+        _ => false,
+    }
+}
+
+fn temporary(error: ppsw_auth::LookupError) -> DnsError {
+    DnsError::Temporary(error.to_string())
+}

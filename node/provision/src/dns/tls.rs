@@ -1,0 +1,329 @@
+//! Checks the records by which other servers protect the mail that they send us.
+
+use std::{path::Path, time::Duration};
+
+use ppsw_base::{Clock as _, SystemClock};
+use ppsw_client::{
+    dane,
+    https::Fetch,
+    sts::{
+        StsPolicies,
+        policy::{self, Mode},
+    },
+    tls::verifier,
+};
+use ppsw_dns::Resolver;
+use ppsw_policy::dns::{Dane, Dns};
+use rustls::{
+    CertificateError, Error,
+    client::danger::ServerCertVerifier,
+    pki_types::{ServerName, UnixTime},
+};
+use x509_parser::parse_x509_certificate;
+
+use super::{
+    finding::{Checked, Finding, mailto_domain, of_version, or_none, tag},
+    receiving::{Host, hosts, unreachable},
+    site::{Shown, Site},
+    zone,
+};
+
+/// The longest notice that is given of a certificate's expiry.
+const NOTICE_SECONDS: i64 = 14 * 86_400;
+
+fn now() -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_millis(SystemClock.now().0))
+}
+
+pub(super) async fn mta_sts(
+    dns: &dyn Dns,
+    sts: &StsPolicies,
+    public_web: &dyn Fetch,
+    ca_file: Option<&Path>,
+    site: &Site,
+    domain: &str,
+) -> Checked {
+    let records = or_none(dns.texts(&format!("_mta-sts.{domain}")).await)?;
+    if !records.iter().any(|text| text.to_ascii_lowercase().contains("v=sts")) {
+        return Ok(vec![Finding::ok("MTA-STS, which is optional, is not used.")]);
+    }
+    let Some(id) = policy::id(&records) else {
+        let text = "Expected one MTA-STS record, with an id of letters and digits.";
+        return Ok(vec![Finding::error(text).fix(zone::mta_sts(domain))]);
+    };
+    let (published, has_changed) = match sts.inspect(domain, &id).await {
+        Ok(inspected) => inspected,
+        Err(why) => {
+            tracing::info!(domain, why, "cannot fetch an MTA-STS policy");
+            let url = format!("https://mta-sts.{domain}/.well-known/mta-sts.txt");
+            return Ok(vec![Finding::error(format!(
+                "The record announces a policy, but {url} gives no valid one."
+            ))]);
+        }
+    };
+    let mut findings = Vec::new();
+    if has_changed {
+        findings.push(Finding::warning(format!(
+            "The policy has changed, but its id is still {id}, so senders keep the old one. Change the id."
+        )));
+    }
+    let web_server = format!("mta-sts.{domain}");
+    let addresses = or_none(dns.addresses(&web_server).await)?;
+    findings.extend(unreachable(site, &web_server, &addresses));
+    if ca_file.is_none() && !sts.is_fetchable_with_cas(public_web, domain).await {
+        findings.push(Finding::warning(format!(
+            "The policy could not be fetched with only the public CAs, which senders trust. \
+             Check the certificate of {web_server}."
+        )));
+    }
+    let listed = if published.mode == Mode::None { Vec::new() } else { hosts(dns, domain).await? };
+    let authorities = verifier(ca_file);
+    for host in &listed {
+        if !published.allows(&host.name) {
+            findings.push(Finding::error(format!(
+                "The policy lacks the line \"mx: {}\". Add it, and change the id.",
+                host.name
+            )));
+        }
+        let problems = match &authorities {
+            Ok(authorities) => certificate_problems(site, host, &**authorities, now()),
+            Err(why) => vec![Finding::warning(format!("No certificate was checked: {why}."))],
+        };
+        let is_enforced = published.mode == Mode::Enforce;
+        findings.extend(problems.into_iter().map(|it| it.error_only_if(is_enforced)));
+    }
+    if findings.is_empty() {
+        let trusted = if ca_file.is_some() { "a CA in sts_ca_file" } else { "a public CA" };
+        let good = |mode: &str| {
+            site.ok_for_all(&format!(
+            "The policy has the mode {mode}, and lists all MX hosts. They have valid certificates from {trusted}."
+        ))
+        };
+        findings.push(match published.mode {
+            Mode::None => Finding::ok("The policy has the mode none."),
+            _ if listed.is_empty() => {
+                Finding::warning("There is no MX host to compare with the policy.")
+            }
+            Mode::Enforce => good("enforce"),
+            Mode::Testing => good("testing"),
+        });
+    }
+    Ok(findings)
+}
+
+/// Verifies the certificates of an MX host as a sender does under MTA-STS (RFC 8461 §4.2).
+pub(super) fn certificate_problems(
+    site: &Site,
+    host: &Host,
+    authorities: &dyn ServerCertVerifier,
+    now: UnixTime,
+) -> Vec<Finding> {
+    let Some(name) = site.exchanger(&host.name, &host.addresses) else {
+        return vec![foreign(host)];
+    };
+    let required = format!("The policy requires a certificate for {}", host.name);
+    let all = site.shown(&host.name, name);
+    if all.is_empty() {
+        return vec![Finding::error(format!("{required}, but the nodes have none. Install one."))];
+    }
+    let mut findings = uncertified(site, host, name);
+    for shown in all {
+        let start = format!("{required}, but that of node {}", shown.node);
+        if let Err(error) = verify(shown, &host.name, authorities, now) {
+            findings.push(Finding::error(format!("{start} {}", explain(&error))));
+        } else if expires_soon(shown, now) {
+            findings.push(Finding::warning(format!("{start} expires soon. Renew it.")));
+        }
+    }
+    findings
+}
+
+fn verify(
+    shown: &Shown,
+    host: &str,
+    authorities: &dyn ServerCertVerifier,
+    now: UnixTime,
+) -> Result<(), Error> {
+    let (own, intermediates) = shown.chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+    let server = ServerName::try_from(host).map_err(|_| Error::UnsupportedNameType)?;
+    authorities.verify_server_cert(own, intermediates, &server, &[], now).map(|_| ())
+}
+
+fn explain(error: &Error) -> String {
+    use CertificateError as Fault;
+    let text = match error {
+        Error::InvalidCertificate(
+            Fault::NotValidForName | Fault::NotValidForNameContext { .. },
+        ) => "lacks this name. Add it.",
+        Error::InvalidCertificate(Fault::Expired | Fault::ExpiredContext { .. }) => {
+            "has expired. Renew it."
+        }
+        Error::InvalidCertificate(Fault::NotValidYet | Fault::NotValidYetContext { .. }) => {
+            "is not valid yet. Check the clock."
+        }
+        Error::InvalidCertificate(Fault::UnknownIssuer) => {
+            "is not trusted. Install one from a public CA, with its intermediate certificates."
+        }
+        _ => return format!("is not trusted ({error}). Install one from a public CA."),
+    };
+    text.to_owned()
+}
+
+/// Short-lived certificates are always near their end, so only the last fifth of a lifetime counts.
+fn expires_soon(shown: &Shown, now: UnixTime) -> bool {
+    let own = shown.chain.first().and_then(|own| parse_x509_certificate(own).ok());
+    own.is_some_and(|(_, own)| {
+        let end = own.validity().not_after.timestamp();
+        let lifetime = end - own.validity().not_before.timestamp();
+        end.saturating_sub_unsigned(now.as_secs()) < NOTICE_SECONDS.min(lifetime / 5)
+    })
+}
+
+/// Finds the nodes that lack the certificate which others show for an MX host. Behind a load
+/// balancer, any node may get its mail.
+fn uncertified(site: &Site, host: &Host, name: &str) -> Vec<Finding> {
+    let shown = site.shown(&host.name, name);
+    let is_direct = site.listeners.values().flatten().any(|it| host.addresses.contains(it));
+    let mut findings = Vec::new();
+    for (node, listeners) in &site.listeners {
+        let is_reached = !is_direct || listeners.iter().any(|it| host.addresses.contains(it));
+        if is_reached && !shown.is_empty() && shown.iter().all(|it| it.node != *node) {
+            let text = format!("Node {node} has no certificate for {}. Install one.", host.name);
+            findings.push(Finding::error(text).error_only_if(is_direct));
+        }
+    }
+    findings
+}
+
+fn foreign(Host { name, .. }: &Host) -> Finding {
+    Finding::warning(format!(
+        "{name} is not part of this cluster, so its certificate was not checked."
+    ))
+}
+
+pub(super) async fn tlsrpt(dns: &dyn Dns, domain: &str) -> Checked {
+    let records =
+        of_version(or_none(dns.texts(&format!("_smtp._tls.{domain}")).await)?, "v=TLSRPTv1");
+    let is_uri = |to: &str| {
+        let is_web = to.trim().strip_prefix("https://").is_some_and(|rest| !rest.is_empty());
+        is_web || mailto_domain(to).is_some()
+    };
+    let finding = match records.as_slice() {
+        [] => Finding::warning(
+            "There is no record for TLS reports, so nobody tells you when TLS fails.",
+        ),
+        [record] if !record.starts_with("v=TLSRPTv1") => Finding::warning(
+            "The record for TLS reports must begin with v=TLSRPTv1, in exactly this case.",
+        ),
+        [record] if tag(record, "rua").is_some_and(|to| to.split(',').all(is_uri)) => {
+            return Ok(vec![Finding::ok("Other servers can report failures of TLS.")]);
+        }
+        _ => Finding::error(
+            "Expected one record for TLS reports, whose rua has mailto: addresses or https:// URLs.",
+        ),
+    };
+    Ok(vec![finding.fix(zone::tlsrpt(domain))])
+}
+
+pub(super) async fn tlsa(dns: &Resolver, site: &Site, domain: &str) -> Checked {
+    let mut findings = Vec::new();
+    for host in hosts(dns, domain).await? {
+        let Some(name) = site.exchanger(&host.name, &host.addresses) else {
+            if dns.own_tlsa(&host.name).await.is_ok_and(|(records, _)| !records.is_empty()) {
+                findings.push(foreign(&host));
+            }
+            continue;
+        };
+        let mut dane = Dane { domains: vec![domain.to_owned()], ..dns.tlsa(&host.name, 25).await? };
+        let is_validated = !dane.records.is_empty();
+        if !is_validated {
+            // The resolvers of senders may validate what ours does not.
+            dane.base.clone_from(&host.name);
+            match dns.own_tlsa(&host.name).await {
+                Ok((records, _)) => dane.records = records,
+                Err(error) => findings.push(Finding::warning(format!(
+                    "The TLSA records of {} could not be checked: {error}.",
+                    host.name
+                ))),
+            }
+        }
+        let Some(compared) = compare(site, &dane, name, now()) else { continue };
+        let all = std::iter::once(compared).chain(uncertified(site, &host, name));
+        findings.extend(all.map(|it| it.error_only_if(is_validated)));
+        if !is_validated {
+            findings.push(Finding::warning(format!(
+                "The TLSA records of {} are not validated. Sign the zone with DNSSEC, and run a \
+                 validating resolver on each node.",
+                host.name
+            )));
+        }
+    }
+    if findings.is_empty() {
+        findings.push(Finding::ok("DANE, which is optional, is not used for this cluster."));
+    }
+    Ok(findings)
+}
+
+/// Compares the TLSA records of a host with the certificates for our name `name`.
+fn compare(site: &Site, dane: &Dane, name: &str, now: UnixTime) -> Option<Finding> {
+    dane.records.first()?;
+    let host = &dane.base;
+    let shown = site.shown(host, name);
+    let refused = shown.iter().filter(|shown| !dane::accepts(dane, &shown.chain, now));
+    let refused = Vec::from_iter(refused.map(|shown| shown.node.to_string())).join(", ");
+    let usable = dane.records.iter().filter(|it| dane::is_usable(it)).count();
+    let finding = if shown.is_empty() {
+        Finding::error(format!(
+            "{host} has TLSA records but no certificate, so servers that use DANE send nothing."
+        ))
+    } else if usable == 0 {
+        Finding::warning(format!(
+            "No TLSA record of {host} can be used for mail, which needs usage 2 or 3."
+        ))
+    } else if refused.is_empty() {
+        return Some(site.ok_for_all(&format!(
+            "The TLSA records of {host} match the certificates of all nodes."
+        )));
+    } else if dane::decisive_records(&dane.records).len() < usable {
+        Finding::error(format!(
+            "No TLSA record of {host} matches the certificate of node {refused}. Senders ignore SHA-256 beside SHA-512."
+        ))
+    } else {
+        Finding::error(format!(
+            "No TLSA record of {host} matches the certificate of node {refused}."
+        ))
+    };
+    Some(finding.fix(zone::tlsa(site, host, name, &dane.records)))
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_proto::control::dns_finding::State;
+
+    use super::*;
+
+    #[test]
+    fn tlsa_records_must_match_every_node() {
+        let name = "mx.example.org";
+        let shown = |node| {
+            let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+            Shown { node, name: name.to_owned(), chain: vec![made.cert.der().clone()] }
+        };
+        let site = Site { certificates: vec![shown(1), shown(2)], ..Site::default() };
+        let all = Vec::from_iter(
+            site.certificates.iter().filter_map(|it| dane::record_for(&it.chain[0])),
+        );
+        let found = |count: usize| {
+            let dane =
+                Dane { base: name.to_owned(), records: all[..count].to_vec(), domains: Vec::new() };
+            let finding = compare(&site, &dane, name, UnixTime::since_unix_epoch(Duration::ZERO));
+            finding.map(|finding| finding.of("example.org", "tlsa"))
+        };
+        assert_eq!(found(0), None);
+        assert_eq!(found(2).unwrap().state(), State::Ok);
+        let wrong = found(1).unwrap();
+        assert_eq!(wrong.state(), State::Error);
+        assert!(wrong.message.ends_with("of node 2."), "{wrong:?}");
+        assert!(wrong.fix.contains(&format!("_25._tcp.{name}. IN TLSA {}", all[1])), "{wrong:?}");
+    }
+}

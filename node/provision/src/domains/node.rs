@@ -1,0 +1,199 @@
+//! Connects the managed domains with the rest of the node.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use ppsw_base::{Clock, MessageId};
+use ppsw_client::https::{FetchLimits, HttpsFetcher};
+use ppsw_config::HttpsConfig;
+use ppsw_control::{
+    Plane, PlaneError,
+    https::Password,
+    limits::STATE_TIMEOUT,
+    state::State,
+    versions::{BlobHash, Expected, NewContent, NewContents},
+};
+use ppsw_deliver::reports::own_mail::OwnMail;
+use ppsw_observe::maillog::MailLog;
+use ppsw_policy::{
+    Configuration,
+    aliases::{Size, table_name},
+    dns::Dns,
+    tables::Tables,
+};
+use ppsw_proto::control::{self as pb, command::Change};
+use ppsw_sys::blocking;
+use tokio::{sync::watch, time::timeout};
+
+use super::{
+    Domains, Periods,
+    notification::{Notification, Writer},
+    traits::{LiveCopies, LiveCopy, Post, Registry},
+};
+
+/// Parts of a node that the managed domains need.
+pub struct DomainDeps {
+    pub plane: Plane,
+    pub configuration: watch::Receiver<Arc<Configuration>>,
+    pub dns: Arc<dyn Dns>,
+    pub clock: Arc<dyn Clock>,
+    pub log: MailLog,
+    /// Name of this machine.
+    pub host_name: String,
+    pub settings: HttpsConfig,
+    pub web: HttpsFetcher,
+}
+
+impl Domains {
+    /// Creates the managed domains of a node.
+    pub fn new(parts: DomainDeps) -> Self {
+        let DomainDeps { plane, configuration, dns, clock, log, host_name, settings, web } = parts;
+        let fetch_limits = FetchLimits {
+            connect_timeout: settings.connect_time,
+            total_timeout: settings.fetch_time,
+            bytes_max: settings.size_max,
+        };
+        let post = Mail {
+            own: OwnMail { spool: plane.spool(), log, clock: clock.clone() },
+            configuration: configuration.clone(),
+            host_name,
+        };
+        describe_metrics();
+        Self {
+            registry: Arc::new(plane.clone()),
+            live: Arc::new(Active { plane, configuration }),
+            fetcher: Arc::new(web.with_limits(fetch_limits)),
+            post: Arc::new(post),
+            dns,
+            clock,
+            periods: Periods { fetch: settings.period, report: settings.report_period },
+        }
+    }
+}
+
+#[async_trait]
+impl Registry for Plane {
+    fn leads(&self) -> bool {
+        self.leads_control()
+    }
+
+    fn domains(&self) -> Vec<Arc<pb::HttpsDomain>> {
+        self.https_domains()
+    }
+
+    fn password(&self, domain: &pb::HttpsDomain) -> Result<Password, String> {
+        self.https_password(domain).map_err(|error| error.to_string())
+    }
+
+    async fn record_fetch(&self, record: pb::RecordFetch) -> Result<(), String> {
+        let (domain, setting, began_ms) = (record.domain.clone(), record.setting, record.began_ms);
+        let Err(error) = self.command(Change::RecordFetch(record)).await else { return Ok(()) };
+        // An operator's fetch can overlap with a periodic one. The result of the later one counts, and that is no error.
+        let is_overtaken = |state: &Arc<State>| {
+            let known = state.https_domains.get(&domain);
+            known.is_some_and(|known| known.setting == setting && known.fetched_ms > began_ms)
+        };
+        let mut states = self.watch_state();
+        if matches!(error, PlaneError::Refused(_))
+            && timeout(STATE_TIMEOUT, states.wait_for(is_overtaken)).await.is_ok()
+        {
+            return Ok(());
+        }
+        Err(error.to_string())
+    }
+
+    async fn record_notification(&self, record: pb::RecordLetter) -> Result<(), String> {
+        let done = self.command(Change::RecordLetter(record)).await;
+        done.map(|_| ()).map_err(|error| error.to_string())
+    }
+}
+
+/// The active version of policy and tables, with the changes of single files made since.
+struct Active {
+    plane: Plane,
+    configuration: watch::Receiver<Arc<Configuration>>,
+}
+
+#[async_trait]
+impl LiveCopies for Active {
+    fn current(&self) -> Arc<Configuration> {
+        self.configuration.borrow().clone()
+    }
+
+    async fn find(&self, domain: &str) -> Result<Option<LiveCopy>, String> {
+        let path = table_name(domain);
+        let file = self.plane.file(&path).await.map_err(|error| error.to_string())?;
+        let Some(file) = file else { return Ok(None) };
+        let (content, domain) = (file.content, domain.to_owned());
+        let size = blocking::run(move || {
+            let tables = Tables::from_files(&[(path, content.to_vec())].into());
+            tables.map(|tables| Size::live(&tables, &domain).unwrap_or_default())
+        });
+        // Cannot fail, because the file compiled before it became active.
+        let size =
+            size.await.map_err(|errors| format!("cannot read the active aliases: {errors:?}"))?;
+        Ok(Some(LiveCopy { hash: file.hash, size }))
+    }
+
+    async fn publish(
+        &self,
+        domain: &str,
+        table: String,
+        before: Option<BlobHash>,
+    ) -> Result<(), String> {
+        let content = NewContent {
+            path: table_name(domain),
+            content: Some(table.into()),
+            expected: before.map_or(Expected::Nothing, Expected::Content),
+        };
+        let new = NewContents {
+            files: vec![content],
+            by: format!("node-{}", self.plane.node()),
+            author: String::new(),
+            reason: format!("fetched from the web server of {domain}"),
+            source: pb::Source::Https,
+            // Our own checks are as strict, and an operator may have overruled them.
+            force: true,
+        };
+        self.plane.change(new).await.map(|_| ()).map_err(|error| error.to_string())
+    }
+}
+
+/// Sends notifications.
+struct Mail {
+    own: OwnMail,
+    configuration: watch::Receiver<Arc<Configuration>>,
+    host_name: String,
+}
+
+#[async_trait]
+impl Post for Mail {
+    async fn send(&self, notification: &Notification) -> Result<MessageId, String> {
+        let configuration = self.configuration.borrow().clone();
+        let (options, host_name) = (configuration.options(), &*self.host_name);
+        let write = |id, now| notification.to_message(&Writer { options, host_name, id, now });
+        self.own.send(write).await
+    }
+}
+
+fn describe_metrics() {
+    use metrics::{describe_counter, describe_gauge, describe_histogram};
+    describe_counter!("ppsw_https_fetches_total", "Fetches of managed domains from web servers.");
+    describe_histogram!("ppsw_https_fetch_seconds", "Duration of a fetch of a managed domain.");
+    describe_counter!(
+        "ppsw_https_letters_total",
+        "Mails about problems and checks sent to the managers of domains."
+    );
+    describe_gauge!(
+        "ppsw_https_domains",
+        "Managed domains that are fetched, reported by the control group's leader."
+    );
+    describe_gauge!(
+        "ppsw_https_domains_failing",
+        "Managed domains whose last fetch gave no usable file, reported by the control group's leader."
+    );
+    describe_gauge!(
+        "ppsw_https_oldest_success_age_seconds",
+        "Time since the last successful fetch of the domain that waits longest, reported by the control group's leader."
+    );
+}

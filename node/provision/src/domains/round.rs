@@ -1,0 +1,177 @@
+//! Regular work of the leader of the control group: fetches the domains that are due, and notifies
+//! their managers. A new leader continues with what has been recorded.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use ppsw_base::UnixMs;
+use ppsw_proto::control::{self as pb, record_letter::About};
+use ppsw_shared::leader::OnLeader;
+use tokio::task::JoinSet;
+
+use super::{
+    Domains,
+    notification::Notification,
+    schedule::{self, Notification as Due},
+};
+
+/// Maximum number of fetches at the same time. Each holds a connection and a file of up to
+/// `size_max`.
+pub(crate) const FETCHES_CONCURRENT: usize = 8;
+
+/// How often the leader looks for work that is due.
+const FETCH_LOOK: Duration = Duration::from_secs(1);
+
+/// Pause before work is tried again that failed for an internal reason, such as a full spool.
+const NOTIFICATION_RETRY: Duration = Duration::from_secs(60);
+
+/// Work on one domain. Each kind runs at most once at the same time.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Work {
+    Fetch(String),
+    Notification(String),
+}
+
+/// The running work, and the work that has to pause.
+#[derive(Default)]
+pub(crate) struct Rounds {
+    running: BTreeSet<Work>,
+    /// Each result includes the setting of the domain (`HttpsDomain.setting`) with which the task
+    /// began.
+    tasks: JoinSet<(Work, u64, Result<(), String>)>,
+    /// Work that failed for an internal reason.
+    paused: BTreeMap<Work, Pause>,
+}
+
+/// Keeps work from being tried again for some time, unless the domain has a new setting. A change
+/// of the setting makes running work fail, because results for the old setting are not recorded.
+/// Work for the new one need not wait.
+struct Pause {
+    setting: u64,
+    until: UnixMs,
+}
+
+impl Rounds {
+    /// Looks for work regularly. Never returns.
+    pub(crate) async fn run(mut self, domains: Domains) {
+        let mut job = OnLeader::every(FETCH_LOOK, || domains.registry.leads()).starting_now();
+        loop {
+            // A former leader still has results to collect, and metrics to withdraw.
+            job.turn_or(|| self.look(&domains)).await;
+            self.look(&domains);
+        }
+    }
+
+    /// Starts work that is due, and collects the results of finished work.
+    pub(crate) fn look(&mut self, domains: &Domains) {
+        while let Some(ended) = self.tasks.try_join_next() {
+            match ended {
+                Ok((work, setting, result)) => self.ended(work, setting, result, domains.now()),
+                // The task panicked, and its thread has reported that. Its name is lost, so let all
+                // work start again.
+                Err(_) => self.running.clear(),
+            }
+        }
+        if !domains.registry.leads() {
+            self.paused.clear();
+            watch(&[], domains.now());
+            return;
+        }
+        let now = domains.now();
+        let all = domains.registry.domains();
+        watch(&all, now);
+        for domain in all {
+            let name = &domain.domain;
+            if schedule::fetch_is_due(&domain, now, domains.periods.fetch)
+                && self.tasks.len() < FETCHES_CONCURRENT
+                && self.may_begin(Work::Fetch(name.clone()), domain.setting, now)
+            {
+                let (domains, domain) = (domains.clone(), Arc::clone(&domain));
+                self.tasks.spawn(async move {
+                    let result = domains.fetch_and_record(&domain, false).await;
+                    (Work::Fetch(domain.domain.clone()), domain.setting, result.map(|_| ()))
+                });
+            }
+            if let Some(due) = schedule::notification_due(&domain, now, domains.periods.report)
+                && self.tasks.len() < FETCHES_CONCURRENT
+                && self.may_begin(Work::Notification(name.clone()), domain.setting, now)
+            {
+                let domains = domains.clone();
+                self.tasks.spawn(async move {
+                    let result = write(&domains, &domain, due).await;
+                    (Work::Notification(domain.domain.clone()), domain.setting, result)
+                });
+            }
+        }
+    }
+
+    /// Waits for all running work.
+    #[cfg(test)]
+    pub(crate) async fn settle(&mut self, domains: &Domains) {
+        while let Some(ended) = self.tasks.join_next().await {
+            let (work, setting, result) = ended.unwrap();
+            self.ended(work, setting, result, domains.now());
+        }
+    }
+
+    fn may_begin(&mut self, work: Work, setting: u64, now: UnixMs) -> bool {
+        let paused = |pause: &Pause| pause.setting == setting && now < pause.until;
+        if self.paused.get(&work).is_some_and(paused) {
+            return false;
+        }
+        self.paused.remove(&work);
+        self.running.insert(work)
+    }
+
+    fn ended(&mut self, work: Work, setting: u64, result: Result<(), String>, now: UnixMs) {
+        self.running.remove(&work);
+        if let Err(why) = result {
+            tracing::warn!(?work, why, "failed; retrying soon");
+            self.paused.insert(work, Pause { setting, until: now.plus(NOTIFICATION_RETRY) });
+        }
+    }
+}
+
+/// Sends the notification that is due, and then records it. If the leader fails in between,
+/// managers may get it twice, but it is never lost.
+async fn write(domains: &Domains, domain: &pb::HttpsDomain, due: Due) -> Result<(), String> {
+    let (notification, about) = match due {
+        Due::Problem => {
+            let Some(problem) = &domain.problem else { return Ok(()) };
+            let notification = Notification::of_problem(domain, problem);
+            (Some(notification), About::Problem(problem.fingerprint.clone()))
+        }
+        Due::Report => {
+            let audit = domains.audit(&domain.domain).await.unwrap_or_default();
+            let notification = Notification::of_report(&domain.domain, &audit, Some(domain));
+            let sent = notification.is_some();
+            (notification, About::Report(sent))
+        }
+    };
+    if let Some(notification) = notification {
+        let id = domains.post.send(&notification).await?;
+        let about = if due == Due::Problem { "problem" } else { "report" };
+        tracing::info!(domain = domain.domain, %id, about, "managers notified");
+        metrics::counter!("ppsw_https_letters_total", "about" => about).increment(1);
+    }
+    let record = pb::RecordLetter {
+        domain: domain.domain.clone(),
+        setting: domain.setting,
+        at_ms: domains.now().0,
+        about: Some(about),
+    };
+    domains.registry.record_notification(record).await
+}
+
+/// Updates the metrics about all domains.
+fn watch(domains: &[Arc<pb::HttpsDomain>], now: UnixMs) {
+    let failing = domains.iter().filter(|domain| domain.problem.is_some()).count();
+    let oldest = domains.iter().map(|domain| UnixMs(domain.succeeded_ms.max(domain.at_ms)));
+    let age = oldest.min().map_or(Duration::ZERO, |oldest| now.since(oldest));
+    metrics::gauge!("ppsw_https_domains").set(domains.len() as f64);
+    metrics::gauge!("ppsw_https_domains_failing").set(failing as f64);
+    metrics::gauge!("ppsw_https_oldest_success_age_seconds").set(age.as_secs_f64());
+}

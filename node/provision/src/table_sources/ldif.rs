@@ -1,0 +1,319 @@
+//! Builds a table from LDIF (RFC 2849), as `ldapsearch -LLL` prints it. Pure.
+
+use std::collections::BTreeSet;
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use ppsw_policy::limits::TABLE_KEY_BYTES_MAX;
+
+use super::skipped::Skipped;
+
+/// Attributes of Active Directory whose values begin with the kind of address, as in `SMTP:a@example.org`.
+const TYPED_ADDRESSES: [&str; 2] = ["proxyAddresses", "targetAddress"];
+
+/// Standard attributes with two names (RFC 4519, RFC 4524). A server answers with the first,
+/// whichever was requested.
+const SYNONYMS: [[&str; 2]; 8] = [
+    ["mail", "rfc822Mailbox"],
+    ["uid", "userid"],
+    ["cn", "commonName"],
+    ["sn", "surname"],
+    ["givenName", "gn"],
+    ["dc", "domainComponent"],
+    ["o", "organizationName"],
+    ["ou", "organizationalUnitName"],
+];
+
+/// Attributes that an error names as examples.
+const NAMES_MAX: usize = 20;
+
+/// Returns one line for each value of the attribute `key`, with all values of the attribute `value`. The lines are sorted,
+/// because servers give entries in any order.
+///
+/// # Errors
+/// The answer is incomplete, or none of its entries can be used.
+pub(super) fn table(
+    text: &str,
+    key: &str,
+    value: Option<&str>,
+) -> Result<(String, Skipped), String> {
+    let mut lines = Vec::new();
+    let mut skipped = Skipped::default();
+    let mut has_entries = false;
+    let mut has_keys = false;
+    for_each_entry(text, |name, attributes| {
+        has_entries |= name.is_some();
+        let name = name.unwrap_or_default();
+        let keys = values_of(attributes, key, name, &mut skipped)?;
+        let skipped_before = skipped.count;
+        let values = value.map(|value| usable_values(attributes, value, name, &mut skipped));
+        let has_lost_values = skipped.count > skipped_before;
+        for key in keys {
+            if !is_key(&key) {
+                skipped.add(name, "a short key without blanks, `:` or a leading `#`", &key);
+                continue;
+            }
+            has_keys = true;
+            if has_lost_values {
+                skipped.keys.insert(key.to_lowercase());
+            }
+            match &values {
+                None => lines.push(key),
+                Some(values) if values.is_empty() => {}
+                Some(values) => lines.push(format!("{key}: {}", values.join(", "))),
+            }
+        }
+        Ok(())
+    })?;
+    if has_entries && lines.is_empty() {
+        let (setting, attribute) =
+            value.filter(|_| has_keys).map_or(("ldif_key", key), |value| ("ldif_value", value));
+        let why = format!(
+            "expected entries with a usable attribute {attribute}, found only {}; \
+             check {setting}, and that the command requests this attribute",
+            attribute_names(text)
+        );
+        return Err(skipped.explain(why));
+    }
+    lines.sort_unstable();
+    Ok((distinct(lines).into_iter().map(|line| line + "\n").collect(), skipped))
+}
+
+/// Lists the attributes of an answer, for somebody who has expected others.
+pub(super) fn attribute_names(text: &str) -> String {
+    let lines = text.lines().filter(|line| !line.starts_with([' ', '#']));
+    let mut names = BTreeSet::new();
+    for (name, _) in lines.filter_map(|line| line.split_once(':')) {
+        if names.len() < NAMES_MAX && is_key(name) {
+            names.insert(name);
+        }
+    }
+    Vec::from_iter(names).join(", ")
+}
+
+/// Passes on the name and the attributes of each entry.
+pub(super) fn for_each_entry(
+    text: &str,
+    mut each: impl FnMut(Option<&str>, &[(&str, &str)]) -> Result<(), String>,
+) -> Result<(), String> {
+    let text = text.replace("\r\n", "\n");
+    // A line that begins with a space continues the one before it.
+    let text = text.replace("\n ", "");
+    for entry in text.split("\n\n") {
+        let attributes = entry.lines().filter(|line| !line.starts_with('#'));
+        let attributes: Vec<_> = attributes.filter_map(|line| line.split_once(':')).collect();
+        if let Some(result) = failure(&attributes) {
+            return Err(format!("expected a complete search, found the result {result:?}"));
+        }
+        let name = attributes.iter().find(|(attribute, _)| attribute.eq_ignore_ascii_case("dn"));
+        each(name.map(|(_, name)| name.trim()), &attributes)?;
+    }
+    Ok(())
+}
+
+/// Returns the result of a search that has failed. `ldapsearch` prints it unless it has the option `-L`.
+fn failure<'a>(attributes: &[(&str, &'a str)]) -> Option<&'a str> {
+    let results = attributes.iter().filter(|(name, _)| *name == "result");
+    results.map(|(_, result)| result.trim()).find(|result| {
+        let code = result.split(' ').next().and_then(|code| code.parse::<i32>().ok());
+        code.is_some_and(|code| code != 0)
+    })
+}
+
+pub(super) fn is_key(text: &str) -> bool {
+    (1..=TABLE_KEY_BYTES_MAX).contains(&text.len())
+        && !text.starts_with('#')
+        && !text.contains(|c: char| c == ':' || c.is_whitespace())
+}
+
+/// Keeps the first of the texts that differ only in case.
+fn distinct(mut texts: Vec<String>) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    texts.retain(|text| seen.insert(text.to_lowercase()));
+    texts
+}
+
+fn is_same_attribute(one: &str, other: &str) -> bool {
+    let has = |names: &[&str; 2], name: &str| names.iter().any(|it| it.eq_ignore_ascii_case(name));
+    one.eq_ignore_ascii_case(other)
+        || SYNONYMS.iter().any(|names| has(names, one) && has(names, other))
+}
+
+/// Like [`values_of`], for an attribute that supplies no keys. If that is incomplete, only the keys
+/// of its own entry are affected.
+pub(super) fn usable_values(
+    attributes: &[(&str, &str)],
+    wanted: &str,
+    entry: &str,
+    skipped: &mut Skipped,
+) -> Vec<String> {
+    values_of(attributes, wanted, entry, skipped).unwrap_or_else(|why| {
+        skipped.note(&why);
+        Vec::new()
+    })
+}
+
+/// Returns all values of one attribute of an entry.
+pub(super) fn values_of(
+    attributes: &[(&str, &str)],
+    wanted: &str,
+    entry: &str,
+    skipped: &mut Skipped,
+) -> Result<Vec<String>, String> {
+    let is_typed = TYPED_ADDRESSES.iter().any(|typed| typed.eq_ignore_ascii_case(wanted));
+    let (mut values, mut ranges) = (Vec::new(), BTreeSet::new());
+    for (attribute, content) in attributes {
+        // Options such as `;lang-en` follow the name.
+        let mut options = attribute.split(';');
+        if !options.next().is_some_and(|name| is_same_attribute(name, wanted)) {
+            continue;
+        }
+        let options = options.filter_map(|option| option.split_once('='));
+        ranges.extend(options.filter(|(name, _)| name.eq_ignore_ascii_case("range")).map(|o| o.1));
+        if content.starts_with('<') {
+            return Err(format!(
+                "{entry}: expected a value, found a URL; omit -t from the command"
+            ));
+        }
+        let Some(text) = decode(content) else {
+            skipped.add(entry, "one line of text in UTF-8", content);
+            continue;
+        };
+        match text.split_once(':').filter(|_| is_typed) {
+            Some((kind, address)) if kind.eq_ignore_ascii_case("smtp") => {
+                let address = address.trim();
+                if address.is_empty() || address.contains(char::is_whitespace) {
+                    skipped.add(entry, "an address without blanks", &text);
+                } else {
+                    values.push(address.to_owned());
+                }
+            }
+            // X.500 and SIP addresses, for example, receive no mail by SMTP.
+            Some(_) => {}
+            None => values.push(text),
+        }
+    }
+    if !ranges.is_empty() && !cover_everything(&ranges) {
+        let ranges = Vec::from_iter(ranges).join(" and ");
+        return Err(format!(
+            "{entry}: expected all values of {wanted}, found only the range {ranges}; \
+             search for the members instead, for example with (memberOf=GROUP)"
+        ));
+    }
+    Ok(distinct(values))
+}
+
+/// Whether ranges such as `0-1499` and `1500-*` leave out no value. Active Directory sends at most 1,500
+/// values at a time.
+fn cover_everything(ranges: &BTreeSet<&str>) -> bool {
+    let bounds = |range: &&str| {
+        let (first, last) = range.split_once('-')?;
+        let last = if last == "*" { u64::MAX } else { last.parse().ok()? };
+        Some((first.parse::<u64>().ok()?, last))
+    };
+    let sorted: BTreeSet<(u64, u64)> = ranges.iter().filter_map(bounds).collect();
+    let next = sorted.into_iter().try_fold(0, |next: u64, (first, last)| {
+        (first <= next).then(|| next.max(last.saturating_add(1)))
+    });
+    next == Some(u64::MAX)
+}
+
+/// Returns a value if it is one line of text.
+fn decode(content: &str) -> Option<String> {
+    let text = match content.strip_prefix(':') {
+        Some(encoded) => String::from_utf8(BASE64_STANDARD.decode(encoded.trim()).ok()?).ok()?,
+        None => content.to_owned(),
+    };
+    (!text.contains(char::is_control)).then(|| text.trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::table_sources::skipped::EXAMPLES_MAX;
+
+    fn table(text: &str, key: &str, value: Option<&str>) -> Result<String, String> {
+        super::table(text, key, value).map(|(table, _)| table)
+    }
+
+    const ANSWER: &str = "dn: uid=zoe,dc=example\nuid: zoe\nmailHost: store-2.exa\n mple\n\n\
+                          # a comment\ndn: uid=anna,dc=example\nUID;x-old: anna\nuid: ann\nmailHost:: c3RvcmUtMQ==\nmailHost: b\n\n\
+                          dn: uid=new,dc=example\nuid: new\n";
+
+    #[test]
+    fn entries_become_lines() {
+        let expected = "ann: store-1, b\nanna: store-1, b\nzoe: store-2.example\n";
+        assert_eq!(table(ANSWER, "uid", Some("mailhost")).as_deref(), Ok(expected));
+        let windows = ANSWER.replace('\n', "\r\n");
+        assert_eq!(table(&windows, "uid", Some("mailhost")).as_deref(), Ok(expected));
+        assert_eq!(table(ANSWER, "uid", None).as_deref(), Ok("ann\nanna\nnew\nzoe\n"));
+        assert_eq!(table("", "uid", None).as_deref(), Ok(""));
+    }
+
+    #[test]
+    fn only_smtp_addresses_of_active_directory_count() {
+        let entry = "dn: cn=A\nmail: a@x\nproxyAddresses: SMTP:a@x\nproxyaddresses: smtp:anna@x\n\
+                     proxyAddresses: X500:/o=Org/ou=Some Group\nproxyAddresses: sip:s@x\n";
+        let by_address = table(entry, "proxyAddresses", Some("mail"));
+        assert_eq!(by_address.as_deref(), Ok("a@x: a@x\nanna@x: a@x\n"));
+        let by_user = table(entry, "mail", Some("proxyaddresses"));
+        assert_eq!(by_user.as_deref(), Ok("a@x: a@x, anna@x\n"));
+    }
+
+    #[test]
+    fn ranges_must_be_complete() {
+        for (ranges, is_complete) in [
+            (&["0-*"][..], true),
+            (&["1500-*", "0-1499"], true),
+            (&["0-1499"], false),
+            (&["1500-*"], false),
+            (&["0-1499", "3000-*"], false),
+            (&["x"], false),
+        ] {
+            let members = ranges.iter().map(|range| format!("member;Range={range}: a\n"));
+            let entry = format!("dn: cn=all\ncn: all\n{}", members.collect::<Vec<_>>().concat());
+            assert_eq!(table(&entry, "cn", Some("member")).is_ok(), is_complete, "{ranges:?}");
+            assert_eq!(table(&entry, "member", None).is_ok(), is_complete, "{ranges:?}");
+            assert_eq!(table(&entry, "cn", None).as_deref(), Ok("all\n"));
+        }
+    }
+
+    #[test]
+    fn odd_values_are_skipped_and_duplicates_are_merged() {
+        let odd = ["smtp:john smith@x", "smtp:", "Sales Team", "#all"];
+        let odd = odd.map(|value| format!("proxyAddresses: {value}\n")).concat().repeat(5);
+        let text = format!(
+            "dn: cn=A\nmail: a@x\nproxyAddresses: smtp:u#EXT#@x\n{odd}proxyAddresses: SMTP:A@x\n\n\
+             dn: cn=B\nmail: a@x\nproxyAddresses: smtp:a@x\n"
+        );
+        let (lines, skipped) = super::table(&text, "proxyAddresses", Some("mail")).unwrap();
+        assert_eq!(lines, "A@x: a@x\nu#EXT#@x: a@x\n");
+        assert_eq!((skipped.count, skipped.examples.len()), (12, EXAMPLES_MAX));
+    }
+
+    #[test]
+    fn failed_search_is_refused() {
+        let ended =
+            |result| table(&format!("{ANSWER}\nsearch: 2\nresult: {result}\n"), "uid", None);
+        assert!(ended("0 Success").is_ok());
+        assert!(ended("4 Size limit exceeded").unwrap_err().contains("Size limit"));
+    }
+
+    #[test]
+    fn misspelt_attribute_is_named() {
+        assert!(table(ANSWER, "uid", Some("mailHots")).unwrap_err().contains("ldif_value"));
+        assert!(table(ANSWER, "udi", Some("mailHost")).unwrap_err().contains("ldif_key"));
+    }
+
+    #[test]
+    fn attribute_is_found_under_its_other_name() {
+        let found = table("dn: cn=A\nuid: a\nmail: a@x\n", "userID", Some("rfc822Mailbox"));
+        assert_eq!(found.as_deref(), Ok("a: a@x\n"));
+    }
+
+    #[test]
+    fn answer_without_any_usable_value_is_an_error() {
+        for entry in ["uid: a b", "uid: a:b", "uid:: //4=", "uid:: YQpi", "uid:: ?", "uid:<x"] {
+            let found = table(&format!("dn: x=1\n{entry}\n"), "uid", None);
+            assert!(found.as_ref().is_err_and(|why| why.contains("x=1")), "{entry}: {found:?}");
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Builds a table by filling in the templates of `entries` for each record of a directory. Pure.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
+
+use ppsw_mail::AddrSpec;
+
+use super::{ldif, skipped::Skipped};
+use crate::command::OUTPUT_BYTES_MAX;
+
+/// The ways in which PostgreSQL and MySQL print a column without a value.
+const NULLS: [&str; 3] = ["", "\\N", "NULL"];
+
+/// Approximate memory of a text, apart from its characters.
+const TEXT_BYTES: usize = 32;
+
+/// A text in pieces, of which every second is the name of a field.
+type Template<'a> = Vec<&'a str>;
+
+/// The values of one record, by the names of their fields.
+type Record<'a> = BTreeMap<&'a str, Vec<String>>;
+
+#[derive(Default)]
+struct Builder<'a> {
+    templates: Vec<(Template<'a>, Template<'a>)>,
+    domains: Option<&'a [String]>,
+    /// Sorted, because servers give records in any order.
+    table: BTreeMap<String, BTreeSet<String>>,
+    skipped: Skipped,
+    bytes: usize,
+}
+
+/// Returns the table. As in Postfix, all values for one key are joined by commas.
+///
+/// # Errors
+/// A template is malformed, the answer is incomplete, or the table would be too large.
+pub(super) fn table(
+    text: &str,
+    entries: &[String],
+    domains: Option<&[String]>,
+) -> Result<(String, Skipped), String> {
+    let mut builder = Builder { domains, ..Builder::default() };
+    let mut fields = BTreeSet::new();
+    for entry in entries {
+        let (key, value) = entry.split_once(' ').unwrap_or((entry, "OK"));
+        fields.extend(fields_of(&template(entry)?));
+        builder.templates.push((template(key)?, template(value)?));
+    }
+    if fields.iter().all(|field| field.parse::<usize>().is_ok()) {
+        builder.read_rows(text, &fields)?;
+    } else {
+        builder.read_ldif(text, &fields)?;
+    }
+    let line = |(key, values): (String, BTreeSet<String>)| {
+        format!("{key} : {}\n", Vec::from_iter(values).join(", "))
+    };
+    Ok((builder.table.into_iter().map(line).collect(), builder.skipped))
+}
+
+fn template(text: &str) -> Result<Template<'_>, String> {
+    let braces: String = text.matches(['{', '}']).collect();
+    if !braces.trim_start_matches("{}").is_empty() {
+        return Err(format!("expected fields such as {{mail}} in `entries`, found {text:?}"));
+    }
+    Ok(text.split(['{', '}']).collect())
+}
+
+fn fields_of<'a>(template: &[&'a str]) -> impl Iterator<Item = &'a str> {
+    template.iter().copied().skip(1).step_by(2)
+}
+
+impl Builder<'_> {
+    fn read_ldif(&mut self, text: &str, fields: &BTreeSet<&str>) -> Result<(), String> {
+        let in_keys = self.templates.iter().flat_map(|(key, _)| fields_of(key));
+        let in_keys: BTreeSet<&str> = in_keys.collect();
+        let mut missing = fields.clone();
+        let mut has_entries = false;
+        ldif::for_each_entry(text, |name, attributes| {
+            let Some(name) = name else { return Ok(()) };
+            has_entries = true;
+            let mut damaged = BTreeSet::new();
+            let mut record = Record::new();
+            for field in fields {
+                let skipped_before = self.skipped.count;
+                let values = match in_keys.contains(field) {
+                    true => ldif::values_of(attributes, field, name, &mut self.skipped)?,
+                    false => ldif::usable_values(attributes, field, name, &mut self.skipped),
+                };
+                if self.skipped.count > skipped_before {
+                    damaged.insert(*field);
+                }
+                if !values.is_empty() {
+                    missing.remove(field);
+                }
+                record.insert(field, values);
+            }
+            self.add(name, &record, &damaged)
+        })?;
+        match missing.first().filter(|_| has_entries && self.table.is_empty()) {
+            None => Ok(()),
+            Some(field) => Err(self.skipped.explain(format!(
+                "expected entries with a usable attribute {field}, found only {}; \
+                 use the server's name for it in `entries`",
+                ldif::attribute_names(text)
+            ))),
+        }
+    }
+
+    fn read_rows(&mut self, text: &str, fields: &BTreeSet<&str>) -> Result<(), String> {
+        for (index, row) in text.lines().enumerate().filter(|(_, row)| !row.is_empty()) {
+            let name = format!("row {}", index + 1);
+            let mut damaged = BTreeSet::new();
+            let mut record = Record::new();
+            for field in fields {
+                let position = field.parse::<usize>().ok().and_then(|number| number.checked_sub(1));
+                let Some(value) = position.and_then(|position| row.split('\t').nth(position))
+                else {
+                    self.skipped.note(&format!(
+                        "{name}: expected a column {field}, found none; separate the columns by tabs"
+                    ));
+                    damaged.insert(*field);
+                    continue;
+                };
+                let value = value.trim();
+                if NULLS.contains(&value) {
+                    continue;
+                }
+                // Both databases print line breaks and tabs with a backslash.
+                if value.contains(|c: char| c == '\\' || c.is_control()) {
+                    self.skipped.add(&name, "one line of text without a backslash", value);
+                    damaged.insert(*field);
+                } else {
+                    record.insert(field, vec![value.to_owned()]);
+                }
+            }
+            self.add(&name, &record, &damaged)?;
+        }
+        Ok(())
+    }
+
+    /// Adds the entries of a record. A value of each `damaged` field was skipped.
+    fn add(
+        &mut self,
+        name: &str,
+        record: &Record<'_>,
+        damaged: &BTreeSet<&str>,
+    ) -> Result<(), String> {
+        for (key, value) in &self.templates {
+            let values = fill(value, record)?;
+            let has_lost_values = fields_of(value).any(|field| damaged.contains(field));
+            for key in fill(key, record)? {
+                let is_its = |domain: &String| {
+                    let address = AddrSpec::new(&key);
+                    !address.local().is_empty() && address.domain().eq_ignore_ascii_case(domain)
+                };
+                if self.domains.is_some_and(|domains| !domains.iter().any(is_its)) {
+                    continue;
+                }
+                // A network would match addresses that a query for one address never found.
+                let is_network = key.parse::<ipnet::IpNet>().is_ok();
+                if is_network || !ldif::is_key(&key) && key.parse::<IpAddr>().is_err() {
+                    self.skipped.add(name, "a name or a single address as the key", &key);
+                    continue;
+                }
+                if has_lost_values {
+                    spend(&mut self.bytes, key.len())?;
+                    self.skipped.keys.insert(key.to_lowercase());
+                }
+                for value in &values {
+                    spend(&mut self.bytes, key.len() + value.len())?;
+                    self.table.entry(key.to_lowercase()).or_default().insert(value.clone());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns a text for each combination of the values of the template's fields.
+fn fill(template: &[&str], record: &Record<'_>) -> Result<Vec<String>, String> {
+    let mut texts = vec![String::new()];
+    for (index, piece) in template.iter().enumerate() {
+        if index.is_multiple_of(2) {
+            texts.iter_mut().for_each(|text| text.push_str(piece));
+            continue;
+        }
+        let mut bytes = 0;
+        for text in std::mem::take(&mut texts) {
+            for value in record.get(piece).into_iter().flatten() {
+                spend(&mut bytes, text.len() + value.len())?;
+                texts.push(format!("{text}{value}"));
+            }
+        }
+    }
+    Ok(texts)
+}
+
+/// Counts a text. Fields with many values multiply, so the limit on the output is not enough.
+fn spend(bytes: &mut usize, length: usize) -> Result<(), String> {
+    *bytes += TEXT_BYTES + length;
+    if *bytes as u64 > OUTPUT_BYTES_MAX {
+        return Err(format!(
+            "expected a table of less than {} MiB; narrow the query",
+            OUTPUT_BYTES_MAX >> 20
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::table;
+
+    #[test]
+    fn rows_with_one_key_are_joined_and_odd_ones_are_skipped() {
+        let rows =
+            "Team\tb@x\nteam\ta@x\nnone\t\\N\nNULL\tc@x\nodd\tc@x\\nroot d@x\n0.0.0.0/0\tOK\n";
+        let (text, skipped) = table(rows, &["{1} {2}".to_owned()], None).unwrap();
+        assert_eq!(text, "team : a@x, b@x\n");
+        assert_eq!(skipped.count, 2);
+    }
+
+    #[test]
+    fn keys_in_other_domains_are_left_out() {
+        let ldif = "dn: uid=a\nuid: a\nmail: anna@X.example\nmail: anna@home.example\n\n";
+        let entries = ["{mail} {uid}@store".to_owned()];
+        let (text, _) = table(ldif, &entries, Some(&["x.example".to_owned()])).unwrap();
+        assert_eq!(text, "anna@x.example : a@store\n");
+    }
+}

@@ -1,0 +1,221 @@
+//! `/auth`: tells nginx where the mailbox of a user is (`auth_http` of its mail module), and Dovecot's proxy where all
+//! of them are.
+
+use std::{
+    fmt::Write as _,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use axum::{
+    Router,
+    extract::State,
+    http::{HeaderMap, HeaderName, HeaderValue, StatusCode},
+    response::{IntoResponse as _, Response},
+    routing::get,
+};
+use percent_encoding::percent_decode;
+use ppsw_mail::message::Status;
+use ppsw_policy::{
+    Configuration,
+    dns::Dns,
+    route::{self, MessageContext, Protocol, RouteResult},
+};
+use ppsw_smtp::{FrontEnd, Login, check_password};
+use sha2::{Digest as _, Sha256};
+use tokio::{sync::watch, time::timeout};
+use zeroize::Zeroizing;
+
+/// nginx waits for a minute.
+const ROUTE_TIME: Duration = Duration::from_secs(20);
+
+/// Tries over one connection, after which nginx closes it.
+const TRIES_MAX: u32 = 5;
+
+/// The table with the passwords of all users.
+const USERS: &str = "users/passwd";
+
+/// Ports of the mail stores.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ports {
+    pub(super) imap: u16,
+    pub(super) pop: u16,
+}
+
+/// Knows the mail store of each user.
+pub(super) struct Stores {
+    pub(super) front: Arc<FrontEnd>,
+    pub(super) configuration: watch::Receiver<Arc<Configuration>>,
+    pub(super) dns: Arc<dyn Dns>,
+    /// See [`super::user_domains`]. The first one counts here.
+    pub(super) user_domains: Vec<String>,
+    /// Shared secret that authenticates nginx and Dovecot's administrator.
+    pub(super) key: Option<Zeroizing<String>>,
+    /// Requests without a key are refused.
+    pub(super) needs_key: bool,
+    pub(super) ports: Ports,
+}
+
+/// Why a user has no mail store.
+enum NoStore {
+    /// A text for the user.
+    Never(String),
+    Later,
+}
+
+pub(super) fn router(stores: Stores) -> Router {
+    Router::new()
+        .route("/auth", get(nginx))
+        .route("/auth/dovecot", get(dovecot))
+        .with_state(Arc::new(stores))
+}
+
+impl Stores {
+    fn trusts(&self, headers: &HeaderMap) -> bool {
+        match (&self.key, headers.get("x-auth-key")) {
+            // Compares in constant time.
+            (Some(key), Some(shown)) => Sha256::digest(shown) == Sha256::digest(key.as_bytes()),
+            (Some(_), None) => false,
+            (None, _) => !self.needs_key,
+        }
+    }
+
+    /// Finds the mail store of a user: where mail to this user is delivered by LMTP.
+    async fn find(&self, configuration: &Configuration, user: &str) -> Result<IpAddr, NoStore> {
+        let address = match user.contains('@') {
+            true => user.to_owned(),
+            false => {
+                let domains = super::user_domains(&self.user_domains, configuration);
+                format!("{user}@{}", domains.first().map_or("", String::as_str))
+            }
+        };
+        let context = MessageContext::default();
+        let targets =
+            route::route_to_mailboxes(configuration.routes(), &*self.dns, &context, &address);
+        let Ok(targets) = timeout(ROUTE_TIME, targets).await else { return Err(NoStore::Later) };
+        let mut why = NoStore::Never("This account has no mailbox".to_owned());
+        for target in targets {
+            match target.result {
+                RouteResult::Deliver(to)
+                    if to.protocol == Protocol::Lmtp && to.client.socket.is_none() =>
+                {
+                    let mut hosts = to.hosts.iter().flat_map(|host| &host.addresses);
+                    if let Some(address) = hosts.next() {
+                        return Ok(*address);
+                    }
+                }
+                RouteResult::Fail(text) => why = NoStore::Never(Status::split(&text).1.to_owned()),
+                RouteResult::Defer(_) => why = NoStore::Later,
+                RouteResult::Deliver(_) | RouteResult::Expand(_) => {}
+            }
+        }
+        Err(why)
+    }
+}
+
+/// Answers nginx. The status is always 200: only the fields count.
+async fn nginx(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> Response {
+    if !stores.trusts(&headers) {
+        return refused();
+    }
+    let field = |name: &str| {
+        let value = headers.get(name).map(HeaderValue::as_bytes).unwrap_or_default();
+        Zeroizing::new(percent_decode(value).collect::<Vec<u8>>())
+    };
+    let text = |name: &str| String::from_utf8(field(name).to_vec()).unwrap_or_default();
+    let (service, port) = match text("auth-protocol").as_str() {
+        "imap" => ("imap", stores.ports.imap),
+        "pop3" => ("pop3", stores.ports.pop),
+        _ => return no("This service is only for IMAP and POP", None),
+    };
+    if text("auth-method") != "plain" {
+        return no("Use plaintext authentication over TLS", None);
+    }
+    let user = stores.configuration.borrow().canonical_login(&text("auth-user"));
+    let Ok(client) = text("client-ip").parse::<IpAddr>() else {
+        return no("Unknown client", None);
+    };
+    let login = check_password(
+        &stores.front,
+        service,
+        client.to_canonical(),
+        user.clone(),
+        field("auth-pass"),
+    )
+    .await;
+    super::count(service, login);
+    match login {
+        Login::Right => {}
+        Login::Blocked => {
+            return no("Too many failed logins from your network, try again later", None);
+        }
+        Login::Unavailable => return no("Passwords cannot be checked now, try again later", None),
+        Login::Wrong => {
+            let again =
+                text("auth-login-attempt").parse().is_ok_and(|tries: u32| tries < TRIES_MAX);
+            return no("Wrong user name or password", again.then_some(3));
+        }
+    }
+    let configuration = stores.configuration.borrow().clone();
+    match stores.find(&configuration, &user).await {
+        Ok(address) => {
+            let to = SocketAddr::new(address, port);
+            answer(&[
+                ("auth-status", "OK"),
+                ("auth-server", &to.ip().to_string()),
+                ("auth-port", &port.to_string()),
+            ])
+        }
+        Err(NoStore::Never(why)) => no(&why, None),
+        Err(NoStore::Later) => no("Your mailbox cannot be found now, try again later", None),
+    }
+}
+
+/// Lists the mail stores as a passwd-file for Dovecot's proxy, which passes the passwords on.
+async fn dovecot(State(stores): State<Arc<Stores>>, headers: HeaderMap) -> Response {
+    if !stores.trusts(&headers) {
+        return refused();
+    }
+    let configuration = stores.configuration.borrow().clone();
+    let mut text = String::new();
+    for (user, _, _) in configuration.tables().entries(USERS) {
+        match stores.find(&configuration, user).await {
+            Ok(host) => {
+                // Writing to a string cannot fail.
+                let _ = writeln!(text, "{user}:::::::proxy=y nopassword=y host={host}");
+            }
+            Err(NoStore::Never(_)) => {}
+            // An incomplete file would lock people out.
+            Err(NoStore::Later) => {
+                let text = format!("the mail store of {user} is not known now: try again later\n");
+                return (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
+            }
+        }
+    }
+    text.into_response()
+}
+
+fn refused() -> Response {
+    let text = "expected an X-Auth-Key header with the key from auth_key_file (ppswd.toml)\n";
+    (StatusCode::FORBIDDEN, text).into_response()
+}
+
+/// Refuses a login. The user may try again after some seconds, or else nginx closes the connection.
+fn no(why: &str, wait: Option<u32>) -> Response {
+    let wait = wait.map(|seconds| seconds.to_string());
+    let fields = [("auth-status", why), ("auth-wait", wait.as_deref().unwrap_or_default())];
+    answer(&fields[..1 + usize::from(wait.is_some())])
+}
+
+fn answer(fields: &[(&'static str, &str)]) -> Response {
+    let mut response = StatusCode::OK.into_response();
+    for (name, value) in fields {
+        let plain: String =
+            value.chars().map(|c| if c.is_ascii() && !c.is_control() { c } else { ' ' }).collect();
+        if let Ok(value) = HeaderValue::try_from(plain) {
+            response.headers_mut().insert(HeaderName::from_static(name), value);
+        }
+    }
+    response
+}

@@ -1,0 +1,232 @@
+//! Shares soft state between nodes: state that each node has in memory, outside the replicated logs.
+//!
+//! Each node broadcasts its changes to a [`Topic`] as numbered updates, and a heartbeat while there are
+//! none. A node that starts, or that finds a gap in the numbers, fetches a snapshot from the sender
+//! and merges it. Older versions ignore the numbers and have no snapshots, but send and read the same updates.
+
+mod peers;
+
+use std::{
+    pin::pin,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use futures::{TryStreamExt as _, future::join_all};
+use ppsw_base::{Clock, MutexExt as _, NodeId, UnixMs};
+use ppsw_control::{Plane, PlaneError};
+use ppsw_proto::control as pb;
+use ppsw_spool::ticks;
+use rand::seq::SliceRandom as _;
+use tokio::time::{sleep, timeout};
+
+use super::worker::Worker;
+use peers::{Peers, SILENCE_MAX};
+
+/// The number of records that a topic should put into one page of a snapshot.
+pub const PAGE_RECORDS: usize = 2_000;
+
+/// Pages of one snapshot. The largest topic has 200.
+const PAGES_MAX: usize = 1_000;
+
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Pause between two snapshots of a topic that a node serves. All others ask a node that has
+/// restarted, and each snapshot needs memory.
+const SNAPSHOT_PAUSE: Duration = Duration::from_secs(1);
+
+const HEARTBEAT_PERIOD: Duration = Duration::from_secs(5);
+
+const _: () = assert!(2 * HEARTBEAT_PERIOD.as_secs() < SILENCE_MAX.as_secs());
+
+/// One kind of soft state. Each topic has its own fields in [`pb::ClientNews`].
+pub trait Topic: Send + Sync {
+    /// Returns the name on the wire, which never changes.
+    fn name(&self) -> &'static str;
+    /// Returns the pause between two calls of [`Self::take_update`], at most five seconds.
+    fn period(&self) -> Duration;
+    /// Returns the changes since the last call, or an empty message.
+    fn take_update(&self) -> pb::ClientNews;
+    /// Shows the topic its own update, with the stamp under which other nodes get it.
+    fn stamped(&self, _update: &pb::ClientNews) {}
+    /// Applies an update from another node, and takes this topic's fields out of the message.
+    fn learn(&self, update: &mut pb::ClientNews, now: UnixMs);
+    /// Returns the whole state, in pages.
+    fn snapshot(&self) -> Vec<pb::ClientNews>;
+    /// Merges a page of another node's snapshot. Merging it again must change nothing.
+    fn merge(&self, page: pb::ClientNews, now: UnixMs);
+    /// Returns how many snapshots are enough to catch up. A large topic that can afford to lose
+    /// some updates need not ask every node.
+    fn snapshots_needed(&self) -> usize {
+        usize::MAX
+    }
+    /// Tells the topic until when it may assume that it has missed nothing. `None`: not now.
+    fn set_current_until(&self, _until: Option<UnixMs>) {}
+}
+
+/// Keeps topics in step with the other nodes.
+pub struct Broadcast {
+    channels: Vec<Channel>,
+    node: NodeId,
+    run: u64,
+    clock: Arc<dyn Clock>,
+    is_running: AtomicBool,
+    worker: Worker,
+}
+
+struct Channel {
+    topic: Arc<dyn Topic>,
+    /// The number of the last update of this node.
+    number: AtomicU64,
+    peers: Mutex<Peers>,
+    /// The last time that this node served a snapshot.
+    served: Mutex<Option<Instant>>,
+}
+
+impl Broadcast {
+    pub fn new(node: NodeId, clock: Arc<dyn Clock>, topics: Vec<Arc<dyn Topic>>) -> Self {
+        let channel = |topic| Channel {
+            topic,
+            number: AtomicU64::default(),
+            peers: Mutex::default(),
+            served: Mutex::default(),
+        };
+        let channels = topics.into_iter().map(channel).collect();
+        let (is_running, worker) = (AtomicBool::new(false), Worker::new("snapshots"));
+        Self { channels, node, run: rand::random(), clock, is_running, worker }
+    }
+
+    /// Sends updates and catches up. The topics must have loaded what they knew before a restart,
+    /// because other nodes rely on snapshots from now on. Never returns.
+    pub async fn run(&self, plane: &Plane) {
+        self.is_running.store(true, Ordering::Release);
+        let share = |channel| async move {
+            tokio::join!(self.send_updates(channel, plane), self.catch_up(channel, plane));
+        };
+        join_all(self.channels.iter().map(share)).await;
+    }
+
+    /// Applies an update from another node.
+    pub fn receive(&self, mut update: pb::ClientNews) {
+        let stamp = update.stamp.take();
+        let (has_update, now) = (update != pb::ClientNews::default(), self.clock.now());
+        update.stamp.clone_from(&stamp);
+        for channel in &self.channels {
+            channel.topic.learn(&mut update, now);
+        }
+        if let Some(stamp) = stamp
+            && let Some(channel) = self.channel(&stamp.topic)
+        {
+            channel.update(now, |peers| peers.heard(&stamp, has_update, now));
+        }
+    }
+
+    /// Returns a snapshot for another node. `None` if the topic is unknown, or the node has to ask
+    /// again later.
+    pub async fn snapshot(&self, topic: &str) -> Option<Vec<pb::ClientNews>> {
+        let channel = self.channel(topic).filter(|_| self.is_running.load(Ordering::Acquire))?;
+        {
+            let (mut served, now) = (channel.served.locked(), self.clock.instant());
+            if served.is_some_and(|served| now < served + SNAPSHOT_PAUSE) {
+                return None;
+            }
+            *served = Some(now);
+        }
+        // The stamp is taken first, so that the pages contain all updates up to its number.
+        let first = self.stamped(channel, pb::ClientNews::default());
+        let topic = Arc::clone(&channel.topic);
+        let pages = self.worker.run(move || topic.snapshot()).await?;
+        Some([first].into_iter().chain(pages).collect())
+    }
+
+    async fn send_updates(&self, channel: &Channel, plane: &Plane) {
+        let mut heartbeat = self.clock.instant();
+        loop {
+            let (update, state) = (channel.topic.take_update(), plane.state());
+            let has_update = update != pb::ClientNews::default();
+            channel.number.fetch_add(has_update.into(), Ordering::AcqRel);
+            let update = self.stamped(channel, update);
+            channel.topic.stamped(&update);
+            if state.known() && (has_update || self.clock.instant() >= heartbeat) {
+                heartbeat = self.clock.instant() + HEARTBEAT_PERIOD;
+                let answered = plane.broadcast(update).await;
+                let members = state.members.values().filter(|member| member.started);
+                let others: Vec<NodeId> =
+                    members.map(|member| member.id).filter(|id| *id != self.node).collect();
+                let now = self.clock.now();
+                channel.update(now, |peers| peers.called(&others, &answered, now));
+            }
+            ticks::pause(channel.topic.period()).await;
+        }
+    }
+
+    async fn catch_up(&self, channel: &Channel, plane: &Plane) {
+        loop {
+            let mut ahead = channel.peers.locked().ahead(self.clock.now());
+            // Nodes that all ask in the same order would wait for each other.
+            ahead.shuffle(&mut rand::rng());
+            let (topic, mut needed) = (channel.topic.name(), channel.topic.snapshots_needed());
+            for node in ahead {
+                if needed == 0 {
+                    channel.update(self.clock.now(), |peers| peers.waive(node));
+                    continue;
+                }
+                match timeout(SNAPSHOT_TIMEOUT, self.fetch(channel, plane, node)).await {
+                    Ok(Ok(())) => needed -= 1,
+                    // This is normal while the other node starts, or runs an older version.
+                    Ok(Err(error)) => tracing::debug!(node, topic, %error, "no snapshot yet"),
+                    Err(_) => tracing::warn!(node, topic, "a snapshot of shared state timed out"),
+                }
+            }
+            sleep(SNAPSHOT_PAUSE).await;
+        }
+    }
+
+    /// Fetches the snapshot of another node, and merges it.
+    async fn fetch(
+        &self,
+        channel: &Channel,
+        plane: &Plane,
+        node: NodeId,
+    ) -> Result<(), PlaneError> {
+        let mut pages = pin!(plane.snapshot(node, channel.topic.name()).await?);
+        let stamp = pages.try_next().await?.and_then(|first| first.stamp);
+        let stamp = stamp.ok_or_else(|| PlaneError::Peer("the snapshot has no stamp".into()))?;
+        let now = self.clock.now();
+        channel.update(now, |peers| peers.heard(&stamp, false, now));
+        for _ in 0..PAGES_MAX {
+            let Some(page) = pages.try_next().await? else {
+                channel.update(self.clock.now(), |peers| peers.merged(&stamp));
+                return Ok(());
+            };
+            channel.topic.merge(page, self.clock.now());
+        }
+        Err(PlaneError::Peer(format!("the snapshot has more than {PAGES_MAX} pages")))
+    }
+
+    fn stamped(&self, channel: &Channel, update: pb::ClientNews) -> pb::ClientNews {
+        let stamp = pb::NewsStamp {
+            node: self.node,
+            topic: channel.topic.name().to_owned(),
+            run: self.run,
+            number: channel.number.load(Ordering::Acquire),
+        };
+        pb::ClientNews { stamp: Some(stamp), ..update }
+    }
+
+    fn channel(&self, topic: &str) -> Option<&Channel> {
+        self.channels.iter().find(|channel| channel.topic.name() == topic)
+    }
+}
+
+impl Channel {
+    /// Changes what is known about the other nodes, and tells the topic whether it is up to date.
+    fn update(&self, now: UnixMs, change: impl FnOnce(&mut Peers)) {
+        let mut peers = self.peers.locked();
+        change(&mut peers);
+        self.topic.set_current_until(peers.current_until(now));
+    }
+}

@@ -1,0 +1,223 @@
+//! Counts events for the daily reports to other domains.
+//!
+//! Each node broadcasts its increments, so the leader of the control group can report for the whole
+//! cluster, whichever node that is.
+
+mod counts;
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use ppsw_base::{Clock, MutexExt as _, UnixMs};
+use ppsw_proto::control as pb;
+use prost::Message as _;
+
+use super::{
+    broadcast::{PAGE_RECORDS, Topic},
+    cache::{Persistent, Record},
+};
+use counts::{Counts, SUBJECTS_MAX, UNKNOWN_RUN, to_proto};
+
+/// Pause between two broadcasts of new counts. A crash loses those since the last one.
+const BROADCAST_PERIOD: Duration = Duration::from_secs(2);
+
+/// Begins the key of a saved count that has a stamp. No key of an older version begins with it.
+const STAMPED: &[u8] = b"\0";
+
+pub const DAY_MS: u64 = 86_400_000;
+
+/// By this time after midnight, all nodes have told their last counts of the day.
+pub const SETTLED: Duration = Duration::from_secs(60);
+
+/// Events that are alike.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Subject {
+    /// Since 1970.
+    pub day: u64,
+    /// The domain that may want to know.
+    pub domain: String,
+    /// The other server. Empty if a failure concerns all servers of the domain.
+    pub host: String,
+    /// Whether TLSA records decided about the certificate.
+    pub dane: bool,
+    /// For TLS, the `result-type` of RFC 8460 §4.3, which is empty for a success.
+    pub result: String,
+}
+
+/// The events of one kind, by day. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct DailyCounts {
+    kind: Kind,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Kind {
+    #[default]
+    TlsSessions,
+    DmarcResults,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Counts of the whole cluster.
+    counts: Counts,
+    /// Counts of this node that have not been broadcast, and are not in `counts` yet.
+    update: HashMap<Subject, u32>,
+    /// The last reported day that this node has broadcast.
+    announced: u64,
+}
+
+impl Kind {
+    const fn name(self) -> &'static str {
+        match self {
+            Self::TlsSessions => "tls-sessions",
+            Self::DmarcResults => "dmarc-results",
+        }
+    }
+
+    fn news(self, day: u64, counted: Vec<pb::TlsSessions>) -> pb::ClientNews {
+        let mut news = pb::ClientNews::default();
+        let (reported, counts) = self.fields(&mut news);
+        (*reported, *counts) = (day, counted);
+        news
+    }
+
+    /// Takes the last reported day and the counts out of the news.
+    fn take(self, news: &mut pb::ClientNews) -> (u64, Vec<pb::TlsSessions>) {
+        let (reported, counts) = self.fields(news);
+        (*reported, std::mem::take(counts))
+    }
+
+    const fn fields(self, news: &mut pb::ClientNews) -> (&mut u64, &mut Vec<pb::TlsSessions>) {
+        match self {
+            Self::TlsSessions => (&mut news.tls_reported_day, &mut news.tls_sessions),
+            Self::DmarcResults => (&mut news.dmarc_reported_day, &mut news.dmarc_results),
+        }
+    }
+}
+
+impl DailyCounts {
+    pub fn of_dmarc() -> Self {
+        Self { kind: Kind::DmarcResults, state: Arc::default() }
+    }
+
+    pub fn add(&self, subject: Subject) {
+        let mut state = self.lock();
+        if state.update.len() < SUBJECTS_MAX {
+            let count = state.update.entry(subject).or_default();
+            *count = count.saturating_add(1);
+        }
+    }
+
+    /// Returns the sums of the days before this one, in the order of days and domains.
+    pub fn finished(&self, today: u64) -> Vec<(Subject, u32)> {
+        self.lock().counts.finished(today)
+    }
+
+    /// Removes the counts of a day and of those before it, because they have been reported.
+    pub fn forget(&self, day: u64) {
+        self.lock().counts.forget(day);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.locked()
+    }
+}
+
+/// Returns the first day whose counts may still be incomplete.
+pub const fn today(now: UnixMs) -> u64 {
+    now.0.saturating_sub(SETTLED.as_secs() * 1_000) / DAY_MS
+}
+
+impl Topic for DailyCounts {
+    fn name(&self) -> &'static str {
+        self.kind.name()
+    }
+
+    fn period(&self) -> Duration {
+        BROADCAST_PERIOD
+    }
+
+    fn take_update(&self) -> pb::ClientNews {
+        let mut state = self.lock();
+        let reported = state.counts.reported;
+        let announced = std::mem::replace(&mut state.announced, reported);
+        if state.update.is_empty() && announced == reported {
+            return pb::ClientNews::default();
+        }
+        self.kind.news(reported, state.update.drain().map(to_proto).collect())
+    }
+
+    fn stamped(&self, update: &pb::ClientNews) {
+        let (_, counted) = self.kind.take(&mut update.clone());
+        self.lock().counts.add(update.stamp.as_ref(), counted);
+    }
+
+    fn learn(&self, update: &mut pb::ClientNews, _: UnixMs) {
+        let ((reported, counted), counts) = (self.kind.take(update), &mut self.lock().counts);
+        counts.forget(reported);
+        counts.add(update.stamp.as_ref(), counted);
+    }
+
+    fn snapshot(&self) -> Vec<pb::ClientNews> {
+        let counts = &self.lock().counts;
+        let mut pages = vec![self.kind.news(counts.reported, Vec::new())];
+        for (stamp, sessions) in counts.by_run().iter().filter(|(it, _)| it.run != UNKNOWN_RUN) {
+            pages.extend(sessions.chunks(PAGE_RECORDS).map(|page| pb::ClientNews {
+                stamp: Some(stamp.clone()),
+                ..self.kind.news(0, page.to_vec())
+            }));
+        }
+        pages
+    }
+
+    fn merge(&self, mut page: pb::ClientNews, _: UnixMs) {
+        let ((reported, counted), counts) = (self.kind.take(&mut page), &mut self.lock().counts);
+        counts.forget(reported);
+        if let Some(stamp) = page.stamp {
+            counts.merge(&stamp, counted);
+        }
+    }
+}
+
+impl Persistent for DailyCounts {
+    fn name(&self) -> &'static str {
+        self.kind.name()
+    }
+
+    fn dump(&self, _: &dyn Clock) -> Vec<Record> {
+        let state = self.lock();
+        // A record without a domain has the last day that was reported.
+        let reported = pb::TlsSessions { day: state.counts.reported, ..<_>::default() };
+        let mut records = vec![(b"reported".to_vec(), reported.encode_to_vec())];
+        let mut save = |prefix: &[u8], sessions: pb::TlsSessions| {
+            // Without its count, a subject is a key.
+            let subject = pb::TlsSessions { count: 0, ..sessions.clone() }.encode_to_vec();
+            records.push(([prefix, &subject].concat(), sessions.encode_to_vec()));
+        };
+        state.update.clone().into_iter().for_each(|unsent| save(&[], to_proto(unsent)));
+        for (stamp, totals) in state.counts.by_run() {
+            let prefix = [STAMPED, &stamp.encode_length_delimited_to_vec()].concat();
+            totals.into_iter().for_each(|total| save(&prefix, total));
+        }
+        records
+    }
+
+    fn load(&self, records: Vec<Record>, _: &dyn Clock) {
+        let (counts, mut unstamped) = (&mut self.lock().counts, Vec::new());
+        for (key, value) in records {
+            let Ok(sessions) = pb::TlsSessions::decode(&*value) else { continue };
+            let stamp = key.strip_prefix(STAMPED).map(pb::NewsStamp::decode_length_delimited);
+            match stamp.and_then(Result::ok).filter(|stamp| stamp.run != UNKNOWN_RUN) {
+                Some(stamp) => counts.merge(&stamp, vec![sessions]),
+                None if sessions.domain.is_empty() => counts.forget(sessions.day),
+                None => unstamped.push(sessions),
+            }
+        }
+        counts.add(None, unstamped);
+    }
+}

@@ -1,0 +1,102 @@
+//! Carries the requests by which nodes share rate limits ([`ppsw_policy::rate`]).
+
+use std::{collections::BTreeMap, iter, sync::Arc, time::Duration};
+
+use ppsw_base::NodeId;
+use ppsw_control::Plane;
+use ppsw_policy::rate::{Answer, CounterId, Rate, Rates, Share};
+use ppsw_proto::control as pb;
+use tokio::{
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
+
+/// Shortest pause between two requests to a node. A client that begins a burst has to wait for
+/// several replies meanwhile, and a request can be about a thousand clients.
+const GATHER: Duration = Duration::from_millis(5);
+
+/// How often borrowed shares are given back, if nothing is wanted.
+const GIVE_BACK: Duration = Duration::from_millis(500);
+
+/// Requests that wait for an answer of one node. Beyond this it hangs, and gets no more.
+const PENDING_MAX: usize = 64;
+
+/// Asks other nodes for what the sessions of this one need. Never returns.
+pub async fn share(rates: Arc<Rates>, plane: Plane) {
+    let mut pending: BTreeMap<NodeId, Arc<Semaphore>> = BTreeMap::new();
+    loop {
+        let (state, mut nodes) = (plane.state(), plane.sharing());
+        // A witness has no sessions that could use a share.
+        nodes.retain(|node| !state.is_witness(*node));
+        rates.share_among(&nodes, plane.node());
+        for (node, request) in rates.requests() {
+            let permits =
+                pending.entry(node).or_insert_with(|| Arc::new(Semaphore::new(PENDING_MAX)));
+            let Ok(permit) = Arc::clone(permits).try_acquire_owned() else { continue };
+            let (rates, plane) = (Arc::clone(&rates), plane.clone());
+            tokio::spawn(async move {
+                let shares = request.shares.iter().map(to_proto).collect();
+                if let Some(reply) = plane.borrow_shares(node, shares).await {
+                    rates.borrow(node, &request, &answers(&reply));
+                }
+                drop(permit);
+            });
+        }
+        sleep(GATHER).await;
+        let _ = timeout(GIVE_BACK, rates.wanted()).await;
+    }
+}
+
+/// Answers the request of another node.
+pub fn lend(rates: &Rates, shares: &[pb::RateShare]) -> pb::BorrowReply {
+    let known: Option<Vec<Share>> = shares.iter().map(from_proto).collect();
+    // Only a newer version can send something else.
+    let answers = known.map(|known| rates.lend(&known)).unwrap_or_default();
+    let (lent, recent) = answers.iter().map(|answer| (answer.lent, answer.recent)).unzip();
+    pb::BorrowReply { lent, recent }
+}
+
+fn answers(reply: &pb::BorrowReply) -> Vec<Answer> {
+    // An older node does not report its events, and may keep loans unused. So only the events of
+    // newer nodes can show that a rate is exceeded.
+    let recent = reply.recent.iter().copied().chain(iter::repeat(0.0));
+    reply.lent.iter().zip(recent).map(|(lent, recent)| Answer { lent: *lent, recent }).collect()
+}
+
+fn to_proto(share: &Share) -> pb::RateShare {
+    pb::RateShare {
+        times: share.rate.times.get(),
+        seconds: share.rate.time.as_secs(),
+        key: share.id.to_vec().into(),
+        back: share.back,
+        wants: share.wants,
+    }
+}
+
+fn from_proto(share: &pb::RateShare) -> Option<Share> {
+    Some(Share {
+        rate: Rate::new(share.times, Duration::from_secs(share.seconds))?,
+        id: CounterId::try_from(&*share.key).ok()?,
+        back: share.back,
+        wants: share.wants,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shares_survive_the_wire() {
+        let rate = Rate::new(60, Duration::from_secs(3600)).unwrap();
+        let share = Share { rate, id: [7; 16], back: 3, wants: true };
+        assert_eq!(from_proto(&to_proto(&share)), Some(share));
+        assert_eq!(from_proto(&pb::RateShare::default()), None);
+        let rates = Rates::default();
+        let half = Answer { lent: 30, recent: 0.0 };
+        assert_eq!(answers(&lend(&rates, &[to_proto(&share)])), [half]);
+        assert!(answers(&lend(&rates, &[pb::RateShare::default()])).is_empty());
+        let old = pb::BorrowReply { lent: vec![2], recent: Vec::new() };
+        assert_eq!(answers(&old), [Answer { lent: 2, recent: 0.0 }]);
+    }
+}

@@ -1,0 +1,335 @@
+//! Summaries of the DMARC and TLS reports that have arrived for our domains. Every node has them
+//! all.
+
+use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use ppsw_base::{Clock, MutexExt as _, UnixMs};
+use ppsw_proto::control as pb;
+use prost::Message as _;
+
+use super::{
+    broadcast::Topic,
+    cache::{Persistent, Record},
+};
+
+const KEPT: Duration = Duration::from_secs(30 * 86_400);
+
+/// Sources in all reports together, about 200 bytes each.
+const SOURCES_MAX: usize = 100_000;
+
+/// Sources of each kind in a summary, which must fit into one reply.
+const SUMMARY_SOURCES_MAX: usize = 1_000;
+
+/// The source of a row that sums up all sources without a row of their own.
+pub const OTHERS: &str = "other sources";
+
+/// The source of a row that says why the sums may lack some reports.
+const MISSING: &str = "missing reports";
+
+/// The id of an empty report that marks the loss of others, and expires when they would have. The
+/// ids of real reports begin with their kind.
+const OVERFLOW: &str = "overflow";
+
+/// Different problems and reporters that are named for a source.
+const NAMED_MAX: usize = 5;
+
+/// Reports in one update or one page of a snapshot.
+const PAGE_REPORTS: usize = 100;
+
+/// Clones share the reports.
+#[derive(Clone, Debug, Default)]
+pub struct ReceivedReports(Arc<Mutex<State>>);
+
+type Key = (String, String, bool, String);
+
+#[derive(Debug, Default)]
+struct State {
+    /// By domain, sender and id, so that a report counts once and nobody replaces that of another.
+    reports: BTreeMap<Key, pb::ReceivedReport>,
+    /// The sum of [`weight`].
+    sources: usize,
+    update: Vec<pb::ReceivedReport>,
+}
+
+/// Adds the counts and names of `one` to `sum`.
+pub fn add_up(sum: &mut pb::ReportedSource, one: &pb::ReportedSource) {
+    sum.kind.clone_from(&one.kind);
+    sum.source.clone_from(&one.source);
+    sum.passed = sum.passed.saturating_add(one.passed);
+    sum.failed = sum.failed.saturating_add(one.failed);
+    for (all, new) in [(&mut sum.problems, &one.problems), (&mut sum.reporters, &one.reporters)] {
+        for name in new {
+            if all.len() < NAMED_MAX && !name.is_empty() && !all.contains(name) {
+                all.push(name.clone());
+            }
+        }
+    }
+}
+
+/// Keeps `count` sources of each kind, and adds up the rest in one row, so that the sums stay the
+/// same. Half of the places go to the most failures, and the others to the most passes, so that
+/// forgers do not displace the domain's own servers.
+pub fn condense(all: Vec<pb::ReportedSource>, count: usize) -> Vec<pb::ReportedSource> {
+    let mut rows = Vec::new();
+    let mut by_kind: BTreeMap<String, Vec<pb::ReportedSource>> = BTreeMap::new();
+    for one in all {
+        if one.source == MISSING {
+            rows.push(one);
+        } else {
+            by_kind.entry(one.kind.clone()).or_default().push(one);
+        }
+    }
+    for of_kind in by_kind.into_values() {
+        let (mut rest, mut named): (Vec<_>, Vec<_>) =
+            of_kind.into_iter().partition(|it| it.source == OTHERS);
+        if named.len() > count {
+            named.sort_by_key(|it| Reverse((it.failed, it.passed)));
+            named[count / 2..].sort_by_key(|it| Reverse((it.passed, it.failed)));
+            rest.extend(named.drain(count..));
+        }
+        rows.append(&mut named);
+        if !rest.is_empty() {
+            let mut sum = pb::ReportedSource::default();
+            rest.iter().for_each(|one| add_up(&mut sum, one));
+            rows.push(pb::ReportedSource { source: OTHERS.to_owned(), ..sum });
+        }
+    }
+    rows.sort_by_key(|it| {
+        (it.source != MISSING, it.source == OTHERS, Reverse((it.failed, it.passed)))
+    });
+    rows.shrink_to_fit();
+    rows
+}
+
+/// Returns a row that tells the reader why the sums may be too low.
+pub fn missing(kind: &str, why: &str) -> pb::ReportedSource {
+    pb::ReportedSource {
+        kind: kind.to_owned(),
+        source: MISSING.to_owned(),
+        problems: vec![why.to_owned()],
+        ..<_>::default()
+    }
+}
+
+const fn weight(report: &pb::ReceivedReport) -> usize {
+    report.sources.len() + 2
+}
+
+impl State {
+    fn insert(&mut self, report: pb::ReceivedReport) {
+        let key =
+            (report.domain.clone(), report.sender.clone(), report.is_verified, report.id.clone());
+        self.sources += weight(&report);
+        self.sources -= self.reports.insert(key, report).as_ref().map_or(0, weight);
+        if self.sources > SOURCES_MAX {
+            self.make_room();
+        }
+    }
+
+    /// Frees a tenth of the room, at the cost of either the verified or the unverified reports,
+    /// whichever take more. The oldest are reduced to their sums, and dropped only as a last
+    /// resort.
+    fn make_room(&mut self) {
+        const TARGET: usize = SOURCES_MAX / 10 * 9;
+        let verified: usize = self.reports.values().filter(|it| it.is_verified).map(weight).sum();
+        let is_verified = verified > self.sources / 2;
+        let mut oldest =
+            Vec::from_iter(self.reports.iter_mut().filter(|(_, it)| it.is_verified == is_verified));
+        oldest.sort_by_key(|(_, report)| report.arrived_ms);
+        for (_, report) in &mut oldest {
+            if self.sources > TARGET && report.sources.len() > 1 {
+                self.sources -= weight(report);
+                report.sources = condense(std::mem::take(&mut report.sources), 0);
+                self.sources += weight(report);
+            }
+        }
+        let mut dropped = Vec::new();
+        for (key, report) in oldest {
+            if self.sources > TARGET {
+                self.sources -= weight(report);
+                dropped.push(key.clone());
+            }
+        }
+        let dropped = dropped.iter().filter_map(|key| self.reports.remove(key));
+        if let Some(arrived_ms) = dropped.map(|report| report.arrived_ms).max() {
+            let id = OVERFLOW.to_owned();
+            self.insert(pb::ReceivedReport { id, is_verified, arrived_ms, ..<_>::default() });
+        }
+    }
+
+    fn expire(&mut self, now: UnixMs) {
+        self.reports.retain(|_, report| now.since(UnixMs(report.arrived_ms)) < KEPT);
+        self.sources = self.reports.values().map(weight).sum();
+    }
+}
+
+impl ReceivedReports {
+    pub fn add(&self, report: pb::ReceivedReport) {
+        let mut state = self.0.locked();
+        // A flood stays on this node until the others next ask for a snapshot.
+        if state.update.len() < 10 * PAGE_REPORTS {
+            state.update.push(report.clone());
+        }
+        state.insert(report);
+    }
+
+    /// Sums up the reports about a domain, beginning with the source that has the most failures.
+    pub fn summary(&self, domain: &str, now: UnixMs) -> Vec<pb::ReportedSource> {
+        let mut state = self.0.locked();
+        state.expire(now);
+        let mut sums: BTreeMap<(&str, &str), pb::ReportedSource> = BTreeMap::new();
+        for report in state.reports.values().filter(|report| report.domain == domain) {
+            let reporter = format!(
+                "{}{}",
+                report.sender,
+                if report.is_verified { "" } else { " (unverified)" }
+            );
+            for one in &report.sources {
+                let sum = sums.entry((&one.kind, &one.source)).or_default();
+                add_up(
+                    sum,
+                    &pb::ReportedSource { reporters: vec![reporter.clone()], ..one.clone() },
+                );
+            }
+        }
+        for overflow in state.reports.values().filter(|report| report.id == OVERFLOW) {
+            let which = if overflow.is_verified { "verified" } else { "unverified" };
+            let why = format!("the cluster had no room for its oldest {which} reports");
+            for kind in ["dmarc", "tls"] {
+                add_up(sums.entry((kind, MISSING)).or_default(), &missing(kind, &why));
+            }
+        }
+        condense(sums.into_values().collect(), SUMMARY_SOURCES_MAX)
+    }
+}
+
+impl Topic for ReceivedReports {
+    fn name(&self) -> &'static str {
+        "reports"
+    }
+
+    fn period(&self) -> Duration {
+        Duration::from_secs(2)
+    }
+
+    fn take_update(&self) -> pb::ClientNews {
+        let update = &mut self.0.locked().update;
+        let reports = update.split_off(update.len().saturating_sub(PAGE_REPORTS));
+        pb::ClientNews { reports, ..<_>::default() }
+    }
+
+    fn learn(&self, update: &mut pb::ClientNews, _: UnixMs) {
+        let mut state = self.0.locked();
+        update.reports.drain(..).for_each(|report| state.insert(report));
+    }
+
+    fn snapshot(&self) -> Vec<pb::ClientNews> {
+        let all = Vec::from_iter(self.0.locked().reports.values().cloned());
+        all.chunks(PAGE_REPORTS)
+            .map(|page| pb::ClientNews { reports: page.to_vec(), ..<_>::default() })
+            .collect()
+    }
+
+    fn merge(&self, mut page: pb::ClientNews, now: UnixMs) {
+        self.learn(&mut page, now);
+    }
+}
+
+impl Persistent for ReceivedReports {
+    fn name(&self) -> &'static str {
+        "reports"
+    }
+
+    fn dump(&self, clock: &dyn Clock) -> Vec<Record> {
+        let mut state = self.0.locked();
+        state.expire(clock.now());
+        let reports = state.reports.iter();
+        reports
+            .map(|(key, report)| (format!("{key:?}").into_bytes(), report.encode_to_vec()))
+            .collect()
+    }
+
+    fn load(&self, records: Vec<Record>, _: &dyn Clock) {
+        let mut state = self.0.locked();
+        let reports =
+            records.iter().filter_map(|(_, value)| pb::ReceivedReport::decode(&**value).ok());
+        reports.for_each(|report| state.insert(report));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_base::SystemClock;
+
+    use super::*;
+
+    #[test]
+    fn each_report_is_saved_under_its_own_key() {
+        let reports = ReceivedReports::default();
+        let arrived_ms = SystemClock.now().0;
+        for id in ["monday", "tuesday"] {
+            reports.add(pb::ReceivedReport { id: id.to_owned(), arrived_ms, ..<_>::default() });
+        }
+        assert_eq!(BTreeMap::from_iter(reports.dump(&SystemClock)).len(), 2);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn flood_of_unverified_reports_displaces_no_verified_one() {
+        let report = |id: u64, is_verified, sources| pb::ReceivedReport {
+            domain: "a.example".to_owned(),
+            sender: "b.example".to_owned(),
+            id: id.to_string(),
+            is_verified,
+            arrived_ms: id,
+            sources: vec![
+                pb::ReportedSource {
+                    source: is_verified.to_string(),
+                    passed: 1,
+                    ..<_>::default()
+                };
+                sources
+            ],
+        };
+        let received = ReceivedReports::default();
+        received.add(report(0, true, 1));
+        received.add(report(0, true, 1));
+        (1..2_000).for_each(|id| received.add(report(id, false, 100)));
+        let summary = received.summary("a.example", UnixMs(2_000));
+        assert!(received.0.locked().sources <= SOURCES_MAX);
+        assert_eq!(summary.iter().map(|it| it.passed).sum::<u64>(), 199_901);
+        assert_eq!((summary[1].passed, &*summary[1].reporters[0]), (1, "b.example"));
+
+        (2_000..40_000).for_each(|id| received.add(report(id, false, 1)));
+        let summary = received.summary("a.example", UnixMs(40_000));
+        assert!(received.0.locked().sources <= SOURCES_MAX);
+        assert_eq!(summary[0].source, MISSING);
+        assert!(summary.iter().any(|it| it.source == "true"), "{summary:?}");
+        assert_eq!(received.summary("a.example", UnixMs(40_000).plus(KEPT)), []);
+    }
+
+    #[test]
+    fn condensing_twice_keeps_the_sums_of_each_kind() {
+        let row = |kind: &str, source: &str, passed, failed| pb::ReportedSource {
+            kind: kind.to_owned(),
+            source: source.to_owned(),
+            passed,
+            failed,
+            ..<_>::default()
+        };
+        let mut all = vec![row("dmarc", "own", 3, 0), row("tls", "provider", 2, 0)];
+        all.extend((1..=100).map(|failed: u64| row("dmarc", &failed.to_string(), 0, failed)));
+        let expected = [
+            row("dmarc", "100", 0, 100),
+            row("dmarc", "own", 3, 0),
+            row("tls", "provider", 2, 0),
+            row("dmarc", OTHERS, 0, 4_950),
+        ];
+        assert_eq!(condense(condense(all, 10), 2), expected);
+    }
+}

@@ -1,0 +1,333 @@
+//! Carries what nodes learn about clients ([`ppsw_policy::clients`]), and shows it to operators.
+
+use std::time::Duration;
+
+use ppsw_base::{Clock, UnixMs};
+use ppsw_observe::trace::network;
+use ppsw_policy::clients::{
+    ClientRecord, Clients, Counts, History, Period, Records, ReputationKey, Reset, StateUpdate,
+    Try, TryId, Wanted,
+};
+use ppsw_proto::control as pb;
+use prost::Message as _;
+
+use crate::{
+    broadcast::{PAGE_RECORDS, Topic},
+    cache::{Persistent, Record},
+};
+
+/// Interval between broadcasts. A client that has to wait comes back after minutes.
+const TELL_PERIOD: Duration = Duration::from_secs(5);
+
+/// Records in one answer, some hundred kilobytes.
+const LISTED_MAX: usize = 5_000;
+
+const DAY_MS: u64 = 86_400_000;
+
+impl Topic for Clients {
+    fn name(&self) -> &'static str {
+        "clients"
+    }
+
+    fn period(&self) -> Duration {
+        TELL_PERIOD
+    }
+
+    fn take_update(&self) -> pb::ClientNews {
+        to_proto(self.take_pending())
+    }
+
+    fn learn(&self, update: &mut pb::ClientNews, now: UnixMs) {
+        Self::learn(self, from_proto(update, now), now);
+    }
+
+    fn snapshot(&self) -> Vec<pb::ClientNews> {
+        let Records { histories, tries, resets } = Self::snapshot(self);
+        let resets: Vec<_> = resets.iter().map(reset_to_proto).collect();
+        let history = |(subject, history): &(ReputationKey, History)| pb::ClientHistory {
+            network: subject.network.to_string(),
+            domain: subject.domain.clone(),
+            numbers: history.to_numbers(),
+        };
+        // The first page carries the resets even if there are no histories.
+        let histories = [&[][..]].into_iter().chain(histories.chunks(PAGE_RECORDS));
+        let histories = histories.map(|page| pb::ClientNews {
+            histories: page.iter().map(history).collect(),
+            resets: resets.clone(),
+            ..pb::ClientNews::default()
+        });
+        let tries = tries.chunks(PAGE_RECORDS).map(|page| pb::ClientNews {
+            tries: page.iter().map(try_to_proto).collect(),
+            ..pb::ClientNews::default()
+        });
+        histories.chain(tries).collect()
+    }
+
+    fn merge(&self, page: pb::ClientNews, now: UnixMs) {
+        let history = |heard: pb::ClientHistory| {
+            let subject =
+                ReputationKey { network: heard.network.parse().ok()?, domain: heard.domain };
+            Some((subject, History::from_numbers(&heard.numbers)?))
+        };
+        let records = Records {
+            histories: page.histories.into_iter().filter_map(history).collect(),
+            tries: page.tries.iter().filter_map(try_from_proto).collect(),
+            resets: page.resets.iter().filter_map(reset_from_proto).collect(),
+        };
+        self.restore(records, now);
+    }
+
+    /// Every node has heard nearly everything. The second one makes up for a node that was down too.
+    fn snapshots_needed(&self) -> usize {
+        2
+    }
+}
+
+/// # Errors
+/// A condition is invalid. The text says what was expected.
+pub fn list(
+    clients: &Clients,
+    request: &pb::ListClientsRequest,
+    now: UnixMs,
+) -> Result<pb::ListClientsReply, String> {
+    let pb::ListClientsRequest { network: client, domain, limit, .. } = request;
+    let wanted = Wanted {
+        network: (!client.is_empty()).then(|| network("--client", client)).transpose()?,
+        domain: (!domain.is_empty()).then(|| domain.clone()),
+    };
+    let period = match request.period() {
+        pb::ClientPeriod::Hour => Period::Hour,
+        pb::ClientPeriod::Day => Period::Day,
+        pb::ClientPeriod::Month => Period::Month,
+    };
+    let limit = match usize::try_from(*limit).unwrap_or(LISTED_MAX) {
+        0 => LISTED_MAX,
+        limit => limit.min(LISTED_MAX),
+    };
+    let (found, number) = clients.list(&wanted, period, limit, now);
+    let clients = found.into_iter().map(|ClientRecord { subject, counts, reputation }| {
+        let (acts, reputation) = (acts(subject, counts), reputation.word().to_owned());
+        pb::ClientRecord { acts: Some(acts), reputation }
+    });
+    Ok(pb::ListClientsReply { clients: clients.collect(), found: number as u64 })
+}
+
+/// # Errors
+/// The text is not a network.
+pub fn forget(
+    clients: &Clients,
+    text: &str,
+    now: UnixMs,
+) -> Result<pb::ForgetClientsReply, String> {
+    let network = clients.forget(network("NETWORK", text)?, now);
+    Ok(pb::ForgetClientsReply { network: network.to_string() })
+}
+
+fn to_proto(update: StateUpdate) -> pb::ClientNews {
+    let StateUpdate { acts, tries, forgotten } = update;
+    pb::ClientNews {
+        acts: acts.into_iter().map(|(subject, counts)| self::acts(subject, counts)).collect(),
+        tries: tries.iter().map(try_to_proto).collect(),
+        forgotten: forgotten.iter().map(|reset| reset.network.to_string()).collect(),
+        resets: forgotten.iter().map(reset_to_proto).collect(),
+        ..pb::ClientNews::default()
+    }
+}
+
+fn try_to_proto((id, known): &(TryId, Try)) -> pb::GreylistTry {
+    pb::GreylistTry {
+        id: id.to_vec().into(),
+        first_ms: known.first.0,
+        passed_ms: known.passed.unwrap_or_default().0,
+    }
+}
+
+fn try_from_proto(heard: &pb::GreylistTry) -> Option<(TryId, Try)> {
+    let passed = (heard.passed_ms != 0).then_some(UnixMs(heard.passed_ms));
+    Some((TryId::try_from(&*heard.id).ok()?, Try { first: UnixMs(heard.first_ms), passed }))
+}
+
+fn reset_to_proto(reset: &Reset) -> pb::ReputationReset {
+    pb::ReputationReset { network: reset.network.to_string(), at_ms: reset.at.0 }
+}
+
+fn reset_from_proto(heard: &pb::ReputationReset) -> Option<Reset> {
+    Some(Reset { at: UnixMs(heard.at_ms), network: heard.network.parse().ok()? })
+}
+
+fn acts(subject: ReputationKey, counts: Counts) -> pb::ClientActs {
+    let [accepted, refused, spam, infected, unknown_users] = counts.0;
+    let counts = pb::ClientCounts { accepted, refused, spam, infected, unknown_users };
+    let ReputationKey { network, domain } = subject;
+    pb::ClientActs { network: network.to_string(), domain, counts: Some(counts) }
+}
+
+/// Leaves out what only a newer version can have sent.
+fn from_proto(update: &mut pb::ClientNews, now: UnixMs) -> StateUpdate {
+    let acts = std::mem::take(&mut update.acts).into_iter().filter_map(|acts| {
+        let pb::ClientCounts { accepted, refused, spam, infected, unknown_users } = acts.counts?;
+        let subject = ReputationKey { network: acts.network.parse().ok()?, domain: acts.domain };
+        Some((subject, Counts([accepted, refused, spam, infected, unknown_users])))
+    });
+    let tries = std::mem::take(&mut update.tries).iter().filter_map(try_from_proto).collect();
+    let (resets, networks) =
+        (std::mem::take(&mut update.resets), std::mem::take(&mut update.forgotten));
+    // Older nodes send no time. All others should record the same one, so they take the day.
+    let at = UnixMs(now.0 - now.0 % DAY_MS);
+    let undated = |network: &String| Some(Reset { at, network: network.parse().ok()? });
+    let forgotten = match resets.is_empty() {
+        true => networks.iter().filter_map(undated).collect(),
+        false => resets.iter().filter_map(reset_from_proto).collect(),
+    };
+    StateUpdate { acts: acts.collect(), tries, forgotten }
+}
+
+/// First bytes of the keys in the store.
+const HISTORY: u8 = b'h';
+const TRY: u8 = b't';
+const RESET: u8 = b'r';
+
+impl Persistent for Clients {
+    fn name(&self) -> &'static str {
+        "clients"
+    }
+
+    fn dump(&self, _: &dyn Clock) -> Vec<Record> {
+        let Records { histories, tries, resets } = self.records();
+        let history = |(subject, history): (ReputationKey, History)| {
+            // A blank separates the domain, if there is one.
+            let domain = subject.domain.map(|domain| format!(" {domain}")).unwrap_or_default();
+            let key = format!("{}{}{domain}", char::from(HISTORY), subject.network).into_bytes();
+            let numbers = history.to_numbers().into_iter().flat_map(u32::to_be_bytes);
+            (key, numbers.collect())
+        };
+        let delivery = |(id, known): (TryId, Try)| {
+            let times = [known.first, known.passed.unwrap_or_default()];
+            let key = [&[TRY], id.as_slice()].concat();
+            (key, times.into_iter().flat_map(|time| time.0.to_be_bytes()).collect())
+        };
+        let reset = |reset| ([vec![RESET], reset_to_proto(reset).encode_to_vec()].concat(), vec![]);
+        let records = histories.into_iter().map(history).chain(tries.into_iter().map(delivery));
+        records.chain(resets.iter().map(reset)).collect()
+    }
+
+    fn load(&self, records: Vec<Record>, clock: &dyn Clock) {
+        let mut known = Records::default();
+        for (key, value) in &records {
+            match key.split_first() {
+                Some((&HISTORY, subject)) => known.histories.extend(read_history(subject, value)),
+                Some((&TRY, id)) => known.tries.extend(read_try(id, value)),
+                Some((&RESET, reset)) => {
+                    let reset = pb::ReputationReset::decode(reset).ok();
+                    known.resets.extend(reset.as_ref().and_then(reset_from_proto));
+                }
+                _ => {}
+            }
+        }
+        self.restore(known, clock.now());
+    }
+}
+
+fn read_history(subject: &[u8], value: &[u8]) -> Option<(ReputationKey, History)> {
+    let subject = std::str::from_utf8(subject).ok()?;
+    let (network, domain) = match subject.split_once(' ') {
+        Some((network, domain)) => (network, Some(domain.to_owned())),
+        None => (subject, None),
+    };
+    let (numbers, _) = value.as_chunks::<4>();
+    let numbers: Vec<u32> = numbers.iter().map(|bytes| u32::from_be_bytes(*bytes)).collect();
+    Some((
+        ReputationKey { network: network.parse().ok()?, domain },
+        History::from_numbers(&numbers)?,
+    ))
+}
+
+fn read_try(id: &[u8], value: &[u8]) -> Option<(TryId, Try)> {
+    let ([first, passed], []) = value.as_chunks::<8>() else { return None };
+    let [first, passed] = [first, passed].map(|bytes| UnixMs(u64::from_be_bytes(*bytes)));
+    let passed = (passed != UnixMs::default()).then_some(passed);
+    Some((id.try_into().ok()?, Try { first, passed }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use ppsw_base::SystemClock;
+    use ppsw_policy::clients::{ClientEvent, Reputation};
+
+    use super::*;
+
+    fn busy() -> (Clients, IpAddr, UnixMs) {
+        let (clients, now) = (Clients::default(), SystemClock.now());
+        let client = "192.0.2.1".parse().unwrap();
+        for domain in ["a.example", "", "bad domain"] {
+            (0..9).for_each(|_| clients.count(client, domain, ClientEvent::Spam, now));
+        }
+        clients.wait((client, None), "", "b@y.example", TELL_PERIOD, now);
+        (clients, client, now)
+    }
+
+    #[test]
+    fn updates_survive_the_wire() {
+        let (clients, client, now) = busy();
+        clients.forget("198.51.100.0/24".parse().unwrap(), now);
+        let update = clients.take_pending();
+        assert_eq!((update.acts.len(), update.tries.len(), update.forgotten.len()), (4, 1, 1));
+        assert_eq!(from_proto(&mut to_proto(update.clone()), now), update);
+        let mut released = pb::ClientNews { resets: Vec::new(), ..to_proto(update.clone()) };
+        assert_eq!(
+            from_proto(&mut released, now).forgotten[0].network,
+            update.forgotten[0].network
+        );
+        let other = Clients::default();
+        Topic::learn(&other, &mut to_proto(update), now);
+        assert_eq!(other.reputation(client, "", now).0, Reputation::Bad);
+        let mut damaged = pb::ClientNews { acts: vec![<_>::default()], ..<_>::default() };
+        Topic::learn(&other, &mut damaged, now);
+    }
+
+    #[test]
+    fn snapshot_survives_the_wire() {
+        let (clients, client, now) = busy();
+        clients.forget("198.51.100.0/24".parse().unwrap(), now);
+        clients.take_update();
+        let other = Clients::default();
+        Topic::snapshot(&clients).into_iter().for_each(|page| other.merge(page, now));
+        assert_eq!(other.reputation(client, "a.example", now).0, Reputation::Bad);
+        let Records { histories, tries, resets } = other.records();
+        assert_eq!((histories.len(), tries.len(), resets.len()), (4, 1, 1));
+    }
+
+    #[test]
+    fn records_survive_a_restart() {
+        let (clients, client, now) = busy();
+        clients.forget("198.51.100.0/24".parse().unwrap(), now);
+        let records = clients.dump(&SystemClock);
+        let again = Clients::default();
+        let damaged =
+            [(Vec::new(), Vec::new()), (b"t".to_vec(), vec![0]), (b"hx".to_vec(), vec![])];
+        let records = records.into_iter().chain(damaged).collect();
+        again.load(records, &SystemClock);
+        assert_eq!(again.reputation(client, "a.example", now).0, Reputation::Bad);
+        let kept = again.records();
+        assert_eq!((kept.histories.len(), kept.tries.len(), kept.resets.len()), (4, 1, 1));
+    }
+
+    #[test]
+    fn operators_see_numbers() {
+        let (clients, _, now) = busy();
+        let request = |network: &str, limit| pb::ListClientsRequest {
+            network: network.to_owned(),
+            limit,
+            ..pb::ListClientsRequest::default()
+        };
+        let reply = list(&clients, &request("192.0.2.9", 2), now).unwrap();
+        assert_eq!((reply.found, reply.clients.len()), (4, 2));
+        assert_eq!(reply.clients[0].acts.as_ref().unwrap().counts.unwrap().spam, 27);
+        let error = list(&clients, &request("host", 0), now).unwrap_err();
+        assert!(error.starts_with("expected --client with an address"), "{error}");
+        assert_eq!(forget(&clients, "192.0.2.9", now).unwrap().network, "192.0.2.0/24");
+        assert_eq!(list(&clients, &request("", 0), now).unwrap().found, 0);
+    }
+}

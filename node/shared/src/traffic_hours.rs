@@ -1,0 +1,187 @@
+//! The mail of the last month, by node and hour, for the console and `ppswctl traffic`. It travels with the samples of
+//! [`super::traffic`], so each node has the hours of all.
+
+use std::{collections::BTreeMap, sync::Mutex};
+
+use bytes::Bytes;
+use ppsw_base::{Clock, MutexExt as _, NodeId, UnixMs};
+use ppsw_control::Tally;
+use ppsw_observe::traffic::TrafficCounters;
+use ppsw_proto::control::{self as pb, traffic_request::Period};
+use prost::Message as _;
+
+use super::cache::{Persistent, Record};
+
+const HOUR_MS: u64 = 3_600_000;
+
+/// Hours are kept this long, and this far ahead of the clock.
+const KEPT_HOURS: u64 = 31 * 24;
+
+/// Names of each kind in a summary.
+const SHOWN_MAX: usize = 10;
+
+/// An hour, a node and its process.
+type Key = (u64, NodeId, u64);
+
+pub struct TrafficHours {
+    node: NodeId,
+    run: u64,
+    counters: TrafficCounters,
+    /// The hour to which the counters belong.
+    current: Mutex<u64>,
+    /// The revision of each record, and its encoded form, which needs a third of the memory.
+    records: Mutex<BTreeMap<Key, (u64, Bytes)>>,
+}
+
+impl TrafficHours {
+    pub fn new(node: NodeId, counters: TrafficCounters, now: UnixMs) -> Self {
+        Self {
+            node,
+            run: rand::random(),
+            counters,
+            current: Mutex::new(now.0 / HOUR_MS),
+            records: Mutex::default(),
+        }
+    }
+
+    /// Reads the counters, and returns this node's record if it has changed.
+    pub(super) fn take_update(&self, now: UnixMs) -> Option<pb::TrafficHour> {
+        let hour = std::mem::replace(&mut *self.current.locked(), now.0 / HOUR_MS);
+        let has_ended = hour != now.0 / HOUR_MS;
+        let record = pb::TrafficHour {
+            node: self.node,
+            run: self.run,
+            hour,
+            ..self.counters.read(has_ended)
+        };
+        if has_ended {
+            self.records.locked().retain(|(hour, ..), _| is_kept(*hour, now));
+        }
+        self.add(&record, now).then_some(record)
+    }
+
+    /// Returns whether the record was news.
+    pub(super) fn add(&self, record: &pb::TrafficHour, now: UnixMs) -> bool {
+        let key = (record.hour, record.node, record.run);
+        let mut records = self.records.locked();
+        let known = records.get(&key).map_or(0, |(revision, _)| *revision);
+        let is_news = record.revision > known && is_kept(record.hour, now);
+        if is_news {
+            records.insert(key, (record.revision, record.encode_to_vec().into()));
+        }
+        is_news
+    }
+
+    /// Returns the records from an hour on.
+    pub(super) fn since(&self, first: u64) -> impl Iterator<Item = pb::TrafficHour> + use<> {
+        let records = self.records.locked();
+        let encoded: Vec<Bytes> =
+            records.range((first, 0, 0)..).map(|(_, (_, it))| it.clone()).collect();
+        encoded.into_iter().filter_map(|it| pb::TrafficHour::decode(it).ok())
+    }
+
+    pub fn summary(&self, period: Period, now: UnixMs) -> pb::TrafficReply {
+        let (intervals, hours_each) = match period {
+            Period::Day => (24, 1),
+            Period::Week => (28, 6),
+            Period::Month => (30, 24),
+        };
+        let last = now.0 / HOUR_MS;
+        let first = (last + 1).saturating_sub(intervals as u64 * hours_each);
+        let names = ["accepted", "delivered", "deferred", "failed", "refused"];
+        let mut outcomes = names
+            .map(|name| pb::TrafficSeries { name: name.to_owned(), counts: vec![0; intervals] });
+        let mut refusals = Tally::<String, Vec<u64>>::new(usize::MAX);
+        let mut senders = Tally::new(usize::MAX);
+        let mut destinations = Tally::new(usize::MAX);
+        for record in self.since(first).take_while(|record| record.hour <= last) {
+            let interval = ((record.hour - first) / hours_each) as usize;
+            let pb::Outcomes { accepted, delivered, deferred, failed, refused } =
+                record.outcomes.unwrap_or_default();
+            for (series, count) in
+                outcomes.iter_mut().zip([accepted, delivered, deferred, failed, refused])
+            {
+                series.counts[interval] += count;
+            }
+            for refusal in &record.refusals {
+                refusals.add_with(&refusal.name, refusal.count, |counts| {
+                    counts.resize(intervals, 0);
+                    counts[interval] += refusal.count;
+                });
+            }
+            record.senders.iter().for_each(|it| senders.add(&it.name, it.count));
+            record.destinations.iter().for_each(|it| destinations.add(&it.name, it.count));
+        }
+        let refusals = refusals.top(SHOWN_MAX).into_iter();
+        pb::TrafficReply {
+            start_ms: first * HOUR_MS,
+            interval_ms: hours_each * HOUR_MS,
+            outcomes: outcomes.into(),
+            refusals: refusals
+                .map(|(name, _, counts)| pb::TrafficSeries {
+                    name: name.clone(),
+                    counts: counts.clone(),
+                })
+                .collect(),
+            senders: senders.top_counts(SHOWN_MAX),
+            destinations: destinations.top_counts(SHOWN_MAX),
+        }
+    }
+}
+
+const fn is_kept(hour: u64, now: UnixMs) -> bool {
+    hour.abs_diff(now.0 / HOUR_MS) <= KEPT_HOURS
+}
+
+impl Persistent for TrafficHours {
+    fn name(&self) -> &'static str {
+        "traffic-hours"
+    }
+
+    fn dump(&self, _: &dyn Clock) -> Vec<Record> {
+        let mut dumped = Vec::new();
+        for (&(hour, node, run), (_, encoded)) in self.records.locked().iter() {
+            dumped.push(([hour, node, run].map(u64::to_be_bytes).concat(), encoded.to_vec()));
+        }
+        dumped
+    }
+
+    fn load(&self, records: Vec<Record>, clock: &dyn Clock) {
+        for record in records.iter().filter_map(|(_, value)| pb::TrafficHour::decode(&**value).ok())
+        {
+            self.add(&record, clock.now());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deliveries_count_once_across_restarts_and_leave_after_a_month() {
+        let at = |hours: u64| UnixMs((500_000 + hours) * HOUR_MS);
+        let peer = TrafficHours::new(2, TrafficCounters::default(), at(0));
+        for _process in 0..2 {
+            let counters = TrafficCounters::default();
+            let hours = TrafficHours::new(1, counters.clone(), at(0));
+            counters.delivered("a@Example.org");
+            let early = hours.take_update(at(0)).unwrap();
+            counters.delivered("b@example.org");
+            let late = hours.take_update(at(1)).unwrap();
+            assert_eq!(hours.take_update(at(1)), None, "an idle node says nothing");
+            for record in [&late, &early, &late] {
+                peer.add(record, at(1));
+            }
+        }
+        let delivered = |period, hours| peer.summary(period, at(hours)).outcomes.remove(1).counts;
+        assert_eq!(delivered(Period::Day, 1)[21..], [0, 4, 0]);
+        assert_eq!(delivered(Period::Day, 24), [0; 24]);
+        assert_eq!(delivered(Period::Week, 24)[22..25], [0, 4, 0]);
+        assert_eq!(delivered(Period::Month, 719)[..2], [4, 0]);
+        let busiest = pb::NamedCount { name: "example.org".to_owned(), count: 4 };
+        assert_eq!(peer.summary(Period::Month, at(1)).destinations, [busiest]);
+        peer.take_update(at(KEPT_HOURS + 1));
+        assert_eq!(peer.since(0).count(), 0);
+    }
+}

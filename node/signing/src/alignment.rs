@@ -1,0 +1,106 @@
+//! Decides whether a post or a forwarded message can keep its author in `From` (DMARC).
+
+use std::sync::Arc;
+
+use ppsw_auth::{
+    dkim::{self, DkimResult},
+    dmarc::{self, Policy},
+};
+use ppsw_base::{AuthResult, Provenance, UnixMs};
+use ppsw_client::traits::BodySource;
+use ppsw_mail::message::header_and_body;
+use ppsw_policy::dns::Dns;
+use ppsw_spool::log::LogError;
+use ppsw_sys::blocking;
+
+use crate::verify::{BodyHashes, Records};
+
+/// Checks if the sender is known to be entitled to the author's address.
+pub fn is_proven(provenance: &Provenance) -> bool {
+    provenance.signs
+        || provenance.authentication.as_ref().is_some_and(|found| found.dmarc == AuthResult::Pass)
+}
+
+/// Returns the domains whose DKIM signatures are valid on a copy. Its first chunk contains its whole
+/// header. `added` are the fields that delivery puts before it.
+pub async fn valid_signers(
+    dns: &Arc<dyn Dns>,
+    copy: &mut dyn BodySource,
+    added: &str,
+    authors: Vec<String>,
+    now: UnixMs,
+) -> Result<Vec<String>, LogError> {
+    let first = copy.next().await?.unwrap_or_default();
+    let (header, body) = header_and_body(&first);
+    if !dkim::is_signed(header) {
+        return Ok(Vec::new());
+    }
+    let header = [added.as_bytes(), header].concat();
+    let mut hashes = BodyHashes::for_header(&header);
+    hashes.add(body).await;
+    while let Some(chunk) = copy.next().await? {
+        hashes.add(&chunk).await;
+    }
+    let (dns, hashes) = (Arc::clone(dns), hashes.finish());
+    let verify = async move {
+        dkim::verify(&Records(&*dns), &header, &hashes, &authors, now.0 / 1_000).await
+    };
+    let signatures = Box::pin(blocking::drive(verify)).await.into_iter();
+    Ok(signatures.filter(|one| one.result == DkimResult::Pass).map(|one| one.domain).collect())
+}
+
+/// Checks if one of these confirmed domains makes DMARC pass for `domain`. Assumes not if that is unknown.
+pub async fn passes(dns: &dyn Dns, domain: &str, confirmed: &[String]) -> bool {
+    for other in confirmed {
+        if other == domain
+            || dmarc::are_aligned(&Records(dns), domain, other).await.unwrap_or(false)
+        {
+            return true;
+        }
+    }
+    false
+}
+
+/// Checks if a modified message would be refused under DMARC. Assumes so if that is unknown.
+pub async fn forbids_changes(dns: &dyn Dns, domain: &str) -> bool {
+    let policy = dmarc::published_policy(&Records(dns), domain).await;
+    !matches!(policy, Ok(None | Some(Policy::None)))
+}
+
+/// Checks if `signer` is in DMARC alignment with `domain`. Assumes so if that is unknown.
+pub async fn is_vouched_for(dns: &dyn Dns, domain: &str, signer: &str) -> bool {
+    let is_below = |inner: &str, outer: &str| {
+        inner.strip_suffix(outer).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+    };
+    is_below(domain, signer)
+        || is_below(signer, domain)
+        || dmarc::are_aligned(&Records(dns), domain, signer).await.unwrap_or(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_policy::dns::FixedDns;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn policy_of_the_nearest_domain_counts() {
+        let dns = FixedDns::default()
+            .with_text("_dmarc.strict.example", "v=DMARC1; p=reject; sp=none")
+            .with_text("_dmarc.loose.example", "v=DMARC1; p=none; sp=quarantine")
+            .with_text("_dmarc.own.strict.example", "v=DMARC1;p=Quarantine")
+            .empty("_dmarc.other.example")
+            .broken("_dmarc.broken.example");
+        for (domain, expected) in [
+            ("strict.example", true),
+            ("sub.strict.example", false),
+            ("own.strict.example", true),
+            ("loose.example", false),
+            ("a.b.loose.example", true),
+            ("other.example", false),
+            ("broken.example", true),
+        ] {
+            assert_eq!(forbids_changes(&dns, domain).await, expected, "{domain}");
+        }
+    }
+}

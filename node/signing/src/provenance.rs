@@ -1,0 +1,125 @@
+//! The provenance of queued messages, including those that an older version has accepted without
+//! recording it. For those, this is the only place that infers the sender from the origin.
+
+use std::{net::SocketAddr, sync::Arc, time::Duration};
+
+use ppsw_base::{AuthResult, Envelope, Provenance, SenderKind};
+use ppsw_mail::{
+    AddrSpec, canonical_address,
+    message::{Authors, bounce::ReturnPath},
+};
+use ppsw_policy::{Configuration, dns::Dns};
+use tokio::time::timeout;
+
+use super::verify::{Sender, SpfCheck};
+
+/// The longest wait for an SPF check after reception. The result of a delivery may be waiting to be
+/// recorded.
+const LATE_SPF_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns the kind of sender. For an old message, a relay host counts as a stranger: only
+/// [`inferred`] can tell them apart.
+pub fn kind_of(envelope: &Envelope) -> SenderKind {
+    let origin = &envelope.origin;
+    match &envelope.provenance {
+        Some(known) => known.kind,
+        None if !origin.authenticated.is_empty() => SenderKind::User,
+        None if !origin.client.is_empty() => SenderKind::Stranger,
+        // Lists discard posts without a sender, and their notices have none.
+        None if origin.protocol == ppsw_lists::PROTOCOL && !envelope.sender.is_empty() => {
+            SenderKind::ListPost
+        }
+        None => SenderKind::Notice,
+    }
+}
+
+/// Whether an untrusted client has sent a message, directly or through one of our lists.
+pub fn is_from_outside(provenance: &Provenance) -> bool {
+    provenance.kind == SenderKind::Stranger || provenance.is_outside_post
+}
+
+/// Whether a message must pass the content filter, if there is one. A list's post did so on its way
+/// to the list.
+pub fn awaits_filter(envelope: &Envelope) -> bool {
+    !matches!(kind_of(envelope), SenderKind::ListPost | SenderKind::Notice)
+        && envelope.provenance.as_ref().is_none_or(|known| !known.is_reinjected)
+}
+
+/// Judges the return path by what was recorded. `None` for a stranger's, if no rule has asked for SPF.
+pub fn return_path(envelope: &Envelope) -> Option<ReturnPath> {
+    match kind_of(envelope) {
+        SenderKind::User | SenderKind::RelayHost | SenderKind::Notice => {
+            Some(ReturnPath::Plausible)
+        }
+        // A list's copy keeps the return path of the post.
+        SenderKind::ListPost if is_verified_post(envelope) => Some(ReturnPath::Plausible),
+        SenderKind::ListPost => Some(ReturnPath::Disowned),
+        SenderKind::Stranger => {
+            let found = envelope.provenance.as_ref()?.authentication.as_ref()?;
+            Some(ReturnPath::by_spf(found.spf))
+        }
+    }
+}
+
+/// Like [`return_path`], but checks SPF now if no rule has done so. Few messages need a report, so
+/// this costs less than a check of every message.
+pub async fn checked_return_path(dns: &Arc<dyn Dns>, envelope: &Envelope) -> ReturnPath {
+    if let Some(recorded) = return_path(envelope) {
+        return recorded;
+    }
+    let Ok(client) = envelope.origin.client.parse::<SocketAddr>() else {
+        return ReturnPath::Plausible;
+    };
+    let helo = envelope.origin.helo.clone();
+    let sender = Sender { client: client.ip(), helo, address: envelope.sender.clone() };
+    let check = SpfCheck::when_needed(Arc::clone(dns), sender);
+    let result = timeout(LATE_SPF_TIMEOUT, check.outcome()).await;
+    ReturnPath::by_spf(result.unwrap_or(AuthResult::TempError))
+}
+
+/// Whether a message to a list, or the list's copy of it, is known to come from both its author and
+/// its return path. Only then may a notice to either of them quote it.
+pub fn is_verified_post(envelope: &Envelope) -> bool {
+    let Some(known) = &envelope.provenance else { return false };
+    match (known.kind, &known.authentication) {
+        (SenderKind::User | SenderKind::RelayHost | SenderKind::Notice, _) => true,
+        (SenderKind::ListPost, _) => known.is_verified_post,
+        (SenderKind::Stranger, Some(found)) => {
+            let is_author = AddrSpec::new(&envelope.sender).is_same(&known.author);
+            found.spf == AuthResult::Pass && (is_author || found.dmarc == AuthResult::Pass)
+        }
+        (SenderKind::Stranger, None) => false,
+    }
+}
+
+/// Infers the provenance of a message that has none, by the policy that is active now.
+pub async fn inferred(
+    configuration: &Configuration,
+    envelope: &Envelope,
+    authors: Authors,
+) -> Provenance {
+    let author = first_author(&authors);
+    let (kind, signs) = match kind_of(envelope) {
+        SenderKind::Notice => (SenderKind::Notice, true),
+        SenderKind::ListPost => (SenderKind::ListPost, false),
+        SenderKind::Stranger | SenderKind::RelayHost | SenderKind::User => {
+            let (kind, signing) = configuration.signing_of_queued(envelope, authors).await;
+            (kind, signing.signs())
+        }
+    };
+    Provenance { kind, author, signs, ..Provenance::default() }
+}
+
+/// Returns the author as envelopes store it.
+pub fn first_author(authors: &Authors) -> String {
+    authors
+        .addresses()
+        .first()
+        .map(|first| canonical_address(first).into_owned())
+        .unwrap_or_default()
+}
+
+/// Returns the domain whose key signs for the author, if the sender may use it.
+pub fn signing_domain(provenance: &Provenance) -> Option<&str> {
+    Some(AddrSpec::new(&provenance.author).parts().filter(|_| provenance.signs)?.1)
+}

@@ -1,0 +1,76 @@
+//! The keys that sign mail now, by domain.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
+
+use ppsw_control::secrets::dkim::SigningKey;
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
+
+/// How long mail waits after the start until this node has the keys. Without them it goes on
+/// unsigned.
+const KEYS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The keys of this node, which other nodes may change at any time. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Keys {
+    ring: watch::Receiver<Option<Arc<KeyRing>>>,
+    /// End of [`KEYS_TIMEOUT`].
+    deadline: Instant,
+}
+
+/// Keys by domain. A domain may have one of each algorithm.
+#[derive(Debug, Default)]
+pub struct KeyRing(HashMap<String, Vec<SigningKey>>);
+
+impl Default for Keys {
+    /// Without any key.
+    fn default() -> Self {
+        Self { ring: watch::channel(Some(Arc::default())).1, deadline: Instant::now() }
+    }
+}
+
+impl Keys {
+    /// Returns the handle, and where the keys are put. Until then they are not known.
+    pub fn new() -> (Self, watch::Sender<Option<Arc<KeyRing>>>) {
+        let (sender, ring) = watch::channel(None);
+        (Self { ring, deadline: Instant::now() + KEYS_TIMEOUT }, sender)
+    }
+
+    /// Whether a key signs for authors in this domain now. Does not wait for the keys.
+    pub fn cover(&self, domain: &str) -> bool {
+        self.ring.borrow().as_ref().is_some_and(|ring| !ring.of(domain).is_empty())
+    }
+
+    /// Returns the present keys. Waits for them after the start.
+    pub async fn current(&self) -> Arc<KeyRing> {
+        if let Some(ring) = &*self.ring.borrow() {
+            return Arc::clone(ring);
+        }
+        let mut keys = self.ring.clone();
+        let known = timeout_at(self.deadline, keys.wait_for(Option::is_some)).await;
+        known.ok().and_then(Result::ok).and_then(|ring| ring.clone()).unwrap_or_default()
+    }
+}
+
+impl KeyRing {
+    pub fn new(keys: Vec<SigningKey>) -> Self {
+        let mut ring = Self::default();
+        for key in keys {
+            ring.0.entry(key.domain.clone()).or_default().push(key);
+        }
+        ring
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the keys for authors in a domain: its own, or those of the nearest domain above it,
+    /// which DMARC accepts as well (RFC 7489 §3.1.1).
+    pub fn of(&self, author: &str) -> &[SigningKey] {
+        let parents = std::iter::successors(Some(author), |domain| Some(domain.split_once('.')?.1));
+        parents.into_iter().find_map(|domain| self.0.get(domain)).map_or(&[], Vec::as_slice)
+    }
+}

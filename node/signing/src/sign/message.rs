@@ -1,0 +1,330 @@
+//! Reads a queued message as the next hop will get it, and makes its DKIM signatures or its ARC seal.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ppsw_auth::{
+    Hashes, SignError,
+    arc::{self, ChainResult},
+    dkim,
+};
+use ppsw_base::{AuthResult, Authentication, UnixMs};
+use ppsw_client::{dot::DotStuffer, traits::BodySource};
+use ppsw_control::secrets::dkim::SigningKey;
+use ppsw_mail::message::{HeaderScan, LineFolder};
+use ppsw_spool::log::LogError;
+use ppsw_sys::{blocking, limits::HEADER_BYTES_MAX};
+use tokio::sync::OnceCell;
+
+use super::KeyRing;
+use crate::verify::BodyHashes;
+
+/// Longest header that is signed: the longest that is accepted, with the fields that we add.
+const SIGNED_HEADER_BYTES_MAX: usize = 2 * HEADER_BYTES_MAX;
+
+/// The domain that signs a message, in canonical form, and the kind of its signature.
+#[derive(Clone, Copy)]
+pub enum Signer<'a> {
+    /// Also signs the fields that the policy names.
+    Dkim(&'a str, &'a [String]),
+    /// Seals the results that were computed when the message arrived.
+    Arc(&'a str, &'a Authentication),
+}
+
+/// How a transport changes the content of a message.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Form {
+    pub strip_nul: bool,
+    pub fold_long_lines: bool,
+}
+
+impl Form {
+    pub const COUNT: usize = 4;
+
+    /// A number below [`Self::COUNT`] that no other form has.
+    pub fn index(self) -> usize {
+        usize::from(self.strip_nul) * 2 + usize::from(self.fold_long_lines)
+    }
+}
+
+/// The hash of one body in each [`Form`], once a signature has needed it. Copies that differ only in their headers share it.
+#[derive(Debug, Default)]
+pub struct SharedHash([OnceCell<Hashes>; Form::COUNT]);
+
+/// The content as it goes to the next hop.
+struct Wire {
+    folder: Option<LineFolder>,
+    stuffer: DotStuffer,
+    has_ended: bool,
+}
+
+/// Reads a message, and returns the fields that sign it. They come before all others. Empty if there
+/// is no key for the domain of the signer. Only the header is read if `shared` has the hash already.
+pub async fn sign(
+    ring: &Arc<KeyRing>,
+    signer: Signer<'_>,
+    body: &mut dyn BodySource,
+    form: Form,
+    shared: &SharedHash,
+    now: UnixMs,
+) -> Result<Bytes, LogError> {
+    let (domain, more, sealed) = match signer {
+        Signer::Dkim(domain, more) => (domain, more.to_vec(), None),
+        Signer::Arc(domain, found) => (domain, Vec::new(), Some(found)),
+    };
+    if ring.of(domain).is_empty() {
+        return Ok(Bytes::new());
+    }
+    let mut wire = Wire::new(form);
+    let Some((header, rest)) = wire.header(body).await? else {
+        tracing::warn!("message sent without a DKIM signature: its header is too long");
+        return Ok(Bytes::new());
+    };
+    let hashes = shared.0[form.index()].get_or_try_init(|| wire.hash(rest, body)).await?.clone();
+    let (ring, domain, sealed) = (Arc::clone(ring), domain.to_owned(), sealed.cloned());
+    // An RSA signature takes a millisecond or more.
+    let made = blocking::run_brief(move || {
+        let message = Message { header, hashes, seconds: now.0 / 1000 };
+        match sealed {
+            Some(found) => message.seal(ring.of(&domain), &found),
+            None => message.sign(ring.of(&domain), &more),
+        }
+    });
+    match made.await {
+        Ok(fields) => Ok(fields.into()),
+        Err(error) => {
+            tracing::warn!("message sent without a DKIM signature: {error}");
+            Ok(Bytes::new())
+        }
+    }
+}
+
+/// Reads the header of a message. It is empty if it is too long.
+pub async fn read_header(body: &mut dyn BodySource) -> Result<Vec<u8>, LogError> {
+    Ok(Wire::new(Form::default()).header(body).await?.unwrap_or_default().0)
+}
+
+/// A message that has been read.
+struct Message {
+    header: Vec<u8>,
+    hashes: Hashes,
+    seconds: u64,
+}
+
+impl Message {
+    fn sign(&self, keys: &[SigningKey], more: &[String]) -> Result<String, SignError> {
+        keys.iter()
+            .map(|key| dkim::sign(&Key(key), &self.header, more, &self.hashes, self.seconds))
+            .collect()
+    }
+
+    fn seal(&self, keys: &[SigningKey], found: &Authentication) -> Result<String, SignError> {
+        // RFC 8617 §4.1 knows no other algorithm.
+        let Some(key) = keys.iter().find(|key| key.algorithm() == "rsa-sha256") else {
+            return Ok(String::new());
+        };
+        let chain = match found.arc {
+            AuthResult::None => ChainResult::None,
+            AuthResult::Pass => ChainResult::Pass,
+            AuthResult::Fail => ChainResult::Fail,
+            _ => ChainResult::TempError,
+        };
+        let Self { header, hashes, seconds } = self;
+        arc::seal(&Key(key), header, hashes, &found.results, chain, *seconds)
+            .map(Option::unwrap_or_default)
+    }
+}
+
+/// A key of the cluster, in the form that `ppsw-auth` uses.
+struct Key<'a>(&'a SigningKey);
+
+impl dkim::Key for Key<'_> {
+    fn domain(&self) -> &str {
+        &self.0.domain
+    }
+
+    fn selector(&self) -> &str {
+        &self.0.selector
+    }
+
+    fn algorithm(&self) -> &str {
+        self.0.algorithm()
+    }
+
+    fn sign(&self, text: &[u8]) -> Result<Vec<u8>, String> {
+        self.0.sign(text)
+    }
+}
+
+impl Wire {
+    fn new(form: Form) -> Self {
+        Self {
+            folder: form.fold_long_lines.then(LineFolder::default),
+            stuffer: DotStuffer::for_bdat(form.strip_nul),
+            has_ended: false,
+        }
+    }
+
+    /// Returns the fields of the header, and the beginning of the body. `None`: the header is too long.
+    async fn header(
+        &mut self,
+        body: &mut dyn BodySource,
+    ) -> Result<Option<(Vec<u8>, Vec<u8>)>, LogError> {
+        let (mut header, mut scan) = (Vec::new(), HeaderScan::default());
+        while let Some(bytes) = self.next(body).await? {
+            header.extend_from_slice(&bytes);
+            if let Some(end) = scan.end(&header) {
+                let rest = header.split_off(end.fields);
+                let rest = rest.strip_prefix(b"\r\n").unwrap_or(&rest).to_vec();
+                return Ok(Some((header, rest)));
+            }
+            if header.len() > SIGNED_HEADER_BYTES_MAX {
+                return Ok(None);
+            }
+        }
+        // A message without an empty line has no body.
+        Ok(Some((header, Vec::new())))
+    }
+
+    /// Hashes the body, whose beginning was read with the header.
+    async fn hash(
+        mut self,
+        beginning: Vec<u8>,
+        body: &mut dyn BodySource,
+    ) -> Result<Hashes, LogError> {
+        let mut hashes = BodyHashes::for_signing();
+        hashes.add(&beginning).await;
+        while let Some(bytes) = self.next(body).await? {
+            hashes.add(&bytes).await;
+        }
+        Ok(hashes.finish())
+    }
+
+    async fn next(&mut self, body: &mut dyn BodySource) -> Result<Option<Vec<u8>>, LogError> {
+        if self.has_ended {
+            return Ok(None);
+        }
+        let chunk = body.next().await?;
+        self.has_ended = chunk.is_none();
+        Ok(Some(self.encode(chunk.as_deref())))
+    }
+
+    /// Returns what the next hop gets for a chunk; `None` is the end.
+    fn encode(&mut self, chunk: Option<&[u8]>) -> Vec<u8> {
+        let mut out = Vec::new();
+        match (&mut self.folder, chunk) {
+            (Some(folder), Some(chunk)) => {
+                let (made, rest) = folder.feed(chunk);
+                self.stuffer.encode(&made, &mut out);
+                self.stuffer.encode(rest, &mut out);
+            }
+            (Some(folder), None) => self.stuffer.encode(&folder.finish(), &mut out),
+            (None, Some(chunk)) => self.stuffer.encode(chunk, &mut out),
+            (None, None) => {}
+        }
+        if chunk.is_none() {
+            self.stuffer.finish(&mut out);
+        }
+        out
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use async_trait::async_trait;
+    use base64::{Engine as _, prelude::BASE64_STANDARD};
+
+    use super::*;
+
+    /// Hands out a text in pieces of this size.
+    struct Pieces(&'static [u8], usize);
+
+    #[async_trait]
+    impl BodySource for Pieces {
+        async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
+            let (piece, rest) = self.0.split_at(self.1.min(self.0.len()));
+            self.0 = rest;
+            Ok(Some(Bytes::from_static(piece)).filter(|piece| !piece.is_empty()))
+        }
+    }
+
+    /// The key of RFC 8463, appendix A.
+    fn ring() -> Arc<KeyRing> {
+        let der = BASE64_STANDARD
+            .decode("MC4CAQAwBQYDK2VwBCIEIJ1hsZ3v/VpguoRK9JLsLMREScVpezJpGXA7rAMcrn9g");
+        let key =
+            SigningKey::new("x.example".into(), "s".into(), "ed25519", &der.unwrap()).unwrap();
+        Arc::new(KeyRing::new(vec![key]))
+    }
+
+    async fn signed(text: &'static [u8], size: usize, form: Form) -> String {
+        signed_sharing(&mut Pieces(text, size), form, &SharedHash::default()).await
+    }
+
+    async fn signed_sharing(body: &mut Pieces, form: Form, shared: &SharedHash) -> String {
+        let signer = Signer::Dkim("sub.x.example", &[]);
+        let fields = sign(&ring(), signer, body, form, shared, UnixMs(5_000)).await.unwrap();
+        String::from_utf8(fields.to_vec()).unwrap()
+    }
+
+    const MESSAGE: &[u8] =
+        b"Received: x\r\nfrom: A <a@Sub.X.example>\r\nSubject: x\r\n y\r\n\r\na  b \r\n\r\n";
+
+    #[tokio::test]
+    async fn signature_does_not_depend_on_the_pieces() {
+        let whole = signed(MESSAGE, 1_000, Form::default()).await;
+        let unfolded = whole.replace("\r\n\t", " ");
+        assert!(
+            unfolded
+                .contains(" d=x.example; s=s; t=5; h=From:From:Reply-To:Subject:Subject:To:Cc;")
+        );
+        assert!(whole.lines().all(|line| line.len() < 80), "{whole}");
+        for size in 1..MESSAGE.len() {
+            assert_eq!(signed(MESSAGE, size, Form::default()).await, whole);
+        }
+        let folding = Form { fold_long_lines: true, strip_nul: true };
+        assert_eq!(signed(MESSAGE, 7, folding).await, whole);
+    }
+
+    #[tokio::test]
+    async fn copies_with_other_headers_share_the_hash_of_each_form() {
+        let first = b"From: a@x.example\r\nTo: a@y.example\r\n\r\nbody with a \0 in it\r\n";
+        let second = b"From: a@x.example\r\nTo: b@y.example\r\n\r\nbody with a \0 in it\r\n";
+        let shared = SharedHash::default();
+        for form in [Form::default(), Form { strip_nul: true, fold_long_lines: false }] {
+            signed_sharing(&mut Pieces(first, 4), form, &shared).await;
+            let mut copy = Pieces(second, 4);
+            assert_eq!(
+                signed_sharing(&mut copy, form, &shared).await,
+                signed(second, 4, form).await
+            );
+            assert!(!copy.0.is_empty(), "the body was read again");
+        }
+    }
+
+    #[tokio::test]
+    async fn only_domains_with_a_key_sign() {
+        for domain in ["y.example", "example", "xx.example", ""] {
+            let (mut body, form) = (Pieces(MESSAGE, 9), Form::default());
+            let signer = Signer::Dkim(domain, &[]);
+            let shared = SharedHash::default();
+            let fields = sign(&ring(), signer, &mut body, form, &shared, UnixMs(0)).await;
+            assert_eq!(fields.unwrap(), "");
+        }
+        assert!(signed(b"From: a@x.example\r\n", 9, Form::default()).await.contains("d=x.example"));
+    }
+
+    #[tokio::test]
+    async fn blank_body_counts_as_empty() {
+        let empty =
+            BASE64_STANDARD.encode(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, b""));
+        for text in [
+            b"From: a@x.example\r\n\r\n".as_slice(),
+            b"From: a@x.example\r\n\r\n\r\n",
+            b"From: a@x.example\r\n\r\n \t\r\n \r\n",
+        ] {
+            let field = signed(text, 1_000, Form::default()).await;
+            assert!(field.contains(&format!("bh={empty};")), "{field}");
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! Finds out when the DNS has the records of new keys.
+
+use std::{sync::Arc, time::Duration};
+
+use ppsw_base::{Clock as _, SystemClock};
+use ppsw_control::{Plane, secrets::dkim::is_published};
+use ppsw_policy::dns::Dns;
+use ppsw_proto::control::{StartDkimKey, command::Change};
+use ppsw_shared::leader::OnLeader;
+
+/// Pause between two looks at the DNS for the records of new keys.
+const RECORDS_PERIOD: Duration = Duration::from_secs(5);
+
+/// Lets new keys sign when the DNS has their records. One node does this for all. Never returns.
+pub async fn watch_records(plane: Plane, dns: Arc<dyn Dns>) {
+    let mut job = OnLeader::every(RECORDS_PERIOD, || plane.leads_control());
+    loop {
+        job.turn().await;
+        let state = plane.state();
+        for key in state.dkim_keys.values().filter(|key| key.signing_ms == 0) {
+            let record = format!("{}._domainkey.{}", key.selector, key.domain);
+            let Ok(texts) = dns.texts(&record).await else { continue };
+            if !is_published(&key.value, &texts) {
+                continue;
+            }
+            let start = StartDkimKey {
+                domain: key.domain.clone(),
+                selector: key.selector.clone(),
+                at_ms: SystemClock.now().0,
+            };
+            match plane.command(Change::StartDkimKey(start)).await {
+                Ok(_) => tracing::info!(record, "DKIM record found in DNS; the key is now active"),
+                Err(error) => tracing::warn!(record, "cannot activate a DKIM key: {error}"),
+            }
+        }
+    }
+}

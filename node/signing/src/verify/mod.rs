@@ -1,0 +1,201 @@
+//! Authenticates the sender of a message in a session: SPF, DKIM, DMARC and ARC (see [`ppsw_auth`]).
+//!
+//! [`BodyHashes`] reads the body while it arrives, so no message is kept in memory. SPF starts at
+//! `MAIL`; the other checks run when a rule first wants a result.
+
+mod body;
+mod finding;
+mod lookup;
+mod spf;
+mod tally;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use futures::future::{BoxFuture, join};
+use ppsw_auth::{
+    Hashes, arc, dkim,
+    dmarc::{self, Dmarc, DmarcResult, Policy},
+};
+use ppsw_base::{AuthResult, Authentication, UnixMs};
+use ppsw_mail::{canonical, message::Authors};
+use ppsw_policy::{Check, Finding, dns::Dns};
+use tokio::sync::OnceCell;
+
+pub use body::BodyHashes;
+use finding::Outcome;
+pub use lookup::Records;
+pub use spf::{Sender, SpfCheck};
+pub use tally::Row;
+
+use ppsw_sys::{blocking, limits};
+
+/// Tells whether the policy trusts the seals of a domain.
+pub(crate) type Trust = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+
+/// Tells whether a rule of the policy asks for a result of DMARC.
+pub(crate) type Interest = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+
+/// A message as it came, before any rewriting.
+pub struct Original {
+    pub header: Vec<u8>,
+    pub authors: Authors,
+    pub body: BodyHashes,
+}
+
+/// The surroundings in which a message is checked.
+#[derive(Clone)]
+pub struct Site {
+    pub dns: Arc<dyn Dns>,
+    /// Our name in `Authentication-Results`.
+    pub server: String,
+    pub trusts: Trust,
+    pub is_tested: Interest,
+    pub now: UnixMs,
+    /// The cluster sends DMARC reports.
+    pub reports: bool,
+}
+
+/// The checks of one message.
+#[derive(Clone)]
+pub struct SenderCheck {
+    site: Site,
+    spf: SpfCheck,
+    header: Vec<u8>,
+    authors: Authors,
+    hashes: Hashes,
+    report: OnceCell<Report>,
+}
+
+/// The results of all checks.
+#[derive(Clone, Debug)]
+struct Report {
+    spf: AuthResult,
+    dkim: Outcome,
+    dmarc: Outcome,
+    arc: AuthResult,
+    /// The value of `Authentication-Results`.
+    results: String,
+    rows: Vec<Row>,
+}
+
+impl std::fmt::Debug for SenderCheck {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SenderCheck").field("authors", &self.authors).finish_non_exhaustive()
+    }
+}
+
+impl SenderCheck {
+    pub fn new(site: Site, spf: SpfCheck, message: Original) -> Self {
+        let Original { header, authors, body } = message;
+        Self { site, spf, header, authors, hashes: body.finish(), report: OnceCell::new() }
+    }
+
+    pub async fn finding(&self, check: Check) -> Finding {
+        match check {
+            Check::Spf => finding::spf(&self.spf.result().await).finding,
+            Check::Dkim => self.report().await.dkim.finding.clone(),
+            Check::Dmarc => self.report().await.dmarc.finding.clone(),
+        }
+    }
+
+    /// Returns `Authentication-Results` (RFC 8601) with its CRLF.
+    pub async fn field(&self) -> String {
+        format!("Authentication-Results: {}\r\n", self.report().await.results)
+    }
+
+    /// Returns the results for the envelope, if a rule has asked for them. `sealable`: they are also
+    /// in the header.
+    pub fn authentication(&self, sealable: bool) -> Option<Authentication> {
+        let Report { spf, dkim, dmarc, arc, results, .. } = self.report.get()?;
+        let results = if sealable { results.clone() } else { String::new() };
+        Some(Authentication {
+            spf: *spf,
+            dkim: dkim.result,
+            dmarc: dmarc.result,
+            arc: *arc,
+            results,
+        })
+    }
+
+    /// Returns the results for DMARC reports, if a rule has asked for them.
+    pub fn rows(&self) -> &[Row] {
+        self.report.get().map_or(&[], |report| report.rows.as_slice())
+    }
+
+    async fn report(&self) -> &Report {
+        self.report.get_or_init(|| self.verify_anywhere()).await
+    }
+
+    /// Boxed, so that the future of every session does not grow.
+    fn verify_anywhere(&self) -> BoxFuture<'_, Report> {
+        if self.header.len() <= limits::LONG_HEADER_BYTES {
+            return Box::pin(self.verify());
+        }
+        let check = self.clone();
+        Box::pin(blocking::drive(async move { check.verify().await }))
+    }
+
+    async fn verify(&self) -> Report {
+        let (dns, now) = (Records(&*self.site.dns), self.site.now.0 / 1000);
+        let domains = self.authors.domains().into_iter();
+        let domains: Vec<String> = domains.map(|domain| canonical(domain).into_owned()).collect();
+        let (signatures, chain) = join(
+            dkim::verify(&dns, &self.header, &self.hashes, &domains, now),
+            arc::verify(&dns, &self.header, &self.hashes, now),
+        )
+        .await;
+        let spf = self.spf.result().await;
+        let mut found = dmarc::check(&dns, &domains, &spf, &signatures).await;
+        let claimed = || {
+            finding::dmarc(dmarc::strictest(&found), &*self.site.is_tested).finding.result_keywords
+        };
+        let fault = Finding::of_faulty_authors(&self.authors, spf.is_helo, claimed);
+        let dmarc = match fault {
+            Some(finding) => Outcome { result: AuthResult::PermError, finding },
+            None => self.judge(&found, &chain),
+        };
+        if dmarc.result == AuthResult::PermError {
+            let (result, domain, why) = (DmarcResult::PermError, String::new(), String::new());
+            found = vec![Dmarc { result, domain, published: None, why }];
+        }
+        Report {
+            rows: if self.site.reports {
+                tally::rows(&found, &spf, &signatures)
+            } else {
+                Vec::new()
+            },
+            spf: finding::spf(&spf).result,
+            dkim: finding::dkim(&signatures),
+            dmarc,
+            arc: finding::arc(chain.result),
+            results: ppsw_auth::results(&self.site.server, &spf, &signatures, &found, &chain),
+        }
+    }
+
+    /// Returns the strictest result. A policy does not apply to a domain that a trusted host has seen
+    /// pass, before it forwarded and perhaps changed the message.
+    fn judge(&self, found: &[Dmarc], chain: &arc::Chain) -> Outcome {
+        let (mut found, mut witness) = (found.to_vec(), None);
+        for dmarc in &mut found {
+            let spared = match dmarc.result {
+                DmarcResult::Fail(_) => DmarcResult::Fail(Policy::None),
+                DmarcResult::TempError(Some(_)) => DmarcResult::TempError(Some(Policy::None)),
+                _ => continue,
+            };
+            if let Some(host) = chain.witness(&dmarc.domain, &*self.site.trusts) {
+                dmarc.result = spared;
+                witness = Some((host, dmarc.domain.clone()));
+            }
+        }
+        let strictest = dmarc::strictest(&found);
+        let mut outcome = finding::dmarc(strictest, &*self.site.is_tested);
+        if let Some((host, domain)) = witness
+            && strictest.is_some_and(|strictest| strictest.domain == domain)
+        {
+            outcome.finding.why += &format!(", but {host} has seen it pass (ARC)");
+        }
+        outcome
+    }
+}

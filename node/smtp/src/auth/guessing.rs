@@ -1,0 +1,153 @@
+//! Counts failed authentications by host. A host that guesses passwords is blocked for a while,
+//! however many sessions it opens.
+
+use std::{
+    collections::HashMap,
+    net::IpAddr,
+    sync::Mutex,
+    time::{Duration, Instant},
+};
+
+use ppsw_base::{Clock, MutexExt as _, UnixMs};
+use ppsw_shared::cache::{Persistent, Record};
+
+use crate::admission::host_of;
+
+/// Failed AUTH commands of one host within [`AUTH_FAILURES_TIME`] after which it is blocked. A
+/// household behind one address with some outdated passwords stays below it, and a guesser gets at
+/// most fifteen thousand tries a day.
+const AUTH_FAILURES_PER_HOST_MAX: u32 = 100;
+
+/// See [`AUTH_FAILURES_PER_HOST_MAX`].
+const AUTH_FAILURES_TIME: Duration = Duration::from_secs(600);
+
+/// Hosts whose failures are counted, in a few megabytes of memory.
+const AUTH_HOSTS_MAX: usize = 50_000;
+
+/// Counts by host: an IPv4 address, or an IPv6 network of 64 bits. One per node.
+#[derive(Debug, Default)]
+pub(crate) struct Guessing {
+    hosts: Mutex<HashMap<IpAddr, Failures>>,
+}
+
+#[derive(Debug)]
+struct Failures {
+    since: Instant,
+    count: u32,
+}
+
+impl Guessing {
+    /// Whether the host has failed too often recently.
+    pub(crate) fn is_blocked(&self, client: IpAddr, now: Instant) -> bool {
+        let hosts = self.hosts.locked();
+        let failures = hosts.get(&host_of(client));
+        failures.is_some_and(|f| f.is_recent(now) && f.count >= AUTH_FAILURES_PER_HOST_MAX)
+    }
+
+    pub(crate) fn failed(&self, client: IpAddr, now: Instant) {
+        let mut hosts = self.hosts.locked();
+        let host = host_of(client);
+        if hosts.len() >= AUTH_HOSTS_MAX && !hosts.contains_key(&host) {
+            hosts.retain(|_, failures| failures.is_recent(now));
+            if hosts.len() >= AUTH_HOSTS_MAX {
+                // With so many guessers, one more or less does not matter. Sessions have their own
+                // limit.
+                return;
+            }
+        }
+        let fresh = Failures { since: now, count: 0 };
+        let failures = hosts.entry(host).or_insert(fresh);
+        if !failures.is_recent(now) {
+            *failures = Failures { since: now, count: 0 };
+        }
+        failures.count = failures.count.saturating_add(1);
+    }
+}
+
+impl Failures {
+    fn is_recent(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.since) < AUTH_FAILURES_TIME
+    }
+}
+
+impl Persistent for Guessing {
+    fn name(&self) -> &'static str {
+        "guessing"
+    }
+
+    fn dump(&self, clock: &dyn Clock) -> Vec<Record> {
+        let (now, unix_now) = (clock.instant(), clock.now().0);
+        let hosts = self.hosts.locked();
+        let recent = hosts.iter().filter(|(_, failures)| failures.is_recent(now));
+        let record = |(host, failures): (&IpAddr, &Failures)| {
+            let age = now.saturating_duration_since(failures.since).as_millis();
+            let since = unix_now.saturating_sub(u64::try_from(age).unwrap_or(u64::MAX));
+            let value = [&since.to_be_bytes()[..], &failures.count.to_be_bytes()].concat();
+            (host.to_string().into_bytes(), value)
+        };
+        recent.map(record).collect()
+    }
+
+    fn load(&self, records: Vec<Record>, clock: &dyn Clock) {
+        let mut hosts = self.hosts.locked();
+        for (host, value) in records.iter().take(AUTH_HOSTS_MAX) {
+            let host = std::str::from_utf8(host).ok().and_then(|host| host.parse().ok());
+            let Some((host, (since, count))) = host.zip(value.split_first_chunk::<8>()) else {
+                continue;
+            };
+            let Ok(count) = <[u8; 4]>::try_from(count) else { continue };
+            let age = clock.now().since(UnixMs(u64::from_be_bytes(*since)));
+            let since = clock.instant().checked_sub(age).unwrap_or_else(|| clock.instant());
+            let count = u32::from_be_bytes(count);
+            hosts.entry(host).or_insert(Failures { since, count });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_base::SystemClock;
+
+    use super::*;
+
+    #[test]
+    fn host_that_guesses_is_blocked_for_a_while() {
+        let (guessing, now) = (Guessing::default(), SystemClock.instant());
+        let (bad, good) = ("192.0.2.1".parse().unwrap(), "192.0.2.2".parse().unwrap());
+        for _ in 0..AUTH_FAILURES_PER_HOST_MAX {
+            assert!(!guessing.is_blocked(bad, now));
+            guessing.failed(bad, now);
+        }
+        assert!(guessing.is_blocked(bad, now) && !guessing.is_blocked(good, now));
+        let again = Guessing::default();
+        again.load(guessing.dump(&SystemClock), &SystemClock);
+        assert!(again.is_blocked(bad, now), "also after a restart");
+        let later = now + AUTH_FAILURES_TIME;
+        assert!(!guessing.is_blocked(bad, later));
+        guessing.failed(bad, later);
+        assert!(!guessing.is_blocked(bad, later), "counted anew");
+    }
+
+    #[test]
+    fn known_host_is_blocked_though_the_table_is_full() {
+        let (guessing, now) = (Guessing::default(), SystemClock.instant());
+        let host = |n: u32| IpAddr::from(n.to_be_bytes());
+        for n in 0..=u32::try_from(AUTH_HOSTS_MAX).unwrap() {
+            guessing.failed(host(n), now);
+        }
+        for _ in 0..AUTH_FAILURES_PER_HOST_MAX {
+            guessing.failed(host(0), now);
+        }
+        assert!(guessing.is_blocked(host(0), now));
+    }
+
+    #[test]
+    fn ipv6_network_is_one_host() {
+        let (guessing, now) = (Guessing::default(), SystemClock.instant());
+        for n in 0..AUTH_FAILURES_PER_HOST_MAX {
+            guessing.failed(format!("2001:db8::{n:x}").parse().unwrap(), now);
+        }
+        assert!(guessing.is_blocked("2001:db8::ffff".parse().unwrap(), now));
+        assert!(!guessing.is_blocked("2001:db8:0:1::1".parse().unwrap(), now));
+    }
+}

@@ -1,0 +1,120 @@
+//! Sessions that have authenticated. They end when their user is locked, or when their password is changed or revoked.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex},
+};
+
+use ppsw_base::MutexExt as _;
+use ppsw_policy::accounts::ApplicationPassword;
+use tokio_util::sync::CancellationToken;
+
+use crate::front_end::FrontEnd;
+
+/// The open logins of a node.
+#[derive(Default)]
+pub(crate) struct Logins(Mutex<Open>);
+
+#[derive(Default)]
+struct Open {
+    /// Number of the last login.
+    last: u64,
+    accounts: HashMap<u64, Account>,
+}
+
+struct Account {
+    user: String,
+    /// See [`ppsw_policy::Configuration::holder_mark`].
+    holder: String,
+    proof: Proof,
+    revoked: CancellationToken,
+}
+
+/// The means by which a user has logged in.
+pub(crate) enum Proof {
+    /// Another machine has checked the user.
+    Elsewhere,
+    /// The password with this hash in `users/passwd`.
+    Password(String),
+    Application(Arc<ApplicationPassword>),
+}
+
+impl From<Option<String>> for Proof {
+    fn from(hash: Option<String>) -> Self {
+        hash.map_or(Self::Elsewhere, Self::Password)
+    }
+}
+
+/// The login of one session. Dropping it logs out.
+pub(crate) struct Login {
+    front: Arc<FrontEnd>,
+    number: u64,
+    /// When the application password expires.
+    expiry_ms: Option<u64>,
+}
+
+impl Login {
+    /// Begins a login. The token is cancelled when the session has to end.
+    pub(crate) fn new(
+        front: &Arc<FrontEnd>,
+        user: String,
+        proof: Proof,
+    ) -> (Self, CancellationToken) {
+        let revoked = CancellationToken::new();
+        let expiry_ms = match &proof {
+            Proof::Application(password) => password.validity.expiry.map(|expiry| expiry.at_ms),
+            Proof::Elsewhere | Proof::Password(_) => None,
+        };
+        let holder = front.rules.current().holder_mark(&user);
+        let account = Account { user, holder, proof, revoked: revoked.clone() };
+        let mut open = front.activity.logins.0.locked();
+        open.last += 1;
+        let number = open.last;
+        // Also checked now, because lock or password may have changed during the authentication.
+        front.end_if_revoked(open.accounts.entry(number).insert_entry(account).get());
+        (Self { front: Arc::clone(front), number, expiry_ms }, revoked)
+    }
+
+    /// Whether the password has expired. Unlike a revocation, that is no event which could cancel
+    /// the token at once.
+    pub(crate) fn has_expired(&self) -> bool {
+        self.expiry_ms.is_some_and(|at| at <= self.front.clock.now().0)
+    }
+}
+
+impl Drop for Login {
+    fn drop(&mut self) {
+        self.front.activity.logins.0.locked().accounts.remove(&self.number);
+    }
+}
+
+impl std::fmt::Debug for Logins {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Logins").finish_non_exhaustive()
+    }
+}
+
+impl FrontEnd {
+    /// Ends the sessions of users that are locked, or whose password differs from the one that was
+    /// used. Call it after each change of locks and passwords.
+    pub fn end_revoked(&self) {
+        let open = self.activity.logins.0.locked();
+        open.accounts.values().for_each(|account| self.end_if_revoked(account));
+    }
+
+    fn end_if_revoked(&self, account: &Account) {
+        let policy = self.rules.current();
+        let is_valid = match &account.proof {
+            Proof::Elsewhere => !policy.is_shut_out(&account.user),
+            Proof::Password(hash) => policy.password_hash(&account.user) == Some(hash.as_str()),
+            Proof::Application(password) => {
+                !password.validity.has_expired(self.clock.now().0)
+                    && policy.is_valid_password(&account.user, password)
+            }
+        };
+        let is_same_person = policy.holder_mark(&account.user) == account.holder;
+        if !is_valid || !is_same_person || (self.is_locked)(&account.user) {
+            account.revoked.cancel();
+        }
+    }
+}

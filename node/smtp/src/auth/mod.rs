@@ -1,0 +1,429 @@
+//! AUTH PLAIN, LOGIN, EXTERNAL and SCRAM-SHA-256 (RFC 4954, RFC 4616, RFC 4422 appendix A).
+//!
+//! PLAIN and LOGIN contain the password in clear, so they need TLS. Passwords are wiped from memory
+//! after use and never logged. EXTERNAL has none: it is for clients that are trusted to name their
+//! users (section 3.3 of Finch's paper, see README.md).
+
+pub(super) mod guessing;
+pub(super) mod logins;
+mod md5_crypt;
+mod password;
+pub(super) mod scram;
+
+use std::{net::IpAddr, sync::Arc};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use ppsw_filter::{
+    dovecot::{self, Answer},
+    saslauthd,
+};
+use ppsw_mail::smtp::reply::{self, Reply};
+use ppsw_observe::flow::Evidence;
+use ppsw_policy::{
+    Configuration, accounts::ApplicationPassword, passwords::BadHash, tables::line::folded,
+};
+use ppsw_proto::control::FlowStep;
+use scram::{Challenged, First};
+use zeroize::Zeroizing;
+
+use super::front_end::FrontEnd;
+
+/// Longest user name, in octets: RFC 4616 §2 asks for 255.
+const USER_BYTES_MAX: usize = 255;
+
+/// Name of the mechanism.
+pub(super) const EXTERNAL: &str = "EXTERNAL";
+
+/// An exchange that waits for the client's next line.
+#[derive(Debug)]
+pub(super) enum Exchange {
+    /// PLAIN without initial response.
+    Plain,
+    /// EXTERNAL; the user name comes next.
+    External,
+    /// SCRAM without initial response.
+    Scram,
+    /// SCRAM; the proof comes next.
+    ScramProof(Box<Challenged>),
+    /// SCRAM; the client has to accept our proof with an empty line.
+    ScramEnd(Box<Challenged>),
+    /// LOGIN; the user name comes next.
+    LoginUser,
+    /// LOGIN; the password comes next.
+    LoginPassword { user: String },
+}
+
+/// Next step of an exchange.
+#[derive(Debug)]
+pub(super) enum Step {
+    /// Send the reply (334) and wait for a line.
+    Challenge(Exchange, Reply),
+    /// The client has sent everything.
+    Credentials(Credentials),
+    /// EXTERNAL: the user, who needs no password.
+    Trusted(String),
+    /// SCRAM: the client has named its user.
+    Scram(First),
+    /// SCRAM: whether the client has proved that it knows the password.
+    Proved(Box<Challenged>, bool),
+    /// It ended without credentials.
+    Failed(Reply),
+}
+
+impl Step {
+    /// Replaces the name that the client has sent, before anything checks it.
+    pub(super) fn with_canonical_login(mut self, policy: &Configuration) -> Self {
+        match &mut self {
+            Self::Credentials(Credentials { user, .. })
+            | Self::Trusted(user)
+            | Self::Scram(First { user, .. }) => *user = policy.canonical_login(user),
+            Self::Challenge(..) | Self::Proved(..) | Self::Failed(_) => {}
+        }
+        self
+    }
+}
+
+/// User name and password that the client sent.
+pub(super) struct Credentials {
+    pub(super) mechanism: &'static str,
+    pub(super) user: String,
+    password: Zeroizing<Vec<u8>>,
+}
+
+impl std::fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Credentials").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
+/// Result of a login that is not part of an SMTP session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Login {
+    Right,
+    /// Also for locked users.
+    Wrong,
+    /// This client has failed too often, also by SMTP.
+    Blocked,
+    /// Dovecot or saslauthd gives no verdict.
+    Unavailable,
+}
+
+/// Checks a password that did not come by SMTP. Failures count with those of SMTP sessions.
+/// A name is wrong unless it comes from [`Configuration::canonical_login`].
+pub async fn check_password(
+    front: &FrontEnd,
+    service: &'static str,
+    client: IpAddr,
+    user: String,
+    password: Zeroizing<Vec<u8>>,
+) -> Login {
+    if front.activity.guessing.is_blocked(client, front.clock.instant()) {
+        return Login::Blocked;
+    }
+    if !user.is_empty() && user.len() <= USER_BYTES_MAX {
+        let policy = front.rules.current();
+        let login = policy.canonical_login(&user);
+        let credentials = Credentials { mechanism: "PLAIN", user: login, password };
+        match credentials.verify(front, policy, service, (client, None)).await {
+            // The caller goes on with the name as it was typed. If Dovecot ignores domains, a user
+            // could otherwise become their namesake in another domain.
+            Answer::Right(name) if folded(&name) == folded(&user) => return Login::Right,
+            Answer::Right(_) | Answer::Wrong => {}
+            Answer::Unavailable => return Login::Unavailable,
+        }
+    }
+    front.activity.guessing.failed(client, front.clock.instant());
+    Login::Wrong
+}
+
+/// Hash for users without a password, so that refusing them takes as long as refusing a wrong
+/// password. Nobody knows its password.
+const NOBODY: &str = "$6$ppswitch$rktyceHJUV2tAhkFOyiXLUNqnokh1.pFsEavzqggWcZ1wPRxiRjJra9NGDbX/n7cVUy7PgpvyqrxF7sYAj93B/";
+
+/// Mechanisms that are not for everybody.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Offers {
+    pub(super) external: bool,
+    pub(super) scram: bool,
+}
+
+impl Exchange {
+    /// Begins an exchange. `initial`: the response that came with the command.
+    pub(super) fn begin(mechanism: &str, initial: Option<&str>, offers: Offers) -> Step {
+        let exchange = if mechanism.eq_ignore_ascii_case("PLAIN") {
+            Self::Plain
+        } else if mechanism.eq_ignore_ascii_case("LOGIN") {
+            Self::LoginUser
+        } else if offers.external && mechanism.eq_ignore_ascii_case(EXTERNAL) {
+            Self::External
+        } else if offers.scram && mechanism.eq_ignore_ascii_case(scram::NAME) {
+            Self::Scram
+        } else {
+            let text = "Mechanism is not supported; use PLAIN or LOGIN";
+            return Step::Failed(Reply::new(504, reply::BAD_PARAMETER, text));
+        };
+        match initial {
+            // `=` is an empty initial response (RFC 4954 §4).
+            Some("=") => exchange.respond(b""),
+            Some(response) => exchange.respond(response.as_bytes()),
+            None => {
+                let challenge = exchange.challenge();
+                Step::Challenge(exchange, challenge)
+            }
+        }
+    }
+
+    /// Handles the client's next line.
+    pub(super) fn respond(self, line: &[u8]) -> Step {
+        if line == b"*" {
+            return Step::Failed(Reply::new(501, reply::PROTOCOL, "Authentication cancelled"));
+        }
+        let malformed =
+            || Step::Failed(Reply::new(501, reply::SYNTAX, "Response is malformed or not base64"));
+        let Ok(response) = STANDARD.decode(line).map(Zeroizing::new) else { return malformed() };
+        match self {
+            Self::Plain => match plain(&response) {
+                Some((user, password)) => user_name(user).map_or_else(Step::Failed, |user| {
+                    let password = Zeroizing::new(password.to_vec());
+                    Step::Credentials(Credentials { mechanism: "PLAIN", user, password })
+                }),
+                None => malformed(),
+            },
+            Self::External => user_name(&response).map_or_else(Step::Failed, Step::Trusted),
+            Self::Scram => match First::parse(&response) {
+                Some(first) => match user_name(first.user.as_bytes()) {
+                    Ok(_) => Step::Scram(first),
+                    Err(reply) => Step::Failed(reply),
+                },
+                None => malformed(),
+            },
+            Self::ScramProof(challenged) => match challenged.check(&response) {
+                Some(answer) => {
+                    let reply = Reply::plain(334, STANDARD.encode(answer));
+                    Step::Challenge(Self::ScramEnd(challenged), reply)
+                }
+                None => Step::Proved(challenged, false),
+            },
+            Self::ScramEnd(challenged) => Step::Proved(challenged, true),
+            Self::LoginUser => user_name(&response).map_or_else(Step::Failed, |user| {
+                let exchange = Self::LoginPassword { user };
+                let challenge = exchange.challenge();
+                Step::Challenge(exchange, challenge)
+            }),
+            Self::LoginPassword { user } => {
+                Step::Credentials(Credentials { mechanism: "LOGIN", user, password: response })
+            }
+        }
+    }
+
+    fn challenge(&self) -> Reply {
+        Reply::plain(
+            334,
+            match self {
+                Self::Plain
+                | Self::External
+                | Self::Scram
+                | Self::ScramProof(_)
+                | Self::ScramEnd(_) => String::new(),
+                Self::LoginUser => STANDARD.encode("Username:"),
+                Self::LoginPassword { .. } => STANDARD.encode("Password:"),
+            },
+        )
+    }
+}
+
+/// Returns user and password of `[authzid] NUL authcid NUL password` (RFC 4616 §2). Nobody may act
+/// for another user.
+fn plain(response: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut parts = response.split(|b| *b == 0);
+    let authorise = parts.next()?;
+    let user = parts.next()?;
+    let password = parts.next()?;
+    let good = parts.next().is_none() && (authorise.is_empty() || authorise == user);
+    good.then_some((user, password))
+}
+
+/// Accepts any name that the password table may contain.
+fn user_name(bytes: &[u8]) -> Result<String, Reply> {
+    let name = str::from_utf8(bytes).ok().filter(|name| {
+        (1..=USER_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control)
+    });
+    name.map(str::to_owned).ok_or_else(|| {
+        let text = format!(
+            "User name must be 1 to {USER_BYTES_MAX} octets of UTF-8 without control characters"
+        );
+        Reply::new(501, reply::SYNTAX, text)
+    })
+}
+
+impl Credentials {
+    /// Returns the account and the application password that these are, unless the user is locked.
+    pub(super) async fn as_application(
+        &self,
+        front: &FrontEnd,
+        policy: &Configuration,
+    ) -> Option<(String, ApplicationPassword)> {
+        let password = Box::pin(policy.application_password(&self.user, &self.password)).await?;
+        // A table of senders may know the user only by the bare name that they have typed.
+        let account = policy.account(&self.user)?;
+        let name = if self.user.contains('@') {
+            account.name().to_owned()
+        } else {
+            self.user.to_lowercase()
+        };
+        (!(front.is_locked)(&name)).then_some((name, password))
+    }
+
+    /// Checks the password with `users/passwd`, or with Dovecot or saslauthd if the user has no
+    /// hash there. For a locked user, it is wrong.
+    pub(super) async fn verify(
+        self,
+        front: &FrontEnd,
+        policy: Arc<Configuration>,
+        service: &'static str,
+        (client, server): (IpAddr, Option<IpAddr>),
+    ) -> Answer {
+        let user = self.user.clone();
+        let options = policy.options();
+        let answer = if !options.has_login_server() || policy.password_hash(&user).is_some() {
+            let is_right = self.fits_hash(front, Arc::clone(&policy)).await;
+            if is_right { Answer::Right(user.clone()) } else { Answer::Wrong }
+        } else {
+            let password = self.password.as_slice();
+            let request = dovecot::Request { service, client, server, user: &user, password };
+            let dialler = front.filters.dialler();
+            let realm = &options.saslauthd_realm;
+            let check = || async {
+                match &options.saslauthd {
+                    Some(path) => saslauthd::check(dialler, path, realm, &request).await,
+                    None => dovecot::check(dialler, &options.dovecot_auth, &request).await,
+                }
+            };
+            // Boxed, so that it does not enlarge the future of every session.
+            let answer = Box::pin(check()).await;
+            let server = if options.saslauthd.is_some() { "saslauthd" } else { "Dovecot" };
+            let flow = &front.activity.flow;
+            let now = front.clock.instant();
+            match answer {
+                Answer::Unavailable => {
+                    flow.failed(FlowStep::Login, server, Evidence::Ours.into(), now)
+                }
+                Answer::Right(_) | Answer::Wrong => flow.succeeded(FlowStep::Login, server, now),
+            }
+            match answer {
+                // Another spelling of a name must not get around its entry in the table.
+                Answer::Right(name) if policy.password_hash(&name).is_some() => Answer::Wrong,
+                answer => answer,
+            }
+        };
+        match &answer {
+            Answer::Right(name) if (front.is_locked)(name) || (front.is_locked)(&user) => {
+                Answer::Wrong
+            }
+            Answer::Right(name) if policy.is_shut_out(name) => Answer::Wrong,
+            _ => answer,
+        }
+    }
+
+    /// Whether the password fits the user's hash. Hashing takes a while, so it runs outside the
+    /// event loop, a few at a time.
+    async fn fits_hash(self, front: &FrontEnd, policy: Arc<Configuration>) -> bool {
+        let Ok(_permit) = front.activity.hashing.acquire().await else { return false };
+        let check = move || {
+            let hash = policy.password_hash(&self.user);
+            let right = hash.map(|hash| password::is_right(&self.password, hash));
+            if let Some(Ok(right)) = right {
+                return right;
+            }
+            if let Some(Err(error @ (BadHash::Unknown | BadHash::Damaged))) = right {
+                tracing::warn!(user = self.user, %error, "users/passwd: this user cannot log in");
+            }
+            let _ = password::is_right(&self.password, NOBODY);
+            false
+        };
+        ppsw_sys::blocking::run_at_once(check).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TRUSTED: Offers = Offers { external: true, scram: false };
+
+    fn credentials(step: Step) -> (String, Vec<u8>) {
+        match step {
+            Step::Credentials(c) => (c.user.clone(), c.password.to_vec()),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn code(step: Step) -> u16 {
+        match step {
+            Step::Failed(reply) | Step::Challenge(_, reply) => reply.code(),
+            _ => 0,
+        }
+    }
+
+    #[test]
+    fn plain_with_and_without_initial_response() {
+        let line = STANDARD.encode("\0spqr1\0secret");
+        let expected = ("spqr1".to_owned(), b"secret".to_vec());
+        assert_eq!(credentials(Exchange::begin("plain", Some(&line), Offers::default())), expected);
+        let Step::Challenge(exchange, reply) = Exchange::begin("PLAIN", None, Offers::default())
+        else {
+            panic!()
+        };
+        assert_eq!(reply, Reply::plain(334, ""));
+        assert_eq!(credentials(exchange.respond(line.as_bytes())), expected);
+    }
+
+    #[test]
+    fn login_asks_twice() {
+        let Step::Challenge(exchange, reply) = Exchange::begin("LOGIN", None, Offers::default())
+        else {
+            panic!()
+        };
+        assert_eq!(reply, Reply::plain(334, "VXNlcm5hbWU6"));
+        let Step::Challenge(exchange, reply) = exchange.respond(b"c3BxcjE=") else { panic!() };
+        assert_eq!(reply, Reply::plain(334, "UGFzc3dvcmQ6"));
+        assert_eq!(credentials(exchange.respond(b"")), ("spqr1".into(), vec![]));
+    }
+
+    #[test]
+    fn external_is_only_for_trusted_clients() {
+        let line = STANDARD.encode("spqr1");
+        assert_eq!(code(Exchange::begin("EXTERNAL", Some(&line), Offers::default())), 504);
+        let step = Exchange::begin("external", Some(&line), TRUSTED);
+        assert!(matches!(step, Step::Trusted(user) if user == "spqr1"));
+        let Step::Challenge(exchange, reply) = Exchange::begin("EXTERNAL", None, TRUSTED) else {
+            panic!()
+        };
+        assert_eq!(reply, Reply::plain(334, ""));
+        assert!(matches!(exchange.respond(line.as_bytes()), Step::Trusted(_)));
+        // An empty response means the user to whom the connection belongs (RFC 4422 appendix A.1),
+        // and there is none.
+        assert_eq!(code(Exchange::begin("EXTERNAL", Some("="), TRUSTED)), 501);
+    }
+
+    #[test]
+    fn errors_end_the_exchange() {
+        assert_eq!(code(Exchange::begin("CRAM-MD5", None, Offers::default())), 504);
+        assert_eq!(code(Exchange::begin("SCRAM-SHA-256", None, Offers::default())), 504);
+        assert_eq!(code(Exchange::begin("PLAIN", Some("="), Offers::default())), 501);
+        assert_eq!(code(Exchange::Plain.respond(b"*")), 501);
+        assert_eq!(code(Exchange::Plain.respond(b"not base64!")), 501);
+        for bad in ["\0user", "other\0user\0pw", "\0user\0pw\0", "\0us\ner\0pw", "\0\0pw"] {
+            assert_eq!(
+                code(Exchange::Plain.respond(STANDARD.encode(bad).as_bytes())),
+                501,
+                "{bad:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn hash_for_unknown_users_is_valid() {
+        assert_eq!(password::is_right(b"x", NOBODY), Ok(false));
+    }
+}

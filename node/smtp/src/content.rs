@@ -1,0 +1,377 @@
+//! The content of one message on its way from the connection to the spool. Memory holds the header,
+//! whose size is limited, and one buffer of received bytes, but never the whole body.
+
+use std::sync::Arc;
+
+use ppsw_mail::{
+    message::{HeaderEnd, HeaderScan, MimeScan, scan_header},
+    smtp::{
+        ContentReader,
+        reply::{self, Reply},
+    },
+};
+use ppsw_policy::{
+    Configuration,
+    transaction::{EditedHeader, ExceededLimit, HeaderEditor},
+};
+use ppsw_signing::verify::{BodyHashes, Original};
+use ppsw_spool::queue::AcceptError;
+use ppsw_sys::{
+    blocking,
+    limits::{COMMIT_DEADLINE, HEADER_BYTES_MAX, LONG_HEADER_BYTES},
+};
+use tokio::time::timeout;
+
+use super::{
+    filtering::Filtering,
+    intake::{Arrived, Incoming},
+    new_body::NewBody,
+};
+
+/// How much of the received bytes is searched for the end of the header at once. Most headers need
+/// three such pieces or fewer.
+const HEADER_CHUNK_BYTES: usize = 1024;
+
+/// Why a message cannot be accepted, as far as this is known before its end.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    Limit(ExceededLimit),
+    BareLineEnd,
+    /// The spool has no space.
+    NoSpace,
+    /// Any other error of the spool, as a text for the log.
+    Spool(String),
+}
+
+impl Failure {
+    pub(super) fn reply(&self) -> Reply {
+        match self {
+            Self::Limit(limit) => limit.reply(),
+            Self::BareLineEnd => Reply::new(
+                550,
+                reply::BARE_LINE_END,
+                "Message has a bare CR or LF; lines must end with CRLF (RFC 5321 2.3.8)",
+            ),
+            Self::NoSpace => Reply::new(452, reply::SPOOL_FULL, "Spool is full, try again later"),
+            Self::Spool(_) => Reply::new(
+                451,
+                reply::SYSTEM_LATER,
+                "Message cannot be stored now, try again later",
+            ),
+        }
+    }
+}
+
+impl From<AcceptError> for Failure {
+    fn from(error: AcceptError) -> Self {
+        match error {
+            AcceptError::NoSpace => Self::NoSpace,
+            error => Self::Spool(error.to_string()),
+        }
+    }
+}
+
+/// Parts of a message that are kept because rules inspect them after its end.
+pub(super) struct Inspected {
+    pub(super) original: Original,
+    /// The header ends at a malformed line, or at a bare line feed.
+    pub(super) is_header_broken: bool,
+    /// Set if rules need the parts of the message.
+    pub(super) parts: Option<MimeScan>,
+    pub(super) filtering: Filtering,
+}
+
+impl Inspected {
+    /// Takes the next bytes of the body as it came.
+    async fn add(&mut self, bytes: &[u8]) {
+        self.original.body.add(bytes).await;
+        if let Some(parts) = &mut self.parts {
+            parts.add(bytes);
+        }
+    }
+}
+
+/// Reads and checks one message, and passes it on to the spool.
+pub(super) struct Content {
+    reader: ContentReader,
+    /// `None` after a failure: the rest of the message is discarded.
+    writer: Option<Box<dyn Incoming>>,
+    scan: HeaderScan,
+    header: Vec<u8>,
+    decoded: Vec<u8>,
+    /// Set while the fields are collected.
+    editor: Option<HeaderEditor<Arc<Configuration>>>,
+    /// Set if rules inspect the message, up to the end of its header.
+    filtering: Option<Filtering>,
+    /// Set at the end of the header.
+    pub(super) inspected: Option<Inspected>,
+    limit: u64,
+    /// Bytes received, before decoding.
+    raw: u64,
+    failure: Option<Failure>,
+    ends_with_crlf: bool,
+    /// Bytes of content; at the end, those that the spool has got.
+    pub(super) size: u64,
+    stored: u64,
+    pub(super) nul_count: u64,
+    pub(super) eight_bit: bool,
+    /// If rules inspect the message, its fields stay here. The spool then gets them with the
+    /// envelope, so that rules can still change them.
+    pub(super) edited: EditedHeader,
+}
+
+impl Content {
+    /// `limit`: largest content in bytes. `filtering`: set if rules inspect the message.
+    pub(super) fn new(
+        reader: ContentReader,
+        writer: Box<dyn Incoming>,
+        editor: HeaderEditor<Arc<Configuration>>,
+        filtering: Option<Filtering>,
+        limit: u64,
+    ) -> Self {
+        Self {
+            reader,
+            writer: Some(writer),
+            scan: HeaderScan::default(),
+            header: Vec::new(),
+            decoded: Vec::new(),
+            editor: Some(editor),
+            filtering,
+            inspected: None,
+            limit,
+            raw: 0,
+            failure: None,
+            ends_with_crlf: true,
+            size: 0,
+            stored: 0,
+            nul_count: 0,
+            eight_bit: false,
+            edited: EditedHeader::default(),
+        }
+    }
+
+    /// Takes the part of `input` that belongs to the message, and returns its length.
+    pub(super) async fn feed(&mut self, input: &[u8]) -> usize {
+        let mut decoded = std::mem::take(&mut self.decoded);
+        decoded.clear();
+        let used = self.reader.read(input, &mut decoded);
+        self.raw = self.raw.saturating_add(used as u64);
+        self.take(&decoded).await;
+        self.decoded = decoded;
+        used
+    }
+
+    /// Frees the buffer that [`Self::feed`] reuses.
+    pub(super) fn shrink(&mut self) {
+        self.decoded = Vec::new();
+    }
+
+    /// Whether the final dot was read (DATA).
+    pub(super) fn ended(&self) -> bool {
+        self.reader.ended()
+    }
+
+    /// Whether the client is so far beyond the limit that reading on is a waste.
+    pub(super) fn is_hopeless(&self) -> bool {
+        self.raw > self.limit.saturating_mul(2).saturating_add(HEADER_BYTES_MAX as u64)
+    }
+
+    /// Whether a line end was converted that not every client may send.
+    pub(super) fn was_normalised(&self) -> bool {
+        self.reader.has_bare_line_ends() && !self.reader.is_refused()
+    }
+
+    pub(super) fn failure(&self) -> Option<&Failure> {
+        self.failure.as_ref()
+    }
+
+    /// Ends the content. Afterwards the writer from [`Self::take_writer`] has everything but the
+    /// envelope.
+    pub(super) async fn finish(&mut self) {
+        let mut rest = Vec::new();
+        self.reader.finish(&mut rest);
+        self.take(&rest).await;
+        if !self.ends_with_crlf {
+            // BDAT may leave the last line open (RFC 3030 §4.1); the next hop may need DATA.
+            self.take(b"\r\n").await;
+        }
+        if self.editor.is_some() {
+            let end = HeaderEnd { fields: self.header.len(), separator_missing: false };
+            self.end_header(end).await;
+        }
+        if let Some(mut folder) = self.edited.folder.take() {
+            self.store(&folder.finish()).await;
+        }
+        self.size = self.stored;
+        if self.reader.is_refused() {
+            self.fail(Failure::BareLineEnd).await;
+        }
+    }
+
+    /// Replaces the content that the spool has got by a new body.
+    pub(super) async fn replace_body(&mut self, body: NewBody) {
+        let NewBody { writer, size, eight_bit, nul_count, .. } = body;
+        self.size = size;
+        self.eight_bit = eight_bit;
+        self.nul_count = nul_count;
+        if let Some(former) = self.writer.replace(writer) {
+            former.abort().await;
+        }
+    }
+
+    /// Returns the body that the spool has got, if a filter may want it.
+    pub(super) async fn body_for_filters(&mut self) -> Result<Arc<dyn Arrived>, String> {
+        let inspected = self.inspected.as_ref();
+        if inspected.is_some_and(|inspected| inspected.filtering.has_filters()) {
+            self.so_far().await
+        } else {
+            Err("the policy has changed while the message arrived".to_owned())
+        }
+    }
+
+    /// Returns everything that the spool has got.
+    pub(super) async fn so_far(&mut self) -> Result<Arc<dyn Arrived>, String> {
+        match &mut self.writer {
+            Some(writer) => writer.so_far().await.map_err(|error| error.to_string()),
+            None => Err("the message is not stored any more".to_owned()),
+        }
+    }
+
+    /// Returns the writer, unless the message failed.
+    pub(super) fn take_writer(&mut self) -> Option<Box<dyn Incoming>> {
+        self.writer.take()
+    }
+
+    /// Aborts the message.
+    pub(super) async fn abort(&mut self) {
+        self.header = Vec::new();
+        self.edited.fields = Vec::new();
+        self.filtering = None;
+        self.inspected = None;
+        if let Some(writer) = self.writer.take() {
+            writer.abort().await;
+        }
+    }
+
+    async fn take(&mut self, bytes: &[u8]) {
+        let Some(last) = bytes.last() else { return };
+        // The reader returns a LF only after a CR.
+        self.ends_with_crlf = *last == b'\n';
+        self.size = self.size.saturating_add(bytes.len() as u64);
+        self.nul_count += memchr::memchr_iter(0, bytes).count() as u64;
+        self.eight_bit = self.eight_bit || !bytes.is_ascii();
+        if self.failure.is_some() {
+            return;
+        }
+        if self.size > self.limit {
+            return self.fail(Failure::Limit(ExceededLimit::Size)).await;
+        }
+        let mut rest = bytes;
+        while self.editor.is_some() {
+            if rest.is_empty() {
+                return;
+            }
+            // Most of the received bytes belong to the body, which is not copied for this.
+            let (chunk, behind) = rest.split_at(rest.len().min(HEADER_CHUNK_BYTES));
+            self.header.extend_from_slice(chunk);
+            rest = behind;
+            match self.scan.end(&self.header) {
+                Some(end) => self.end_header(end).await,
+                None if self.header.len() > HEADER_BYTES_MAX => {
+                    self.fail(Failure::Limit(ExceededLimit::HeaderSize)).await;
+                }
+                None => {}
+            }
+            if self.failure.is_some() {
+                return;
+            }
+        }
+        self.body(rest).await;
+    }
+
+    /// Handles the complete header: reads and edits its fields, and passes on everything that has
+    /// arrived.
+    async fn end_header(&mut self, end: HeaderEnd) {
+        let Some(editor) = self.editor.take() else { return };
+        if end.fields > HEADER_BYTES_MAX {
+            return self.fail(Failure::Limit(ExceededLimit::HeaderSize)).await;
+        }
+        let mut fields = std::mem::take(&mut self.header);
+        let body = fields.split_off(end.fields);
+        let is_long = fields.len() > LONG_HEADER_BYTES;
+        let inspects = self.filtering.is_some();
+        let part_reader = self.filtering.as_ref().and_then(Filtering::part_reader);
+        let work = move || {
+            let facts = scan_header(&fields);
+            let original = inspects.then(|| Original {
+                header: fields.clone(),
+                authors: facts.authors.clone(),
+                body: BodyHashes::for_header(&fields),
+            });
+            let parts = part_reader.map(|begin| begin(&fields));
+            (editor.edit(fields, facts), original, parts)
+        };
+        let (edited, original, parts) = blocking::run_if(is_long, work).await;
+        self.edited = edited;
+        if let Some(limit) = ExceededLimit::of_header(&self.edited.facts) {
+            return self.fail(Failure::Limit(limit)).await;
+        }
+        if let Some((filtering, original)) = self.filtering.take().zip(original) {
+            let is_header_broken = end.separator_missing || self.reader.may_have_cut_header();
+            self.inspected = Some(Inspected { original, is_header_broken, parts, filtering });
+        } else {
+            let fields = std::mem::take(&mut self.edited.fields);
+            self.store(&fields).await;
+        }
+        if end.separator_missing {
+            self.pass(b"\r\n").await;
+        }
+        if let Some(inspected) = &mut self.inspected {
+            // The empty line after the header is not part of the body.
+            let line = if end.separator_missing { 0 } else { body.len().min(2) };
+            inspected.add(&body[line..]).await;
+        }
+        self.pass(&body).await;
+    }
+
+    async fn body(&mut self, bytes: &[u8]) {
+        if let Some(inspected) = &mut self.inspected {
+            inspected.add(bytes).await;
+        }
+        self.pass(bytes).await;
+    }
+
+    /// Passes bytes on to the spool, with long lines folded if necessary.
+    async fn pass(&mut self, bytes: &[u8]) {
+        let Some(folder) = &mut self.edited.folder else { return self.store(bytes).await };
+        let (made, rest) = folder.feed(bytes);
+        self.store(&made).await;
+        self.store(rest).await;
+    }
+
+    async fn store(&mut self, bytes: &[u8]) {
+        if bytes.is_empty() || self.failure.is_some() {
+            return;
+        }
+        let Some(writer) = &mut self.writer else { return };
+        self.stored += bytes.len() as u64;
+        match timeout(COMMIT_DEADLINE, writer.write(bytes)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => self.fail(error.into()).await,
+            Err(_) => self.fail(AcceptError::NoMajority.into()).await,
+        }
+    }
+
+    /// Remembers the first failure, which the client is told, and aborts the message in the spool
+    /// at once.
+    pub(super) async fn fail(&mut self, failure: Failure) {
+        if self.failure.is_none() {
+            self.failure = Some(failure);
+        }
+        self.abort().await;
+    }
+}
+
+#[cfg(test)]
+#[path = "content_tests.rs"]
+mod tests;

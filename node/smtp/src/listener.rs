@@ -1,0 +1,466 @@
+//! Accepts connections.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
+
+use ipnet::IpNet;
+use ppsw_policy::{Endpoints, Personality, Service};
+use ppsw_spool::env::descriptors;
+use ppsw_sys::{
+    contain::{Scope, Task},
+    limits::ACCEPT_BACK_OFF,
+    net::{self, BindError},
+};
+use tokio::{
+    io::AsyncReadExt as _,
+    net::{TcpListener, TcpStream},
+    time::{sleep, timeout},
+};
+
+use super::{
+    admission::Refusal,
+    front_end::FrontEnd,
+    proxy::{self, ProxyError},
+    session,
+};
+
+/// Time for the PROXY header of a balancer (HAProxy's specification asks for at least 3 s).
+const PROXY_HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Room for any PROXY header of version 1, and for the usual ones of version 2.
+const PROXY_PEEK_BYTES: usize = 128;
+
+/// One address that accepts connections.
+#[derive(Debug)]
+pub struct Listener {
+    socket: TcpListener,
+    service: Service,
+    /// The node's own programs use this listener.
+    is_local_smtp: bool,
+    /// Networks of the balancers whose PROXY header is expected here.
+    balancers: Option<Vec<IpNet>>,
+}
+
+impl Listener {
+    /// Opens the address. [`Service::Submissions`] speaks TLS from the first byte.
+    pub fn open(address: SocketAddr, service: Service) -> Result<Self, BindError> {
+        Ok(Self { socket: net::listen(address)?, service, is_local_smtp: false, balancers: None })
+    }
+
+    /// Says whether this is the listener for the node's own programs (`local_smtp`).
+    #[must_use]
+    pub fn for_programs(self, is_local_smtp: bool) -> Self {
+        Self { is_local_smtp, ..self }
+    }
+
+    /// Requires that every connection comes from `balancers` and begins with a PROXY header, whose
+    /// addresses then count.
+    #[must_use]
+    pub fn behind(self, balancers: Vec<IpNet>) -> Self {
+        Self { balancers: Some(balancers), ..self }
+    }
+
+    /// Returns the address, with the real port if 0 was requested.
+    pub fn local_address(&self) -> io::Result<SocketAddr> {
+        self.socket.local_addr()
+    }
+
+    /// Accepts connections until the future is dropped. Sessions go on without it: see
+    /// [`super::Activity::finish`].
+    pub async fn run(self, front: Arc<FrontEnd>) {
+        loop {
+            match descriptors::accept(&self.socket).await {
+                Ok((stream, client)) => self.welcome(&front, stream, client).await,
+                Err(error) if is_of_one_connection(&error) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept SMTP connections; retrying");
+                    metrics::counter!("ppsw_smtp_accept_errors_total").increment(1);
+                    sleep(ACCEPT_BACK_OFF).await;
+                }
+            }
+        }
+    }
+
+    async fn welcome(&self, front: &Arc<FrontEnd>, stream: TcpStream, client: SocketAddr) {
+        // The client has already gone.
+        let Ok(server) = stream.local_addr() else { return };
+        let (service, is_at_local_smtp) = (self.service, self.is_local_smtp);
+        let connection =
+            Connected { stream, client, server, service, is_at_local_smtp, is_check: false };
+        match &self.balancers {
+            None => connection.begin(front),
+            Some(balancers) if contains(balancers, client.ip()) => {
+                connection.unwrap_proxy(front).await;
+            }
+            Some(_) => {
+                connection.turn_away(front, "bad_proxy", "421 4.7.0 Connect to the balancer\r\n");
+            }
+        }
+    }
+}
+
+/// Reads exactly the header. It usually arrives in one piece, and then takes two system calls
+/// instead of one for each byte.
+async fn read_proxy_header(stream: &mut TcpStream) -> Result<Option<proxy::Addresses>, ProxyError> {
+    let mut buffer = [0; PROXY_PEEK_BYTES];
+    let Ok(arrived) = stream.peek(&mut buffer).await else { return Err(ProxyError::Silent) };
+    let mut rest = &buffer[..arrived];
+    let Ok(addresses) = proxy::read_header(&mut rest).await else {
+        return proxy::read_header(stream).await;
+    };
+    let length = arrived - rest.len();
+    stream.read_exact(&mut buffer[..length]).await?;
+    Ok(addresses)
+}
+
+fn contains(nets: &[IpNet], address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    nets.iter().any(|net| net.contains(&address))
+}
+
+/// Whether only one connection failed, because its client gave up early. Then there is no reason to
+/// wait.
+fn is_of_one_connection(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::ConnectionAborted
+            | io::ErrorKind::ConnectionReset
+            | io::ErrorKind::ConnectionRefused
+            | io::ErrorKind::Interrupted
+    )
+}
+
+/// A connection that has no session yet.
+struct Connected {
+    stream: TcpStream,
+    client: SocketAddr,
+    server: SocketAddr,
+    service: Service,
+    is_at_local_smtp: bool,
+    /// The balancer itself is the client. Its health checks come every few seconds, so they are not
+    /// logged.
+    is_check: bool,
+}
+
+impl Connected {
+    fn endpoints(&self) -> Endpoints {
+        Endpoints {
+            client: self.client.ip().to_canonical(),
+            server: SocketAddr::new(self.server.ip().to_canonical(), self.server.port()),
+            service: self.service,
+            is_at_local_smtp: self.is_at_local_smtp,
+        }
+    }
+
+    /// Reads the balancer's PROXY header, and then begins the session.
+    async fn unwrap_proxy(mut self, front: &Arc<FrontEnd>) {
+        // A burst waits in the kernel's queue, because good clients cannot be told from others yet.
+        let Ok(permit) = Arc::clone(&front.activity.unnamed).acquire_owned().await else {
+            return self.turn_away(front, "full", "421 4.3.2 Too many connections\r\n");
+        };
+        let front = Arc::clone(front);
+        front.activity.tasks.clone().spawn(async move {
+            let header = {
+                let read = pin!(timeout(PROXY_HEADER_TIMEOUT, read_proxy_header(&mut self.stream)));
+                Scope::of(Task::Session).catch(read).await
+            };
+            drop(permit);
+            let Ok(header) = header else {
+                return self.turn_away(&front, "bad_proxy", "421 4.3.0 Internal error\r\n");
+            };
+            match header {
+                Ok(Ok(addresses)) => {
+                    match addresses {
+                        Some(real) => (self.client, self.server) = (real.client, real.server),
+                        None => self.is_check = true,
+                    }
+                    self.begin(&front);
+                }
+                Ok(Err(ProxyError::Silent)) => {}
+                Ok(Err(error)) => {
+                    tracing::warn!(balancer = %self.client, %error, "connection without a valid PROXY header");
+                    self.turn_away(&front, "bad_proxy", "421 4.7.0 PROXY header expected\r\n");
+                }
+                Err(_) => self.turn_away(&front, "bad_proxy", "421 4.7.0 PROXY header expected\r\n"),
+            }
+        });
+    }
+
+    /// Gives the client a session, if it may have one.
+    fn begin(self, front: &Arc<FrontEnd>) {
+        if front.activity.is_draining() {
+            let text = "421 4.3.2 This host is not accepting mail now, try another\r\n";
+            return self.turn_away(front, "draining", text);
+        }
+        let policy = front.rules.current();
+        let client = self.client.ip();
+        let relay = policy.is_reserve_host(client.to_canonical());
+        let busy = policy.options().smtp_load_reserve.is_some_and(|most| {
+            // The load is read only if the policy has a limit for it.
+            front.eval_context.facts.load().is_some_and(|load| load > most)
+        });
+        let personality = policy.personality_of(self.endpoints());
+        // Our own hosts are never shed: they would keep their mail, and be as many tomorrow.
+        let shed = !relay
+            && front.shed_percent(&personality, policy.options()) > rand::random_range(0..100);
+        let admitted = if busy && !relay {
+            Err(Refusal::Busy)
+        } else if shed {
+            Err(Refusal::Shed)
+        } else {
+            front.activity.admission.admit(client, relay, policy.options())
+        };
+        let ticket = match admitted {
+            Ok(ticket) => ticket,
+            Err(refusal) => {
+                let text = format!("421 4.7.0 {refusal}\r\n");
+                return self.turn_away(front, refusal.label(), &text);
+            }
+        };
+        count(&personality, "accepted");
+        let _ = self.stream.set_nodelay(true);
+        let ends = session::Ends {
+            client: self.client,
+            server: self.server,
+            service: self.service,
+            is_at_local_smtp: self.is_at_local_smtp,
+            is_check: self.is_check,
+        };
+        let stream = Box::new(self.stream);
+        let shared = Arc::clone(front);
+        // The future of a session has several KiB. A block that captured it would hold it twice,
+        // and spawning it without a box would copy it many times.
+        front.activity.tasks.spawn(Box::pin(async move {
+            session::serve(shared, stream, ends).await;
+            drop(ticket);
+        }));
+    }
+
+    fn turn_away(self, front: &FrontEnd, result: &'static str, text: &str) {
+        let personality = front.rules.current().personality_of(self.endpoints());
+        count(&personality, result);
+        if !self.is_check {
+            front.events.connection_refused(self.client, self.server, text.trim_end());
+        }
+        // With implicit TLS, nothing can be said before the handshake.
+        let clear = self.service != Service::Submissions;
+        net::turn_away(self.stream, if clear { text.as_bytes() } else { b"" });
+    }
+}
+
+fn count(personality: &Personality, result: &'static str) {
+    metrics::counter!("ppsw_smtp_connections_total",
+        "personality" => personality.label(), "result" => result)
+    .increment(1);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use ppsw_policy::{Stage, Verdict};
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+    use crate::session::testing::{Bench, decision};
+
+    async fn start(bench: &Bench, balancers: Option<Vec<IpNet>>) -> SocketAddr {
+        let listener = Listener::open("127.0.0.1:0".parse().unwrap(), Service::Smtp).unwrap();
+        let listener = match balancers {
+            Some(nets) => listener.behind(nets),
+            None => listener,
+        };
+        let address = listener.local_address().unwrap();
+        tokio::spawn(listener.run(Arc::clone(&bench.front)));
+        address
+    }
+
+    #[allow(clippy::disallowed_methods, reason = "a test is a client")]
+    async fn connect(address: SocketAddr) -> TcpStream {
+        TcpStream::connect(address).await.unwrap()
+    }
+
+    #[allow(clippy::disallowed_methods, reason = "a test is a client")]
+    async fn connect_as_stranger(address: SocketAddr) -> TcpStream {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.200.1.1:0".parse().unwrap()).unwrap();
+        socket.connect(address).await.unwrap()
+    }
+
+    /// Returns everything that arrives until the server closes or a second has passed.
+    async fn heard(stream: &mut TcpStream) -> String {
+        let mut bytes = Vec::new();
+        let _ = timeout(Duration::from_secs(1), stream.read_to_end(&mut bytes)).await;
+        String::from_utf8(bytes).unwrap()
+    }
+
+    #[tokio::test]
+    async fn connections_beyond_the_limit_are_told_why() {
+        let bench = Bench::limited("smtp_accept_max_per_relay_host 3", 10_000);
+        let address = start(&bench, None).await;
+        let mut kept = Vec::new();
+        for _ in 0..3 {
+            let mut stream = connect(address).await;
+            assert_eq!(stream.read_u8().await.unwrap(), b'2');
+            kept.push(stream);
+        }
+        let refused = heard(&mut connect(address).await).await;
+        assert!(refused.starts_with("421 4.7.0 Too many connections from your host"), "{refused}");
+        assert_eq!(bench.front.activity.sessions(), 3);
+        drop(kept);
+        assert!(bench.front.activity.finish(Duration::from_secs(5)).await);
+        assert_eq!(bench.front.activity.sessions(), 0);
+        assert!(heard(&mut connect(address).await).await.starts_with("421 4.3.2"));
+    }
+
+    #[tokio::test]
+    async fn client_that_talks_before_the_banner_is_refused() {
+        let bench = Bench::with("mx", |_, _, _| {
+            let mut decision = decision(Verdict::Accept);
+            decision.delay = Duration::from_millis(100);
+            decision
+        });
+        let mut stream = connect_as_stranger(start(&bench, None).await).await;
+        stream.write_all(b"EHLO early\r\n").await.unwrap();
+        assert!(heard(&mut stream).await.starts_with("554 5.5.0"));
+    }
+
+    #[tokio::test]
+    async fn client_that_talks_during_a_delay_is_refused() {
+        let bench = Bench::with("mx", |stage, _, _| {
+            let mut decision = decision(Verdict::Accept);
+            if stage == Stage::Helo {
+                decision.delay = Duration::from_millis(200);
+            }
+            decision
+        });
+        let mut stream = connect_as_stranger(start(&bench, None).await).await;
+        let mut banner = [0; 4];
+        stream.read_exact(&mut banner).await.unwrap();
+        stream.write_all(b"EHLO pump\r\n").await.unwrap();
+        sleep(Duration::from_millis(50)).await;
+        stream.write_all(b"MAIL FROM:<a@x.org>\r\n").await.unwrap();
+        let heard = heard(&mut stream).await;
+        assert!(
+            heard.contains("\n554 5.5.0 SMTP synchronization") && !heard.contains("250"),
+            "{heard}"
+        );
+    }
+
+    #[tokio::test]
+    async fn proxy_header_gives_the_real_addresses() {
+        let bench = Bench::new("mx");
+        let address = start(&bench, Some(vec!["127.0.0.0/8".parse().unwrap()])).await;
+        let mut stream = connect(address).await;
+        stream.write_all(b"PROXY TCP4 192.0.2.9 192.0.2.1 4000 25\r\n").await.unwrap();
+        assert!(heard(&mut stream).await.contains("(mx.example [192.0.2.1]:25)"));
+        let mut stream = connect(address).await;
+        stream.write_all(b"EHLO x\r\n").await.unwrap();
+        assert!(heard(&mut stream).await.starts_with("421 4.7.0 PROXY"));
+        let address = start(&bench, Some(vec!["10.0.0.0/8".parse().unwrap()])).await;
+        assert!(heard(&mut connect(address).await).await.starts_with("421 4.7.0 Connect"));
+    }
+
+    #[tokio::test]
+    async fn proxy_header_may_arrive_in_pieces_or_with_a_command() {
+        let socket = net::listen("127.0.0.1:0".parse().unwrap()).unwrap();
+        let sent = b"PROXY TCP4 192.0.2.9 192.0.2.1 4000 25\r\nEHLO";
+        for cut in 1..=sent.len() {
+            let mut client = connect(socket.local_addr().unwrap()).await;
+            let (mut server, _) = socket.accept().await.unwrap();
+            client.write_all(&sent[..cut]).await.unwrap();
+            server.readable().await.unwrap();
+            let rest = async move { client.write_all(&sent[cut..]).await.unwrap() };
+            let (header, ()) = tokio::join!(read_proxy_header(&mut server), rest);
+            assert_eq!(header.unwrap().unwrap().client.to_string(), "192.0.2.9:4000");
+            assert_eq!(heard(&mut server).await, "EHLO", "{cut}");
+        }
+    }
+
+    #[tokio::test]
+    async fn burst_from_a_balancer_is_not_refused() {
+        let bench = Bench::new("mx");
+        let unnamed = &bench.front.activity.unnamed;
+        unnamed.forget_permits(unnamed.available_permits() - 1);
+        let listener = Listener::open("127.0.0.1:0".parse().unwrap(), Service::Smtp).unwrap();
+        let mut streams = Vec::new();
+        for _ in 0..3 {
+            let mut stream = connect(listener.local_address().unwrap()).await;
+            stream.write_all(b"PROXY TCP4 192.0.2.9 192.0.2.1 4000 25\r\n").await.unwrap();
+            streams.push(stream);
+        }
+        let listener = listener.behind(vec!["127.0.0.0/8".parse().unwrap()]);
+        tokio::spawn(listener.run(Arc::clone(&bench.front)));
+        for mut stream in streams {
+            assert_eq!(stream.read_u8().await.unwrap(), b'2');
+        }
+    }
+
+    #[tokio::test]
+    async fn health_checks_of_a_balancer_are_not_logged() {
+        let bench = Bench::new("mx");
+        let address = start(&bench, Some(vec!["127.0.0.0/8".parse().unwrap()])).await;
+        let local = b"\r\n\r\n\0\r\nQUIT\n\x20\x00\x00\x00".as_slice();
+        for draining in [false, true] {
+            bench.front.activity.drain(draining);
+            for (header, then) in [
+                (local, ""),
+                (b"PROXY UNKNOWN\r\n", ""),
+                (b"PROXY UNKNOWN\r\n", "EHLO haproxy\r\n"),
+                // A check without a header.
+                (b"", ""),
+            ] {
+                let mut stream = connect(address).await;
+                stream.write_all(header).await.unwrap();
+                if !header.is_empty() {
+                    assert_eq!(stream.read_u8().await.unwrap(), if draining { b'4' } else { b'2' });
+                }
+                let _ = stream.write_all(then.as_bytes()).await;
+            }
+        }
+        bench.front.activity.drain(false);
+        // Forwarded clients are logged, and so are balancers that send more than a greeting.
+        for (header, says) in
+            [("PROXY TCP4 192.0.2.9 192.0.2.1 4000 25\r\n", ""), ("PROXY UNKNOWN\r\n", "XYZZY\r\n")]
+        {
+            let mut stream = connect(address).await;
+            let (mut heard, mut lines) = (Vec::new(), 0);
+            for text in [header, says].into_iter().filter(|text| !text.is_empty()) {
+                stream.write_all(text.as_bytes()).await.unwrap();
+                lines += 1;
+                while memchr::memchr_iter(b'\n', &heard).count() < lines {
+                    stream.read_buf(&mut heard).await.unwrap();
+                }
+            }
+        }
+        let lost = || bench.events().iter().filter(|event| event.starts_with("lost")).count();
+        for _ in 0..500 {
+            if lost() >= 2 {
+                break;
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+        assert!(bench.front.activity.finish(Duration::from_secs(5)).await);
+        let events = bench.events();
+        assert_eq!(lost(), 2, "{events:?}");
+        assert!(!events.iter().any(|event| event.starts_with("refused")), "{events:?}");
+    }
+
+    #[test]
+    fn error_names_an_address_that_is_in_use() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let _inside = runtime.enter();
+        let first = Listener::open("127.0.0.1:0".parse().unwrap(), Service::Smtp).unwrap();
+        let address = first.local_address().unwrap();
+        let error = Listener::open(address, Service::Smtp).unwrap_err().to_string();
+        assert!(
+            error.contains(&address.to_string()) && error.contains("another process"),
+            "{error}"
+        );
+    }
+}

@@ -1,0 +1,129 @@
+//! New bodies that filters send for a message. Each becomes a message of its own in the spool, which
+//! replaces the first one if the rules agree. So memory never holds a whole body.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use ppsw_filter::NewBodies;
+use ppsw_mail::smtp::{ContentReader, LineEnds};
+use ppsw_sys::limits::COMMIT_DEADLINE;
+use tokio::{sync::Mutex, time::timeout};
+
+use super::intake::{Arrived, Incoming, Intake};
+
+/// The new bodies of one message, by filter.
+pub(super) struct NewMessages {
+    intake: Arc<dyn Intake>,
+    /// Maximum size of a body.
+    limit: u64,
+    arriving: Mutex<BTreeMap<String, NewBody>>,
+}
+
+/// A body on its way to the spool.
+pub(super) struct NewBody {
+    pub(super) writer: Box<dyn Incoming>,
+    reader: ContentReader,
+    pub(super) size: u64,
+    pub(super) eight_bit: bool,
+    pub(super) nul_count: u64,
+    ends_with_crlf: bool,
+}
+
+impl NewMessages {
+    pub(super) fn new(intake: Arc<dyn Intake>, limit: u64) -> Self {
+        Self { intake, limit, arriving: Mutex::default() }
+    }
+
+    /// Returns the complete body that a filter has sent.
+    pub(super) async fn take(&self, filter: &str) -> Result<NewBody, String> {
+        let body = self.arriving.lock().await.remove(filter);
+        let mut body = body.ok_or_else(|| format!("{filter} has sent no body"))?;
+        body.end().await?;
+        Ok(body)
+    }
+
+    /// Copies a body that is in the spool already.
+    pub(super) async fn copy(&self, source: &dyn Arrived) -> Result<NewBody, String> {
+        let mut copy = self.begin().await?;
+        let mut number = 0;
+        while let Some(part) = source.part(number).await? {
+            copy.store(&part).await?;
+            number += 1;
+        }
+        Ok(copy)
+    }
+
+    async fn begin(&self) -> Result<NewBody, String> {
+        let begun = timeout(COMMIT_DEADLINE, self.intake.begin()).await;
+        let writer = begun.map_err(|_| "the spool does not answer".to_owned())?;
+        Ok(NewBody {
+            writer: writer.map_err(|error| error.to_string())?,
+            // Programs on this machine may end lines with LF alone.
+            reader: ContentReader::chunks(LineEnds::Normalise),
+            size: 0,
+            eight_bit: false,
+            nul_count: 0,
+            ends_with_crlf: true,
+        })
+    }
+
+    /// Lets other filters read the body that a filter has sent.
+    pub(super) async fn so_far(&self, filter: &str) -> Result<Arc<dyn Arrived>, String> {
+        let mut arriving = self.arriving.lock().await;
+        let body = arriving.get_mut(filter);
+        let body = body.ok_or_else(|| format!("{filter} has sent no body"))?;
+        body.end().await?;
+        body.writer.so_far().await.map_err(|error| error.to_string())
+    }
+}
+
+impl fmt::Debug for NewMessages {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NewMessages").finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+impl NewBodies for NewMessages {
+    async fn add(&self, filter: &str, piece: Bytes) -> Result<(), String> {
+        let mut arriving = self.arriving.lock().await;
+        if !arriving.contains_key(filter) {
+            let mut body = self.begin().await?;
+            // The header comes with the envelope.
+            body.store(b"\r\n").await?;
+            arriving.insert(filter.to_owned(), body);
+        }
+        let Some(body) = arriving.get_mut(filter) else { return Ok(()) };
+        if body.size + piece.len() as u64 > self.limit {
+            return Err(format!("the new body has more than {} bytes", self.limit));
+        }
+        let mut decoded = Vec::with_capacity(piece.len());
+        body.reader.read(&piece, &mut decoded);
+        body.store(&decoded).await
+    }
+}
+
+impl NewBody {
+    /// Stores what is left after the last piece. Can be repeated.
+    async fn end(&mut self) -> Result<(), String> {
+        let mut rest = Vec::new();
+        self.reader.finish(&mut rest);
+        self.store(&rest).await?;
+        if !self.ends_with_crlf {
+            self.store(b"\r\n").await?;
+        }
+        Ok(())
+    }
+
+    async fn store(&mut self, bytes: &[u8]) -> Result<(), String> {
+        let Some(last) = bytes.last() else { return Ok(()) };
+        self.ends_with_crlf = *last == b'\n';
+        self.size += bytes.len() as u64;
+        self.eight_bit |= !bytes.is_ascii();
+        self.nul_count += memchr::memchr_iter(0, bytes).count() as u64;
+        let written = timeout(COMMIT_DEADLINE, self.writer.write(bytes)).await;
+        let written = written.map_err(|_| "the spool does not answer".to_owned())?;
+        written.map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,193 @@
+//! Load shedding: an overloaded node refuses a share of the new sessions of strangers. The share
+//! depends on how far a load metric is beyond its limit in the policy (`shed_…_over`).
+//!
+//! The share grows from the limit on, and reaches everything at twice the limit. Submission and
+//! smart host begin only there, and are refused completely at three times the limit: people who
+//! write mail notice a refusal at once, while other servers try again. Our own hosts
+//! (`smtp_reserve_hosts`) are always admitted.
+
+use std::{
+    sync::Mutex,
+    time::{Duration, Instant},
+};
+
+use ppsw_base::MutexExt as _;
+use ppsw_policy::{LoadMetrics, Options, Role};
+use ppsw_proto::control as pb;
+
+/// How long load metrics are cached, because asking the queue takes time.
+const PRESSURE_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// Caches the level of overload.
+#[derive(Debug, Default)]
+pub(super) struct Pressure {
+    known: Mutex<Option<(Instant, Level)>>,
+}
+
+/// Load metrics of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Signals {
+    pub(super) sessions: usize,
+    /// Messages that wait for their first attempt, in the queues that this node leads.
+    pub(super) queue: u64,
+    /// Load average, times 100.
+    pub(super) load: Option<u32>,
+    /// How long a majority has recently taken to sync an entry.
+    pub(super) commit: Duration,
+    /// Bytes that can be written before the disk counts as low.
+    pub(super) room_bytes: Option<u64>,
+}
+
+/// How far the worst metric is beyond its limit: 0 for not at all, 1 for twice the limit, and so
+/// on.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Level {
+    beyond: f64,
+    /// Name of that metric, in metrics and logs; `none` at 0.
+    signal: &'static str,
+}
+
+impl Level {
+    const NONE: Self = Self { beyond: 0.0, signal: "none" };
+
+    /// Percentage of the sessions to refuse at an address with this role.
+    pub(super) fn percent(self, role: Role) -> u8 {
+        let beyond = if role == Role::Mx { self.beyond } else { self.beyond - 1.0 };
+        // Between 0 and 100 by the clamp.
+        (beyond.clamp(0.0, 1.0) * 100.0).round() as u8
+    }
+}
+
+impl Level {
+    pub(super) fn report(self) -> Option<pb::Shedding> {
+        let percent = self.percent(Role::Mx).into();
+        (self.beyond > 0.0).then(|| pb::Shedding { signal: self.signal.to_owned(), percent })
+    }
+}
+
+impl Pressure {
+    /// Returns the level, which may be cached.
+    pub(super) fn level(
+        &self,
+        now: Instant,
+        options: &Options,
+        facts: &dyn LoadMetrics,
+        sessions: usize,
+    ) -> Level {
+        let mut known = self.known.locked();
+        if let Some((since, level)) = *known
+            && now.saturating_duration_since(since) < PRESSURE_AGE_MAX
+        {
+            return level;
+        }
+        let signals = Signals {
+            sessions,
+            // Ask only for metrics that the policy limits.
+            queue: options.shed_queue_over.map_or(0, |_| facts.queue_length()),
+            load: options.shed_load_over.and_then(|_| facts.load()),
+            commit: options.shed_commit_over.map_or(Duration::ZERO, |_| facts.commit_time()),
+            room_bytes: options.shed_space_under.and_then(|_| facts.room_bytes()),
+        };
+        let level = level(&signals, options);
+        let before = known.replace((now, level)).map_or(Level::NONE, |(_, level)| level);
+        tell(before, level);
+        level
+    }
+}
+
+/// Returns the level of the worst metric that the policy limits.
+fn level(signals: &Signals, options: &Options) -> Level {
+    let over = |value: f64, most: Option<f64>| {
+        most.map_or(0.0, |most| value / most.max(f64::MIN_POSITIVE) - 1.0)
+    };
+    // Space has a lower limit: half of it is as bad as twice an upper limit.
+    let under = |room: u64, least: u64| least as f64 / (room as f64).max(1.0) - 1.0;
+    let room = signals.room_bytes.zip(options.shed_space_under);
+    let beyond = [
+        (
+            "connections",
+            over(signals.sessions as f64, options.shed_connections_over.map(|n| n as f64)),
+        ),
+        ("queue", over(signals.queue as f64, options.shed_queue_over.map(|n| n as f64))),
+        (
+            "load",
+            signals
+                .load
+                .map_or(0.0, |load| over(f64::from(load), options.shed_load_over.map(f64::from))),
+        ),
+        (
+            "commit",
+            over(signals.commit.as_secs_f64(), options.shed_commit_over.map(|t| t.as_secs_f64())),
+        ),
+        ("space", room.map_or(0.0, |(room, least)| under(room, least))),
+    ];
+    beyond.into_iter().fold(Level::NONE, |worst, (signal, beyond)| {
+        if beyond > worst.beyond { Level { beyond, signal } } else { worst }
+    })
+}
+
+/// Updates the gauges, and logs when shedding begins and ends.
+fn tell(before: Level, now: Level) {
+    for role in [Role::Mx, Role::Smarthost, Role::Submission] {
+        metrics::gauge!("ppsw_shed_ratio", "personality" => role.label())
+            .set(f64::from(now.percent(role)) / 100.0);
+    }
+    match (before.beyond > 0.0, now.beyond > 0.0) {
+        (false, true) => tracing::warn!(
+            signal = now.signal,
+            percent = now.percent(Role::Mx),
+            "overloaded: shedding a share of new mx sessions"
+        ),
+        (true, false) => {
+            tracing::info!(signal = before.signal, "no longer overloaded: accepting all sessions")
+        }
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session::testing::options;
+
+    fn pressed() -> Options {
+        Options {
+            shed_connections_over: Some(100),
+            shed_queue_over: Some(1_000),
+            shed_load_over: Some(400),
+            shed_commit_over: Some(Duration::from_secs(2)),
+            shed_space_under: Some(1_000),
+            ..options()
+        }
+    }
+
+    #[test]
+    fn share_grows_with_the_worst_metric() {
+        let of = |signals: Signals| {
+            let level = level(&signals, &pressed());
+            (level.signal, level.percent(Role::Mx), level.percent(Role::Submission))
+        };
+        let calm = Signals { room_bytes: Some(5_000), ..Signals::default() };
+        assert_eq!(of(calm), ("none", 0, 0));
+        assert_eq!(of(Signals { queue: 1_000, ..calm }), ("none", 0, 0));
+        assert_eq!(of(Signals { queue: 1_250, ..calm }), ("queue", 25, 0));
+        assert_eq!(of(Signals { queue: 1_250, sessions: 150, ..calm }), ("connections", 50, 0));
+        assert_eq!(of(Signals { load: Some(800), ..calm }), ("load", 100, 0));
+        let commit = Duration::from_secs(5);
+        assert_eq!(of(Signals { commit, ..calm }), ("commit", 100, 50));
+        assert_eq!(of(Signals { room_bytes: Some(800), ..calm }), ("space", 25, 0));
+        assert_eq!(of(Signals { room_bytes: Some(0), ..calm }), ("space", 100, 100));
+    }
+
+    #[test]
+    fn metrics_without_a_limit_are_ignored() {
+        let busy = Signals {
+            sessions: 1_000_000,
+            queue: 1_000_000,
+            load: Some(1_000_000),
+            commit: Duration::from_secs(60),
+            room_bytes: Some(0),
+        };
+        assert_eq!(level(&busy, &options()), Level::NONE);
+    }
+}

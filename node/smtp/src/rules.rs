@@ -1,0 +1,29 @@
+//! The configuration, as sessions use it.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use ppsw_policy::{Configuration, Connection, Decision, EvaluationContext, Stage, Transaction};
+use ppsw_shared::grace::Grace;
+
+/// Provides the current configuration, which may change between two commands.
+#[async_trait]
+pub trait Rules: Send + Sync + 'static {
+    fn current(&self) -> Arc<Configuration>;
+
+    /// Returns the grace period after a push, if one is in force, and its configuration.
+    fn grace(&self) -> Option<(Arc<Grace>, Arc<Configuration>)> {
+        None
+    }
+
+    /// Runs the rules of one stage.
+    async fn check(
+        &self,
+        stage: Stage,
+        connection: &mut Connection,
+        transaction: &Transaction,
+        eval_context: &EvaluationContext,
+    ) -> Decision {
+        self.current().check(stage, connection, transaction, eval_context).await
+    }
+}

@@ -1,0 +1,149 @@
+//! Everything that rules can ask about a message whose content has arrived.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use ppsw_base::MutexExt as _;
+use ppsw_filter::{Opinion, unchecked};
+use ppsw_mail::message::{Header, Parts, claimed_server, field, field_texts, verbatim_field};
+use ppsw_policy::{Check, Checks, Edit, Filter, FilterResult, Finding, Protocol};
+use ppsw_signing::verify::SenderCheck;
+use ppsw_sys::{blocking, limits::LONG_HEADER_BYTES};
+use tokio::{sync::Mutex, task::yield_now};
+
+use crate::{filtering::Filtering, intake::Arrived};
+
+#[derive(Debug)]
+pub(super) struct MessageChecks {
+    pub(super) sender: SenderCheck,
+    /// Our name in `Authentication-Results`.
+    pub(super) server: String,
+    /// Our `Received` field. Empty unless filters or rules read it.
+    pub(super) received: String,
+    /// The header before any changes.
+    pub(super) header: Header,
+    /// The header ends at a malformed line.
+    pub(super) is_header_broken: bool,
+    /// Empty unless rules ask for them.
+    pub(super) parts: Parts,
+    /// The body for filters, or why it cannot be read.
+    pub(super) body: Result<Arc<dyn Arrived>, String>,
+    pub(super) filtering: Filtering,
+    /// Opinions of milters. Each is asked once.
+    pub(super) milters: Mutex<Vec<(Arc<Filter>, Opinion)>>,
+    /// The numbers of the recipients for which the rules run at the moment.
+    pub(super) recipients: std::sync::Mutex<Vec<usize>>,
+}
+
+#[async_trait]
+impl Checks for MessageChecks {
+    async fn finding(&self, check: Check) -> Finding {
+        self.sender.finding(check).await
+    }
+
+    fn fields(&self, name: &str) -> Vec<String> {
+        field_texts(self.header.as_bytes(), name)
+    }
+
+    fn is_header_broken(&self) -> bool {
+        self.is_header_broken
+    }
+
+    fn raw_header(&self) -> (&[u8], &[u8]) {
+        (self.received.as_bytes(), self.header.as_bytes())
+    }
+
+    fn parts(&self) -> &Parts {
+        &self.parts
+    }
+
+    async fn filter_result(&self, filter: &Arc<Filter>, edits: &[Edit]) -> FilterResult {
+        if filter.protocol != Protocol::Milter {
+            return match &self.body {
+                Ok(_) => self.filtering.filter_result(filter).await,
+                Err(why) => unreadable(filter, why),
+            };
+        }
+        let mut known = self.milters.lock().await;
+        if let Some((_, opinion)) = known.iter().find(|(asked, _)| asked == filter) {
+            return self.for_recipients(opinion);
+        }
+        let opinion = self.ask_milter(filter, edits).await;
+        let filter_result = self.for_recipients(&opinion);
+        known.push((Arc::clone(filter), opinion));
+        filter_result
+    }
+}
+
+fn unreadable(filter: &Filter, why: &str) -> FilterResult {
+    unchecked(filter, &format!("cannot read the message: {why}"))
+}
+
+impl MessageChecks {
+    /// Returns a milter's result for the first of the current recipients. If it differs for others, they
+    /// get a group of their own.
+    fn for_recipients(&self, opinion: &Opinion) -> FilterResult {
+        let first = self.recipients.locked().first().copied();
+        let refused = opinion.refused.iter().find(|(number, _)| Some(*number) == first);
+        refused.map_or(&opinion.result, |(_, refusal)| refusal).clone()
+    }
+
+    async fn ask_milter(&self, filter: &Arc<Filter>, edits: &[Edit]) -> Opinion {
+        let (mut header, mut body) = (self.header.clone(), self.body.clone());
+        for edit in edits {
+            if let Edit::ReplaceBody(by) = edit {
+                body = self.filtering.new_bodies.so_far(by).await;
+            } else {
+                self.change_header(&mut header, edit).await;
+            }
+        }
+        match body {
+            Ok(body) => self.filtering.ask_milter(filter, header.as_bytes(), &*body).await,
+            Err(why) => Opinion { result: unreadable(filter, &why), refused: Vec::new() },
+        }
+    }
+
+    /// Applies a change of the header. Returns false if the change concerns something else.
+    pub(super) async fn change_header(&self, header: &mut Header, edit: &Edit) -> bool {
+        // Each change reads the whole header, and a filter may want one for each field.
+        if header.as_bytes().len() > LONG_HEADER_BYTES {
+            yield_now().await;
+        }
+        match edit {
+            Edit::AddField { name, value } => header.add(&field(name, value)),
+            Edit::InsertField { at, name, value } => {
+                header.insert(*at, &verbatim_field(name, value));
+            }
+            Edit::ChangeField { name, number, value } => {
+                let new = value.as_ref().map(|value| verbatim_field(name, value));
+                header.replace(name, *number, &new.unwrap_or_default());
+            }
+            Edit::RemoveField { name, value } => {
+                let mut is_first = true;
+                header.remove(name, |found| found == value && std::mem::take(&mut is_first));
+            }
+            Edit::RemoveFields { name } => header.remove(name, |_| true),
+            Edit::ChangeFields(change) => {
+                let is_long = header.as_bytes().len() > LONG_HEADER_BYTES;
+                let (change, mut old) = (change.clone(), std::mem::take(header));
+                let work = move || {
+                    change.apply(&mut old);
+                    old
+                };
+                *header = blocking::run_if(is_long, work).await;
+            }
+            Edit::AuthenticationResults => {
+                // Other programs trust the fields with our name, so only we may write them.
+                let is_forged = |value: &[u8]| {
+                    let name = claimed_server(value);
+                    let name = name.strip_suffix(b".").unwrap_or(name);
+                    name.eq_ignore_ascii_case(self.server.as_bytes())
+                };
+                header.remove("Authentication-Results", is_forged);
+                header.add(&self.sender.field().await);
+            }
+            _ => return false,
+        }
+        true
+    }
+}

@@ -1,0 +1,223 @@
+//! Commits a message: from the changes that rules want to the envelope in the spool.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use ppsw_base::{
+    Envelope, FilterVerdict, MessageId, Origin, Owner, Provenance, Ret, SenderKind, TlsDemand,
+    UnixMs, levels::HOLD_LEVEL,
+};
+use ppsw_mail::{canonical, smtp::reply::Reply};
+use ppsw_policy::{
+    AddressPlace, DkimSwitch, Rewriting, Signing,
+    clients::ClientEvent,
+    transaction::{Accepted, Driver as _, MailTransaction},
+};
+use ppsw_signing::provenance::first_author;
+
+use super::{
+    Session,
+    inspection::{Changes, Inspection},
+    owners,
+    receive::Receiving,
+    reinjection, srs_reply,
+};
+use crate::{Arrival, SigningNote, content::Failure};
+
+impl Session {
+    /// Applies the changes that rules want, and commits the message for its recipients.
+    #[allow(clippy::needless_pass_by_ref_mut, reason = "sessions are Send, but not Sync")]
+    pub(super) async fn accept(
+        &mut self,
+        receiving: &mut Receiving,
+        inspection: Option<&Inspection>,
+        Accepted { edits, discard }: Accepted,
+    ) -> Result<(), Reply> {
+        if self.dialogue.personality.is_reinjection {
+            Box::pin(reinjection::await_level(&self.front.supports)).await;
+        }
+        let original = self.original_of(receiving)?;
+        let before_edits = (!edits.is_empty()).then(|| receiving.mail.recipients.clone());
+        let mut changes = match inspection {
+            Some(inspection) => {
+                let policy = self.policy();
+                inspection.apply(edits, &mut receiving.mail, &policy.options().qualify_domain).await
+            }
+            None => Changes::default(),
+        };
+        if changes.disposition.quarantine.is_some() && !(self.front.supports)(HOLD_LEVEL) {
+            tracing::warn!(
+                "a message that must be held is deferred, because not every node is known to support \
+                 that: a new cluster learns their versions within seconds; otherwise update the nodes \
+                 whose `version` is older in `ppswctl --json status`"
+            );
+            return Err(Failure::Spool(String::new()).reply());
+        }
+        if let Some(body) = changes.new_body.take() {
+            receiving.replace_body(body).await?;
+        }
+        let discard = discard || changes.disposition.discard || receiving.mail.is_discarded();
+        let (provenance, decision) = self.provenance(receiving, &mut changes).await;
+        let kind = provenance.kind;
+        let mut envelope = self.envelope(receiving, changes, Some(provenance));
+        envelope.replaced = std::mem::take(&mut receiving.mail.discarded);
+        owners::record(&mut envelope, before_edits.unwrap_or_default(), &self.policy());
+        if let Some(original) = &original {
+            reinjection::restore(&mut envelope, original, &receiving.mail.facts.authors);
+        }
+        if receiving.mail.has_unproven_sender(&self.dialogue) {
+            srs_reply::drop_sender(&mut envelope, &mut receiving.mail.rewritten);
+        }
+        let size = receiving.content.size + envelope.prepend.len() as u64;
+        let mut commit = Duration::ZERO;
+        if discard {
+            receiving.abort().await;
+        } else {
+            let begun = self.front.clock.instant();
+            receiving.commit(envelope.clone()).await?;
+            commit = self.since(begun);
+            self.record_acceptance();
+            let client = self.dialogue.connection.client.ip();
+            if original.is_none() {
+                self.front.activity.senders.count(self.front.clock.now(), client, &envelope);
+            }
+        }
+        self.charges.clear();
+        let elapsed = self.since(receiving.since);
+        receiving.mail.rewritten.append(&mut receiving.content.edited.rewritten);
+        let arrival = Arrival {
+            id: receiving.id,
+            envelope: &envelope,
+            size,
+            mechanism: self.dialogue.connection.mechanism,
+            elapsed,
+            commit,
+            discarded: discard,
+            rewritten: &receiving.mail.rewritten,
+        };
+        self.front.events.arrival(&self.peer(), &arrival);
+        // The decision about the signature was made and logged at the first arrival.
+        if original.is_some() {
+            return Ok(());
+        }
+        let claimed = receiving.mail.facts.authors.first_domain().map(canonical);
+        let domain = claimed.as_deref().unwrap_or_default();
+        let has_key = !discard && self.front.keys.cover(domain);
+        let note = SigningNote { id: receiving.id, kind, domain, has_key, decision };
+        self.front.events.signing(&self.peer(), &note);
+        Ok(())
+    }
+
+    /// Establishes who has sent the message, and whether the author's domain signs it.
+    #[allow(clippy::needless_pass_by_ref_mut, reason = "sessions are Send, but not Sync")]
+    async fn provenance(
+        &mut self,
+        receiving: &mut Receiving,
+        changes: &mut Changes,
+    ) -> (Provenance, Signing) {
+        let transaction = &mut receiving.mail.facts;
+        if let Some(authors) = changes.authors.take() {
+            transaction.authors = authors;
+        }
+        let kind = match (receiving.mail.kind, self.dialogue.connection.dkim_signing) {
+            _ if self.dialogue.personality.is_reinjection => SenderKind::Stranger,
+            _ if self.dialogue.connection.is_external => SenderKind::Stranger,
+            (SenderKind::Stranger, Some(DkimSwitch::OnForNamedClient)) => SenderKind::RelayHost,
+            (kind, _) => kind,
+        };
+        let signing = if kind == SenderKind::Stranger {
+            Signing::Stranger
+        } else {
+            let is_sender = |change: &&Rewriting| change.place == AddressPlace::EnvelopeSender;
+            let rewritten = receiving.mail.rewritten.iter().find(is_sender);
+            let given = rewritten.map_or(&transaction.sender, |change| &change.old);
+            Box::pin(self.policy().signing(kind, &self.dialogue.connection, transaction, given))
+                .await
+        };
+        let filters = match receiving.mail.bad_mail {
+            Some(ClientEvent::Infected) => FilterVerdict::Malware,
+            Some(_) => FilterVerdict::Spam,
+            None if receiving.mail.filtered => FilterVerdict::Clean,
+            None => FilterVerdict::Unchecked,
+        };
+        let author = first_author(&transaction.authors);
+        let signs = signing.signs();
+        let is_reinjected = self.dialogue.personality.is_reinjection;
+        let authentication = changes.authentication.take();
+        let provenance = Provenance {
+            kind,
+            author,
+            signs,
+            authentication,
+            filters,
+            is_reinjected,
+            is_verified_post: false,
+            is_outside_post: false,
+        };
+        (provenance, signing)
+    }
+
+    fn since(&self, then: Instant) -> Duration {
+        self.front.clock.instant().saturating_duration_since(then)
+    }
+
+    pub(super) fn envelope(
+        &self,
+        receiving: &Receiving,
+        changes: Changes,
+        provenance: Option<Provenance>,
+    ) -> Envelope {
+        let Receiving { mail, content, id, .. } = receiving;
+        let origin = mail.origin(&self.dialogue);
+        let received = self.front.clock.now();
+        let trace = || self.trace(mail, *id, &origin, received).into_bytes();
+        let mut prepend = changes.trace.unwrap_or_else(trace);
+        prepend.extend_from_slice(content.edited.added.as_bytes());
+        prepend.extend_from_slice(changes.header.as_bytes());
+        let policy = self.policy();
+        let user = self.dialogue.connection.authenticated.as_ref();
+        Envelope {
+            sender: mail.facts.sender.clone(),
+            recipients: mail.recipients.clone(),
+            received,
+            prepend: Bytes::from(prepend),
+            eight_bit: mail.parameters.eight_bit == Some(true)
+                || content.eight_bit
+                || !changes.header.as_bytes().is_ascii(),
+            smtputf8: mail.parameters.smtputf8,
+            nul_count: content.nul_count,
+            ret: mail.parameters.return_headers_only.map(|only| match only {
+                true => Ret::Headers,
+                false => Ret::Full,
+            }),
+            envelope_id: mail.parameters.envelope_id.clone().unwrap_or_default(),
+            message_id_field: content.edited.facts.message_id.clone(),
+            received_count: content.edited.facts.received_count,
+            quarantine: changes.disposition.quarantine,
+            tls: if mail.parameters.requires_tls {
+                TlsDemand::Required
+            } else if content.edited.facts.tls_optional {
+                TlsDemand::Optional
+            } else {
+                TlsDemand::Published
+            },
+            sender_owner: policy.owner(&mail.facts.sender),
+            user_owner: user.map_or(Owner::Unrecorded, |user| policy.owner_of_login(user)),
+            replaced: Vec::new(),
+            label: changes.disposition.label,
+            origin,
+            provenance,
+        }
+    }
+
+    /// Returns our `Received` field.
+    pub(super) fn trace(
+        &self,
+        mail: &MailTransaction,
+        id: MessageId,
+        origin: &Origin,
+        received: UnixMs,
+    ) -> String {
+        mail.trace(&self.dialogue, &self.policy(), origin, &self.front.host_name, id, received)
+    }
+}

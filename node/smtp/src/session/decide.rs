@@ -1,0 +1,233 @@
+//! Carries out the decision about a complete message.
+
+use std::sync::Arc;
+
+use ppsw_auth::dmarc::Policy;
+use ppsw_base::Recipient;
+use ppsw_mail::{
+    message::{
+        Status,
+        bounce::{
+            Event, Forwarding, Kind, Report, Reported, ReturnPath, Returned, asks, entitlement,
+        },
+    },
+    smtp::reply::Reply,
+};
+use ppsw_policy::{
+    Edit,
+    transaction::{Accepted, Driver as _, FinalReplies, MailTransaction, Part},
+};
+use ppsw_spool::queue::AcceptError;
+use ppsw_sys::limits::COMMIT_DEADLINE;
+use tokio::time::timeout;
+
+use super::{
+    Session,
+    inspection::{Changes, Inspection},
+    receive::Receiving,
+};
+use crate::{content::Failure, new_body::NewBody};
+
+/// Returns the mildest treatment of a message, in the terms of DMARC. `None` if it will come again.
+fn treatment(parts: &[Part]) -> Option<Policy> {
+    let is_hold = |edit: &Edit| matches!(edit, Edit::Hold { .. });
+    let of_part = |part: &Part| match &part.fate {
+        Err(reply) => treatment_by(reply),
+        Ok(accepted) if accepted.discard => Some(Policy::Reject),
+        Ok(accepted) if accepted.edits.iter().any(is_hold) => Some(Policy::Quarantine),
+        Ok(_) => Some(Policy::None),
+    };
+    parts.iter().map(of_part).min()?
+}
+
+fn treatment_by(refusal: &Reply) -> Option<Policy> {
+    (refusal.code() >= 500).then_some(Policy::Reject)
+}
+
+impl Session {
+    /// Asks the rules for whole messages, and then commits the message.
+    pub(super) async fn decide(
+        &mut self,
+        receiving: &mut Receiving,
+    ) -> Result<FinalReplies, Reply> {
+        let Receiving { mail, content, id, .. } = &mut *receiving;
+        let body = content.body_for_filters().await;
+        // A header that the rules may change is not in the spool yet.
+        let size = content.size + content.edited.fields.len() as u64;
+        let inspection = self.inspect(mail, content, *id, body);
+        let checks = inspection.as_ref().map(Inspection::checks);
+        let milters = inspection.as_ref().filter(|it| it.has_milters()).map(|it| it as _);
+        let mut parts = mail.decide(self, &mut content.edited, size, checks, milters).await;
+        let treatment = treatment(&parts);
+        let result = if parts.len() > 1 {
+            let recipients = mail.recipients.clone();
+            let bad_mail = mail.bad_mail;
+            // Boxed, so that this rare case does not enlarge the future of every message.
+            let result = Box::pin(self.accept_parts(receiving, inspection.as_ref(), parts)).await;
+            // The log and the client's reputation concern the whole message.
+            receiving.mail.recipients = recipients;
+            receiving.mail.bad_mail = bad_mail;
+            result
+        } else {
+            let stored = match parts.pop().map_or_else(|| Ok(Accepted::default()), |part| part.fate)
+            {
+                Ok(accepted) => self.accept(receiving, inspection.as_ref(), accepted).await,
+                Err(reply) => Err(reply),
+            };
+            stored.map(|()| MailTransaction::stored(receiving.id).into())
+        };
+        // This comes last, because adding `Authentication-Results` may be what runs the checks, and
+        // because a message that could not be stored will come again.
+        let treatment = result.as_ref().map_or_else(treatment_by, |_| treatment);
+        if let Some((inspection, treatment)) = inspection.as_ref().zip(treatment) {
+            self.count_for_reports(inspection, treatment);
+        }
+        result
+    }
+
+    /// Accepts a message that recipients get in different forms, or not at all.
+    ///
+    /// # Errors
+    /// The client can be told only one result, and should send the message again.
+    async fn accept_parts(
+        &mut self,
+        receiving: &mut Receiving,
+        inspection: Option<&Inspection>,
+        mut parts: Vec<Part>,
+    ) -> Result<FinalReplies, Reply> {
+        let individual = receiving.mail.parameters.prdr;
+        if let Some(reply) = receiving.mail.common_refusal(&parts) {
+            return Err(reply);
+        }
+        let count = parts.len();
+        // A part that is discarded must not take the message from the others.
+        parts.sort_by_key(|part| part.fate.as_ref().map_or(2, |accepted| accepted.discard.into()));
+        let mut copies = copies(receiving, inspection, &mut parts).await?.into_iter();
+        let recipients = std::mem::take(&mut receiving.mail.recipients);
+        let sender = receiving.mail.facts.sender.clone();
+        let mut replies =
+            vec![MailTransaction::stored(receiving.id); receiving.mail.groups.count()];
+        for Part { fate, groups, bad_mail } in parts {
+            receiving.mail.bad_mail = bad_mail;
+            receiving.mail.recipients = receiving.mail.groups.members(&recipients, &groups);
+            receiving.mail.facts.sender.clone_from(&sender);
+            let result = match fate {
+                Ok(accepted) => {
+                    if let Some(copy) = copies.next() {
+                        receiving.replace_body(Ok(copy)).await?;
+                    }
+                    let stored = self.accept(receiving, inspection, accepted).await;
+                    if let (Err(reply), true) = (&stored, individual) {
+                        self.reject_content(receiving, reply);
+                    }
+                    stored
+                }
+                Err(reply) => {
+                    self.reject_content(receiving, &reply);
+                    if !individual {
+                        self.return_to_sender(receiving, inspection, &reply).await?;
+                    }
+                    Err(reply)
+                }
+            };
+            let reply = match result {
+                Ok(()) => MailTransaction::stored(receiving.id),
+                Err(reply) if individual || reply.code() >= 500 => reply,
+                Err(reply) => return Err(reply),
+            };
+            groups.iter().for_each(|group| replies[*group] = reply.clone());
+        }
+        Ok(receiving.mail.final_replies(count, &replies))
+    }
+
+    /// Tells the sender that some recipients refuse the message, which was accepted for others.
+    ///
+    /// # Errors
+    /// The report cannot be stored.
+    #[allow(clippy::needless_pass_by_ref_mut, reason = "sessions are Send, but not Sync")]
+    async fn return_to_sender(
+        &mut self,
+        receiving: &mut Receiving,
+        inspection: Option<&Inspection>,
+        refusal: &Reply,
+    ) -> Result<(), Reply> {
+        let to = receiving.mail.facts.sender.clone();
+        let text = refusal.summary();
+        let reported = |recipient: &Recipient| Reported {
+            recipient: recipient.as_given().to_owned(),
+            original: recipient.original.clone(),
+            forwarding: Forwarding::No,
+            text: text.clone(),
+            status: Status::of_reply(refusal.code(), &text, false),
+            remote: None,
+            reply: None,
+            output: String::new(),
+        };
+        let all = receiving.mail.recipients.iter();
+        let wanted = all.filter(|recipient| asks(&recipient.notify, Event::Failure));
+        let recipients: Vec<Reported> = wanted.map(reported).collect();
+        let original = self.envelope(receiving, Changes::default(), None);
+        // The rules have refused the content, so it is not returned, whoever the sender is.
+        let extent = entitlement(Event::Failure, &original, ReturnPath::Disowned);
+        let Some(extent) = extent.filter(|_| !recipients.is_empty()) else { return Ok(()) };
+        let front = Arc::clone(&self.front);
+        let policy = self.policy();
+        let about = receiving.id;
+        let header = inspection.map(Inspection::header).unwrap_or_default();
+        let returned = Returned::of(&header, true, extent, 0);
+        let store = async move {
+            let mut writer = front.intake.begin().await?;
+            let report = Report {
+                kind: Kind::Failed,
+                id: writer.id(),
+                to: &to,
+                reporter: &front.host_name,
+                domain: &policy.options().qualify_domain,
+                reply_to: policy.options().errors_reply_to.as_deref(),
+                wording: policy.options().texts.wording(Kind::Failed),
+                about,
+                envelope: &original,
+                recipients: &recipients,
+                returned: &returned,
+                now: front.clock.now(),
+            };
+            let (envelope, bytes) = report.to_message();
+            writer.write(&bytes).await?;
+            writer.accept(envelope, COMMIT_DEADLINE).await
+        };
+        let stored = timeout(COMMIT_DEADLINE * 2, store).await;
+        stored.unwrap_or(Err(AcceptError::NoMajority)).map(|_| ()).map_err(|error| {
+            tracing::warn!(%error, id = %receiving.id, "cannot store a DSN for the sender");
+            Failure::from(error).reply()
+        })
+    }
+}
+
+/// Copies the message if it is accepted in several forms, so that each has its own. All are
+/// written before the first is accepted: a later failure would make the client repeat it.
+async fn copies(
+    receiving: &mut Receiving,
+    inspection: Option<&Inspection>,
+    parts: &mut [Part],
+) -> Result<Vec<NewBody>, Reply> {
+    let accepted = parts.iter_mut().filter_map(|part| part.fate.as_mut().ok());
+    let accepted: Vec<&mut Accepted> = accepted.collect();
+    let (Some(inspection), 2..) = (inspection, accepted.len()) else { return Ok(Vec::new()) };
+    let mut copies = Vec::new();
+    for Accepted { edits, .. } in accepted {
+        let replaced = edits.iter().rev().find_map(|edit| match edit {
+            Edit::ReplaceBody(filter) => Some(filter.clone()),
+            _ => None,
+        });
+        edits.retain(|edit| !matches!(edit, Edit::ReplaceBody(_)));
+        let copy = match replaced {
+            Some(filter) => inspection.copy_new_body(&filter).await,
+            None => match receiving.content.so_far().await {
+                Ok(body) => inspection.copy(&*body).await,
+                Err(error) => Err(error),
+            },
+        };
+        copies.push(copy.map_err(|error| Failure::Spool(error).reply())?);
+    }
+    Ok(copies)
+}

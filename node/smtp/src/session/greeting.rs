@@ -1,0 +1,335 @@
+//! Steps outside transactions: banner, HELO, STARTTLS, AUTH.
+
+use std::{sync::Arc, time::Duration};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use ppsw_base::UnixMs;
+use ppsw_filter::{Event, dovecot::Answer};
+use ppsw_mail::{
+    login_key,
+    message::rfc5322_date,
+    smtp::reply::{self, Reply},
+};
+use ppsw_policy::{
+    Extension, Service, Stage, Transaction,
+    transaction::{Dialogue, Driver as _},
+};
+use tokio::time::sleep;
+
+use super::{Session, State, names};
+use crate::{
+    auth::{
+        Credentials, EXTERNAL, Exchange, Offers, Step,
+        logins::{Login, Proof},
+        scram::{self, Challenged},
+    },
+    client_certificate::Usage,
+    client_name::verified_name,
+    tls::Acceptor,
+    wire::Lost,
+};
+
+/// Failed AUTH commands after which a session ends.
+const AUTH_FAILURES_MAX: u32 = 3;
+
+/// Delay before `535`, which slows down guessing.
+const AUTH_FAILURE_DELAY: Duration = Duration::from_secs(2);
+
+impl Session {
+    /// Begins the session: TLS if the port requires it, the rules for connections, and the banner.
+    pub(super) async fn greet(&mut self) -> Result<State, Lost> {
+        let front = self.front.clone();
+        let client = self.dialogue.connection.client.ip();
+        self.prefetch_rates(&Transaction::default());
+        let name = verified_name(&*front.eval_context.dns, client).await;
+        self.dialogue.connection.is_name_unavailable = name.is_err();
+        self.dialogue.connection.client_name = name.unwrap_or(None);
+        if self.tap.is_on() {
+            let text = format!("connected to {}", self.dialogue.connection.server);
+            self.tap.note(names(&self.dialogue.connection), &text);
+        }
+        if self.dialogue.connection.service == Service::Submissions
+            && self.dialogue.connection.tls.is_none()
+        {
+            let Some(acceptor) = self.acceptor() else {
+                tracing::warn!(
+                    name = self.dialogue.personality.name,
+                    "no certificate for a listener with implicit TLS"
+                );
+                return Ok(State::Closed);
+            };
+            self.begin_tls(&acceptor).await?;
+        }
+        let more = match Dialogue::connect(self).await {
+            Ok(more) => more,
+            Err(reply) => return self.say(reply, State::Closed).await,
+        };
+        // A client that talks before the banner does not listen, like the "pump-and-dump" programs
+        // of spammers.
+        let clear = self.dialogue.connection.tls.is_none();
+        if clear && self.wire.has_early_input() && !self.excuses_haste().await {
+            let text = "SMTP synchronization error: wait for the greeting";
+            let reply = Reply::new(554, reply::PROTOCOL, text).closing();
+            return self.protocol_error(reply, State::Closed).await;
+        }
+        // A health check would only disturb the milters. They can still join at MAIL.
+        if !self.is_check {
+            self.choose_milters(Stage::Connect).await;
+        }
+        if let Some(reply) = self.greet_milters(Event::Connect).await {
+            return self.say(reply, State::Ready).await;
+        }
+        let mut banner = self.banner(front.clock.now());
+        if let Some(more) = more {
+            banner = format!("{banner}\n{more}");
+        }
+        self.greeted = true;
+        self.say(Reply::plain(220, banner), State::Ready).await
+    }
+
+    /// Returns the banner, which names the machine and the personality.
+    fn banner(&self, now: UnixMs) -> String {
+        let server = self.dialogue.connection.server;
+        format!(
+            "{} ({} [{}]:{}) ESMTP ppswitch {} {} {}",
+            self.front.host_name,
+            self.dialogue.personality.name,
+            server.ip(),
+            server.port(),
+            env!("CARGO_PKG_VERSION"),
+            rfc5322_date(now),
+            self.front.cluster_tag
+        )
+    }
+
+    /// Handles HELO and EHLO, which also end a transaction (RFC 5321 §4.1.4).
+    pub(super) async fn hello(&mut self, name: &str, is_esmtp: bool) -> Result<State, Lost> {
+        let has_greeted = self.dialogue.connection.helo.is_some();
+        if let Err(reply) = Dialogue::hello(self, name, is_esmtp).await {
+            return self.say(reply, State::Ready).await;
+        }
+        if let Some(reply) = self.greet_milters(Event::Helo).await {
+            return self.say(reply, State::Closed).await;
+        }
+        if has_greeted {
+            self.end_greeting_of_milters().await;
+        }
+        self.prefetch_rates(&Transaction::default());
+        let name = self.dialogue.connection.helo.as_deref().unwrap_or_default();
+        let text = std::fmt::from_fn(|out| {
+            write!(
+                out,
+                "{} Hello {name} [{}]",
+                self.front.host_name,
+                self.dialogue.connection.client.ip()
+            )?;
+            if is_esmtp { self.write_extensions(out) } else { Ok(()) }
+        })
+        .to_string();
+        self.say(Reply::plain(250, text), State::Ready).await
+    }
+
+    /// Returns the acceptor for TLS with this client, if this personality has a certificate.
+    fn acceptor(&self) -> Option<Acceptor> {
+        let connection = &self.dialogue.connection;
+        let client = connection.client.ip().to_canonical();
+        let name = connection.client_name.as_deref();
+        let policy = self.policy();
+        let usage = || Usage::new(policy.accepts_server_certificate(connection));
+        let ask = policy.asks_certificate(client, name).then(usage);
+        self.front.certificates.acceptor(&self.dialogue.personality.name, ask)
+    }
+
+    async fn begin_tls(&mut self, acceptor: &Acceptor) -> Result<(), Lost> {
+        let negotiated = self.wire.start_tls(acceptor).await?;
+        self.note(&format!("TLS: {}", negotiated.description));
+        self.dialogue.connection.tls = Some(negotiated.description);
+        self.dialogue.connection.certificate = negotiated.certificate;
+        Ok(())
+    }
+
+    /// Handles STARTTLS (RFC 3207).
+    pub(super) async fn starttls(&mut self, state: State) -> Result<State, Lost> {
+        let acceptor = match self.dialogue.may_start_tls(state.in_transaction(), self.acceptor()) {
+            Ok(acceptor) => acceptor,
+            Err(refusal) => return self.refuse(refusal, state).await,
+        };
+        if self.wire.has_buffered_input() {
+            let text = "Nothing may follow STARTTLS before its reply";
+            let reply = Reply::new(554, reply::PROTOCOL, text).closing();
+            return self.protocol_error(reply, State::Closed).await;
+        }
+        match Dialogue::start_tls(self).await {
+            Ok(reply) => self.say(reply, State::Ready).await?,
+            Err(reply) => return self.say(reply, state).await,
+        };
+        self.begin_tls(&acceptor).await?;
+        if self.dialogue.connection.helo.is_some() {
+            self.end_greeting_of_milters().await;
+        }
+        self.dialogue.forget_plaintext();
+        self.login = None;
+        self.wire.hear_until(None);
+        Ok(State::Ready)
+    }
+
+    /// Handles AUTH (RFC 4954).
+    pub(super) async fn auth(
+        &mut self,
+        mechanism: &str,
+        initial: Option<&str>,
+        state: State,
+    ) -> Result<State, Lost> {
+        if self.dialogue.hides(Extension::Auth) {
+            let reply = Reply::new(502, reply::BAD_COMMAND, "AUTH is not available");
+            return self.protocol_error(reply, state).await;
+        }
+        let trusted = self.dialogue.is_trusted(&self.policy());
+        let external = trusted && mechanism.eq_ignore_ascii_case(EXTERNAL);
+        if !self.policy().takes_password(&self.dialogue.connection) && !external {
+            let text = "Authentication needs TLS: use STARTTLS first";
+            return self.protocol_error(Reply::new(538, reply::NEEDS_TLS, text), state).await;
+        }
+        if self.dialogue.connection.helo.is_none() {
+            return self.out_of_sequence("Say EHLO first", state).await;
+        }
+        if state.in_transaction() {
+            return self.out_of_sequence("AUTH is not allowed in a transaction", state).await;
+        }
+        let client = self.dialogue.connection.client.ip();
+        let now = self.front.clock.instant();
+        // A trusted client speaks for many users, some of whom mistype their passwords.
+        if !trusted && self.front.activity.guessing.is_blocked(client, now) {
+            metrics::counter!("ppsw_smtp_auth_blocked_total").increment(1);
+            let text = "Too many failed authentications from your address, try again later";
+            return self.say(Reply::new(454, reply::POLICY_LATER, text), state).await;
+        }
+        if self.dialogue.connection.authenticated.is_some() {
+            return self.out_of_sequence("Already authenticated", state).await;
+        }
+        if let Err(reply) = Dialogue::auth(self).await {
+            return self.say(reply, State::Ready).await;
+        }
+        let offers = Offers { external: trusted, scram: self.policy().takes_scram() };
+        self.auth_step(Exchange::begin(mechanism, initial, offers)).await
+    }
+
+    /// Continues an exchange.
+    pub(super) async fn auth_step(&mut self, step: Step) -> Result<State, Lost> {
+        self.verb = "AUTH";
+        match step.with_canonical_login(&self.policy()) {
+            Step::Challenge(exchange, reply) => self.say(reply, State::Auth(exchange)).await,
+            Step::Failed(reply) => self.protocol_error(reply, State::Ready).await,
+            Step::Credentials(credentials) => self.authenticate(credentials).await,
+            Step::Trusted(user)
+                if (self.front.is_locked)(&user) || self.policy().is_shut_out(&user) =>
+            {
+                self.not_authenticated(EXTERNAL, &user).await
+            }
+            Step::Trusted(user) => self.authenticated(EXTERNAL, user, Proof::Elsewhere).await,
+            Step::Scram(first) => {
+                let login = self.policy().login_for(&first.user);
+                let hash = self
+                    .policy()
+                    .password_hash(login.as_ref().unwrap_or(&first.user))
+                    .map(str::to_owned);
+                let decoy = self.policy().scram_decoy(&first.user);
+                let Some((challenged, text)) = first.challenge(hash, &decoy) else {
+                    let reply = Reply::new(454, reply::POLICY_LATER, "Temporary failure");
+                    return self.say(reply, State::Ready).await;
+                };
+                let reply = Reply::plain(334, STANDARD.encode(text));
+                self.say(reply, State::Auth(Exchange::ScramProof(Box::new(challenged)))).await
+            }
+            Step::Proved(challenged, right) => {
+                let Challenged { user, hash, .. } = *challenged;
+                let user = self.policy().login_for(&user).unwrap_or(user);
+                let is_same = self.policy().password_hash(&user) == hash.as_deref();
+                if right && is_same && !(self.front.is_locked)(&user) {
+                    return self.authenticated(scram::NAME, user, hash.into()).await;
+                }
+                self.not_authenticated(scram::NAME, &user).await
+            }
+        }
+    }
+
+    async fn authenticated(
+        &mut self,
+        mechanism: &'static str,
+        user: String,
+        proof: Proof,
+    ) -> Result<State, Lost> {
+        if let Proof::Application(password) = &proof {
+            self.front.activity.password_uses.note(password.id(), self.front.clock.now());
+            self.dialogue.connection.application_password = Some(Arc::clone(password));
+        }
+        let synonym = match proof {
+            Proof::Password(_) => None,
+            _ => self.policy().synonyms(&user).into_iter().next(),
+        };
+        let usual = login_key(synonym.as_ref().unwrap_or(&user));
+        self.dialogue.connection.primary_login = (usual != user).then(|| usual.into());
+        let (login, revoked) = Login::new(&self.front, user.clone(), proof);
+        self.login = Some(login);
+        self.wire.hear_until(Some(revoked));
+        self.dialogue.connection.authenticated = Some(user);
+        self.dialogue.connection.mechanism = Some(mechanism);
+        self.prefetch_rates(&Transaction::default());
+        let reply = Reply::new(235, reply::AUTH_OK, "Authentication succeeded");
+        self.say(reply, State::Ready).await
+    }
+
+    async fn authenticate(&mut self, mut credentials: Credentials) -> Result<State, Lost> {
+        let mechanism = credentials.mechanism;
+        let user = credentials.user.clone();
+        let policy = self.policy();
+        if let Some(login) = policy.login_for(&user) {
+            credentials.user = login;
+        }
+        if let Some((account, password)) = credentials.as_application(&self.front, &policy).await
+            && password
+                .validity
+                .allows_client(self.dialogue.connection.client.ip(), self.front.clock.now().0)
+        {
+            return self
+                .authenticated(mechanism, account, Proof::Application(Arc::new(password)))
+                .await;
+        }
+        let ends =
+            (self.dialogue.connection.client.ip(), Some(self.dialogue.connection.server.ip()));
+        match credentials.verify(&self.front, Arc::clone(&policy), "smtp", ends).await {
+            Answer::Right(user) => {
+                let hash = policy.password_hash(&user).map(str::to_owned);
+                self.authenticated(mechanism, user, hash.into()).await
+            }
+            Answer::Wrong => self.not_authenticated(mechanism, &user).await,
+            // After 535, mail programs forget the password, and servers bounce their mail.
+            Answer::Unavailable => {
+                let text = "Passwords cannot be checked now, try again later";
+                self.say(Reply::new(454, reply::POLICY_LATER, text), State::Ready).await
+            }
+        }
+    }
+
+    /// Refuses a login. The reply is the same for a wrong password and for a locked user.
+    async fn not_authenticated(
+        &mut self,
+        mechanism: &'static str,
+        user: &str,
+    ) -> Result<State, Lost> {
+        self.front.events.authentication_failed(&self.peer(), mechanism, user);
+        metrics::counter!("ppsw_smtp_auth_failures_total").increment(1);
+        self.auth_failures += 1;
+        let client = self.dialogue.connection.client.ip();
+        let now = self.front.clock.instant();
+        self.front.activity.guessing.failed(client, now);
+        self.wire.flush().await?;
+        sleep(AUTH_FAILURE_DELAY).await;
+        let reply = if self.auth_failures < AUTH_FAILURES_MAX {
+            Reply::new(535, reply::BAD_CREDENTIALS, "Wrong user name or password")
+        } else {
+            Reply::new(421, reply::POLICY_LATER, "Too many failed authentications").closing()
+        };
+        self.say(reply, State::Ready).await
+    }
+}

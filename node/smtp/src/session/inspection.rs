@@ -1,0 +1,214 @@
+//! Lets rules check a whole message, and applies the changes that they want.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use ppsw_base::{Authentication, MessageId, MutexExt as _};
+use ppsw_mail::message::{Authors, Header, MimeScan};
+use ppsw_policy::{
+    Checks, Edit,
+    transaction::{Disposition, Driver as _, Groups, MailTransaction, RecipientFilters},
+};
+use ppsw_shared::daily::{DAY_MS, Subject};
+use ppsw_signing::verify::{Sender, SenderCheck, Site, SpfCheck};
+use tokio::sync::Mutex;
+
+use super::{Session, checks::MessageChecks};
+use crate::{
+    content::{Content, Inspected},
+    intake::Arrived,
+    new_body::NewBody,
+};
+
+/// A message whose content has arrived.
+pub(super) struct Inspection(Arc<MessageChecks>);
+
+/// Changes of a message by rules and filters, besides those of its envelope.
+#[derive(Default)]
+pub(super) struct Changes {
+    /// All fields of the message.
+    pub(super) header: Header,
+    /// The fields that take the place of our `Received` field.
+    pub(super) trace: Option<Vec<u8>>,
+    pub(super) disposition: Disposition,
+    /// Set if a rule or a filter has changed `From`.
+    pub(super) authors: Option<Authors>,
+    /// Set if a rule has asked for the results.
+    pub(super) authentication: Option<Authentication>,
+    /// The body that a filter has sent instead, or why it cannot be used.
+    pub(super) new_body: Option<Result<NewBody, String>>,
+}
+
+impl Session {
+    pub(super) fn start_spf(&self, sender: &str) -> SpfCheck {
+        SpfCheck::start(Arc::clone(&self.front.eval_context.dns), self.sender(sender))
+    }
+
+    fn sender(&self, address: &str) -> Sender {
+        Sender {
+            client: self.dialogue.connection.client.ip(),
+            helo: self.dialogue.connection.helo.clone().unwrap_or_default(),
+            address: address.to_owned(),
+        }
+    }
+
+    /// Counts a message for the DMARC reports to the domains of its authors.
+    pub(super) fn count_for_reports(
+        &self,
+        inspection: &Inspection,
+        treatment: ppsw_auth::dmarc::Policy,
+    ) {
+        for row in inspection.0.sender.rows() {
+            self.front.dmarc_results.add(Subject {
+                day: self.front.clock.now().0 / DAY_MS,
+                domain: row.author.clone(),
+                host: self.dialogue.connection.client.ip().to_canonical().to_string(),
+                dane: false,
+                result: serde_json::to_string(&row.treated(treatment)).unwrap_or_default(),
+            });
+        }
+    }
+
+    /// Prepares the checks of a message, if its rules need any.
+    pub(super) fn inspect(
+        &self,
+        mail: &MailTransaction,
+        content: &mut Content,
+        id: MessageId,
+        body: Result<Arc<dyn Arrived>, String>,
+    ) -> Option<Inspection> {
+        let Inspected { original, is_header_broken, parts, mut filtering } =
+            content.inspected.take()?;
+        let server = self.dialogue.personality.name.clone();
+        // Not started at RCPT if no rule needed it then. The policy may have changed since.
+        let dns = Arc::clone(&self.front.eval_context.dns);
+        let spf = match &self.spf {
+            Some(spf) => spf.clone(),
+            None => SpfCheck::when_needed(Arc::clone(&dns), self.sender(&mail.facts.sender)),
+        };
+        let header = content.edited.take_fields();
+        let mut received = String::new();
+        if body.is_ok() || filtering.needs_raw_header {
+            received = self.trace(mail, id, &mail.origin(&self.dialogue), self.front.clock.now());
+        }
+        if let Ok(body) = &body {
+            filtering.scan(&[received.as_bytes(), &header].concat(), body);
+        }
+        let policy = self.policy();
+        let reports = policy.options().dmarc_report_sender.is_some();
+        let rules = Arc::clone(&policy);
+        let is_tested = Arc::new(move |result: &str| rules.tests_dmarc_for(result));
+        let trusts = Arc::new(move |domain: &str| policy.trusts_sealer(domain));
+        let now = self.front.clock.now();
+        let site = Site { dns, server: server.clone(), trusts, is_tested, now, reports };
+        let checks = MessageChecks {
+            sender: SenderCheck::new(site, spf, original),
+            server,
+            received,
+            header: Header::new(header),
+            is_header_broken,
+            parts: parts.map(MimeScan::finish).unwrap_or_default(),
+            body,
+            filtering,
+            milters: Mutex::default(),
+            recipients: std::sync::Mutex::default(),
+        };
+        Some(Inspection(Arc::new(checks)))
+    }
+}
+
+impl Inspection {
+    pub(super) fn checks(&self) -> Arc<dyn Checks> {
+        Arc::clone(&self.0) as Arc<dyn Checks>
+    }
+
+    /// Returns the fields of the message, before any changes.
+    pub(super) fn header(&self) -> Vec<u8> {
+        self.0.header.as_bytes().to_vec()
+    }
+
+    /// Copies a body, as a new message.
+    pub(super) async fn copy(&self, body: &dyn Arrived) -> Result<NewBody, String> {
+        self.0.filtering.new_bodies.copy(body).await
+    }
+
+    /// Copies the body that a filter has sent.
+    pub(super) async fn copy_new_body(&self, filter: &str) -> Result<NewBody, String> {
+        let body = self.0.filtering.new_bodies.so_far(filter).await?;
+        self.copy(&*body).await
+    }
+
+    /// Whether rules may ask a milter.
+    pub(super) fn has_milters(&self) -> bool {
+        self.0.filtering.has_milters()
+    }
+
+    /// Applies changes to the envelope, and returns the others. Addresses without a domain get
+    /// `qualify_domain`.
+    pub(super) async fn apply(
+        &self,
+        edits: Vec<Edit>,
+        mail: &mut MailTransaction,
+        qualify_domain: &str,
+    ) -> Changes {
+        let Self(checks) = self;
+        let mut changes = Changes { header: checks.header.clone(), ..Changes::default() };
+        let changes_author = edits.iter().any(changes_author);
+        let is_sealable = edits.contains(&Edit::AuthenticationResults);
+        for edit in edits {
+            if checks.change_header(&mut changes.header, &edit).await {
+                continue;
+            }
+            match edit {
+                Edit::ReplaceBody(filter) => {
+                    changes.new_body = Some(checks.filtering.new_bodies.take(&filter).await);
+                }
+                Edit::ReplaceTrace(fields) => changes.trace = Some(fields),
+                edit => mail.apply(edit, &mut changes.disposition, qualify_domain),
+            }
+        }
+        changes.authors = changes_author.then(|| Authors::of(changes.header.as_bytes()));
+        changes.authentication = checks.sender.authentication(is_sealable);
+        changes
+    }
+}
+
+fn changes_author(edit: &Edit) -> bool {
+    match edit {
+        Edit::AddField { name, .. }
+        | Edit::InsertField { name, .. }
+        | Edit::ChangeField { name, .. }
+        | Edit::RemoveField { name, .. }
+        | Edit::RemoveFields { name } => name.eq_ignore_ascii_case("From"),
+        Edit::ChangeFields(_) => true,
+        _ => false,
+    }
+}
+
+#[async_trait]
+impl RecipientFilters for Inspection {
+    fn decide_for(&self, recipients: Vec<usize>) {
+        *self.0.recipients.locked() = recipients;
+    }
+
+    async fn has_refused(&self) -> bool {
+        let milters = self.0.milters.lock().await;
+        let first = self.0.recipients.locked().first().copied();
+        let mut refused = milters.iter().flat_map(|(_, opinion)| &opinion.refused);
+        refused.any(|(number, _)| Some(*number) == first)
+    }
+
+    async fn split(&self, groups: &mut Groups, group: usize) {
+        let milters = self.0.milters.lock().await;
+        let fate = |number: usize| {
+            let refusals = milters.iter().map(|(_, opinion)| {
+                let refused = opinion.refused.iter().find(|(refused, _)| *refused == number);
+                refused.map(|(_, refusal)| refusal.verdict.name())
+            });
+            refusals.collect::<Vec<_>>()
+        };
+        if milters.iter().any(|(_, opinion)| !opinion.refused.is_empty()) {
+            groups.split(group, fate);
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! Asks milters about the commands of a session, after the rules have accepted them. The message
+//! itself reaches a milter when a rule of the stage `data` calls it.
+#![allow(clippy::needless_pass_by_ref_mut, reason = "sessions are Send, but not Sync")]
+
+use std::sync::Arc;
+
+use ppsw_base::{MessageId, Recipient};
+use ppsw_filter::{Event, Facts, Milters};
+use ppsw_mail::smtp::{
+    command::MailParameters,
+    reply::{self, Reply},
+};
+use ppsw_policy::{
+    Decision, Stage,
+    transaction::{Driver as _, MailTransaction},
+};
+use tokio::{sync::Mutex, time::timeout};
+
+use super::{
+    RULES_DEADLINE, Session,
+    facts::{shown_recipient, shown_sender},
+};
+use crate::Rejection;
+
+impl Session {
+    /// Finds the milters that apply to this client, as far as it is known in this stage.
+    pub(super) async fn choose_milters(&mut self, stage: Stage) {
+        let front = &self.front;
+        let chain =
+            self.policy().session_milters(stage, &self.dialogue.connection, &front.eval_context);
+        if self.milters.is_none() && !chain.is_empty() {
+            self.milters = Some(Arc::new(Mutex::new(Milters::new(front.filters.clone()))));
+        }
+        if let Some(milters) = &self.milters {
+            Box::pin(milters.lock().await.choose(&chain)).await;
+        }
+    }
+
+    /// Asks about the connection or a greeting. As in Postfix, the client can go on after a refusal
+    /// and gets it in reply to MAIL, unless it closes the connection. Returns the reply that
+    /// replaces the usual one.
+    pub(super) async fn greet_milters(&mut self, event: Event<'_>) -> Option<Reply> {
+        self.milter_refusal = None;
+        let facts = self.milters.is_some().then(|| self.facts())?;
+        let refusal = self.ask_milters(event, &facts).await?;
+        let (stage, reply) = match event {
+            Event::Connect if refusal.closes() => ("connect", refusal),
+            Event::Connect if refusal.code() >= 500 => {
+                let text = format!("{} accepts no mail from this client", self.front.host_name);
+                ("connect", Reply::new(554, reply::REFUSED, text))
+            }
+            _ if refusal.closes() => ("helo", refusal),
+            _ => return None,
+        };
+        self.note_rejection(&Rejection { stage, sender: None, recipient: None, reply: &reply });
+        Some(reply)
+    }
+
+    pub(super) async fn ask_milters_about_sender(
+        &mut self,
+        sender: &str,
+        parameters: &MailParameters,
+    ) -> Option<Reply> {
+        self.choose_milters(Stage::Mail).await;
+        let mut facts = self.milters.is_some().then(|| self.facts())?;
+        facts.sender = shown_sender(sender, parameters);
+        self.milter_refusal = self.ask_milters(Event::Mail, &facts).await;
+        self.milter_refusal.clone()
+    }
+
+    /// `refused` is the reply of the rules, if they have refused the recipient. Some milters want
+    /// to hear of that.
+    pub(super) async fn ask_milters_about_recipient(
+        &mut self,
+        mail: &MailTransaction,
+        recipient: &Recipient,
+        refused: Option<&Reply>,
+    ) -> Option<Reply> {
+        let mut facts = self.milters.is_some().then(|| self.facts_of_message(mail, None))?;
+        facts.recipients.push(shown_recipient(recipient));
+        let event = refused.map_or(Event::Rcpt, Event::RefusedRcpt);
+        let reply = self.ask_milters(event, &facts).await?;
+        self.milter_refusal = Some(reply.clone());
+        Some(reply)
+    }
+
+    pub(super) async fn ask_milters_about_data(
+        &mut self,
+        mail: &MailTransaction,
+        id: MessageId,
+    ) -> Option<Reply> {
+        let facts = self.milters.is_some().then(|| self.facts_of_message(mail, Some(id)))?;
+        self.ask_milters(Event::Data, &facts).await
+    }
+
+    pub(super) async fn end_message_of_milters(&mut self) {
+        if let Some(milters) = &self.milters {
+            Box::pin(milters.lock().await.end_message()).await;
+        }
+    }
+
+    pub(super) async fn end_greeting_of_milters(&mut self) {
+        if let Some(milters) = &self.milters {
+            Box::pin(milters.lock().await.end_greeting()).await;
+        }
+    }
+
+    pub(super) async fn quit_milters(&mut self) {
+        if self.dialogue.connection.helo.is_some() {
+            self.end_greeting_of_milters().await;
+        }
+        if let Some(milters) = self.milters.take() {
+            Box::pin(milters.lock().await.quit()).await;
+        }
+    }
+
+    /// Returns the reply of the first milter that refuses.
+    async fn ask_milters(&mut self, event: Event<'_>, facts: &Facts) -> Option<Reply> {
+        let milters = self.milters.clone()?;
+        // Boxed, so that sessions without milters do not pay for the size of this future.
+        let asked = Box::pin(async { milters.lock().await.refusal(event, facts).await });
+        let Ok(refused) = timeout(RULES_DEADLINE, asked).await else {
+            // The milters may disagree about the state of the session now.
+            let reply = Reply::new(421, reply::SYSTEM_LATER, "Checks timed out, try again later");
+            return Some(reply.closing());
+        };
+        let refused = refused?;
+        self.front.events.note(&self.peer(), &refused.why);
+        let verdict = refused.verdict;
+        let codes = refused.codes;
+        Decision { verdict, codes, ..Decision::default() }.refusal(550, 451)
+    }
+}

@@ -1,0 +1,522 @@
+//! One session: a state machine over a [`Wire`], which drives [`ppsw_policy::transaction`].
+//!
+//! `greeting` handles the steps outside transactions (banner, HELO, STARTTLS, AUTH), `envelope`
+//! MAIL and RCPT, and `receive` DATA and BDAT. `decide` carries out the decision about a whole
+//! message, for which `inspection` prepares the checks, and `commit` passes the message on to the
+//! spool. `milters` asks milters about the commands.
+//! This file has the states, the loop, and what all of them use.
+
+mod acts;
+mod checks;
+mod commit;
+mod decide;
+mod envelope;
+mod extensions;
+mod facts;
+mod flow;
+mod greeting;
+mod inspection;
+mod milters;
+mod owners;
+mod receive;
+mod refusal;
+mod reinjection;
+mod srs_reply;
+#[cfg(test)]
+pub(super) mod testing;
+#[cfg(test)]
+mod tests;
+mod tolerance;
+
+use std::{net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+
+use ppsw_mail::smtp::{
+    codes::Codes,
+    command::{self, Command},
+    line::Line,
+    reply::{self, Reply},
+};
+use ppsw_observe::trace::{Direction, Names, Tap};
+use ppsw_policy::{
+    Connection, Decision, Service, Stage, Transaction, Verdict,
+    rate::Charge,
+    transaction::{Dialogue, Driver as _, MailTransaction, Refusal},
+};
+use ppsw_signing::verify::SpfCheck;
+use ppsw_sys::contain::{Panicked, Scope, Task, faults};
+use tokio::time::{sleep, timeout};
+use zeroize::Zeroize;
+
+use self::receive::Receiving;
+use super::{
+    auth::Exchange,
+    auth::logins::Login,
+    events::Peer,
+    filtering::SharedMilters,
+    front_end::{FrontEnd, OpenTransaction},
+    wire::{Lost, Transport, Wire},
+};
+
+/// Longest session: enough for every message of a queue, but nobody keeps a slot for days.
+const SESSION_TIME_MAX: Duration = Duration::from_secs(4 * 3600);
+
+/// Time that rules may take for one command, callouts included: a client waits 5 minutes.
+const RULES_DEADLINE: Duration = Duration::from_secs(285);
+
+/// Longest delay that rules may ask for. After a longer one the client gives up (RFC 5321
+/// §4.5.3.2).
+const RULES_DELAY_MAX: Duration = Duration::from_secs(180);
+
+/// Both ends of a connection, and the kind of its port.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ends {
+    pub(super) client: SocketAddr,
+    pub(super) server: SocketAddr,
+    pub(super) service: Service,
+    /// The listener is the one for the node's own programs.
+    pub(super) is_at_local_smtp: bool,
+    /// The client is a balancer that connects for itself, most likely for a health check.
+    pub(super) is_check: bool,
+}
+
+/// State of a session.
+enum State {
+    /// There is no transaction.
+    Ready,
+    /// AUTH waits for a response, which is the next line.
+    Auth(Exchange),
+    /// MAIL was accepted, and recipients are collected.
+    Envelope(Box<MailTransaction>),
+    /// `354` was sent, and content arrives until the final dot.
+    Data(Box<Receiving>),
+    /// BDAT brought content, but not the last chunk yet.
+    Chunks(Box<Receiving>),
+    /// The last reply was sent.
+    Closed,
+}
+
+impl State {
+    fn in_transaction(&self) -> bool {
+        matches!(self, Self::Envelope(_) | Self::Data(_) | Self::Chunks(_))
+    }
+}
+
+/// One session.
+struct Session {
+    front: Arc<FrontEnd>,
+    wire: Wire,
+    tap: Tap,
+    dialogue: Dialogue,
+    /// Set during a transaction, which a drain waits for.
+    open: Option<OpenTransaction>,
+    /// Started at the first accepted recipient, if rules may need its result.
+    spf: Option<SpfCheck>,
+    /// The client is a balancer that has sent no more than a greeting.
+    is_check: bool,
+    /// A rule disabled PIPELINING.
+    pipelining_off: bool,
+    /// A rule disabled the check that the client waits for replies.
+    sync_off: bool,
+    /// The client must wait for the reply to the current command.
+    waits: bool,
+    /// The client has sent something without waiting for a reply.
+    is_hasty: bool,
+    /// The events that rates have counted for the current message.
+    charges: Vec<Charge>,
+    /// The banner was sent.
+    greeted: bool,
+    /// The client sent QUIT.
+    quit: bool,
+    login: Option<Login>,
+    /// Set once a milter takes part in the session.
+    milters: Option<SharedMilters>,
+    /// A milter's last refusal of a sender or recipient, for the commands that follow it.
+    milter_refusal: Option<Reply>,
+    auth_failures: u32,
+    /// Verb of the current command: a metric label.
+    verb: &'static str,
+}
+
+/// Serves one client until its session ends.
+pub(super) async fn serve(front: Arc<FrontEnd>, stream: Box<dyn Transport>, ends: Ends) {
+    let server = SocketAddr::new(ends.server.ip().to_canonical(), ends.server.port());
+    let client = SocketAddr::new(ends.client.ip().to_canonical(), ends.client.port());
+    let mut connection = Connection::new(client, server, ends.service);
+    connection.is_at_local_smtp = ends.is_at_local_smtp;
+    serve_connection(front, stream, connection, ends.is_check).await;
+}
+
+/// Serves a client about which something is already known: it may have authenticated, or use TLS.
+pub async fn serve_from(front: Arc<FrontEnd>, stream: Box<dyn Transport>, connection: Connection) {
+    serve_connection(front, stream, connection, false).await;
+}
+
+async fn serve_connection(
+    front: Arc<FrontEnd>,
+    stream: Box<dyn Transport>,
+    connection: Connection,
+    is_check: bool,
+) {
+    let mut session = Session {
+        tap: Tap::new(front.tracer.clone(), Direction::In, connection.client.ip()),
+        front,
+        wire: Wire::new(stream),
+        dialogue: Dialogue::new(connection),
+        open: None,
+        spf: None,
+        is_check,
+        pipelining_off: false,
+        sync_off: false,
+        waits: false,
+        is_hasty: false,
+        charges: Vec::new(),
+        greeted: false,
+        quit: false,
+        login: None,
+        milters: None,
+        milter_refusal: None,
+        auth_failures: 0,
+        verb: "connect",
+    };
+    let ended = {
+        let run = pin!(timeout(SESSION_TIME_MAX, session.run()));
+        Scope::of(Task::Session).catch(run).await
+    };
+    session.open = None;
+    let last = match ended {
+        Ok(Ok(())) => None,
+        Ok(Err(_)) => Some(Reply::new(421, reply::TIMED_OUT, "Session has lasted too long")),
+        Err(Panicked) => {
+            Some(Reply::new(421, reply::SYSTEM_LATER, "Internal error, try again later"))
+        }
+    };
+    if let Some(reply) = last {
+        let _ = session.say(reply.closing(), State::Closed).await;
+    }
+    session.note("closed");
+    if session.wire.flush().await.is_ok() {
+        session.wire.close().await;
+    }
+    session.quit_milters().await;
+}
+
+impl Session {
+    async fn run(&mut self) {
+        Dialogue::look_up_ends(self);
+        let mut state = match self.greet().await {
+            Ok(state) => state,
+            Err(lost) => return self.lost(&lost, false).await,
+        };
+        while !matches!(state, State::Closed) {
+            let in_transaction = state.in_transaction();
+            let next = self.step(state).await;
+            if self.open.is_some() && !next.as_ref().is_ok_and(State::in_transaction) {
+                self.open = None;
+                self.spf = None;
+            }
+            if !self.charges.is_empty() && !next.as_ref().is_ok_and(State::in_transaction) {
+                self.refund(0).await;
+            }
+            state = match next {
+                Ok(state) => state,
+                Err(lost) => return self.lost(&lost, in_transaction).await,
+            };
+            if in_transaction && matches!(state, State::Ready) {
+                self.dialogue.connection.forget_message();
+            }
+            if matches!(state, State::Ready) {
+                self.end_message_of_milters().await;
+            }
+        }
+        if self.greeted && !self.quit {
+            self.check(Stage::NotQuit, &Transaction::default()).await;
+        }
+    }
+
+    async fn step(&mut self, state: State) -> Result<State, Lost> {
+        match state {
+            // The work on content needs by far the largest future. Boxed, it is not copied for each
+            // command.
+            State::Data(receiving) => Box::pin(self.data(receiving)).await,
+            State::Auth(exchange) => {
+                let strict = self.is_strict();
+                let mut line = match self.wire.line(strict).await? {
+                    Line::Whole(line) => line,
+                    Line::TooLong => {
+                        let reply = Reply::new(500, reply::AUTH_LINE, "Response is too long");
+                        return self.protocol_error(reply, State::Ready).await;
+                    }
+                    other => return self.bad_line(&other, State::Ready).await,
+                };
+                if self.tap.is_on() {
+                    self.tap.heard_secret(names(&self.dialogue.connection));
+                }
+                let next = self.auth_step(exchange.respond(&line)).await;
+                line.zeroize();
+                next
+            }
+            State::Ready => {
+                let strict = self.is_strict();
+                let mut draining = self.front.activity.draining.subscribe();
+                let drained = async move { draining.wait_for(|d| *d).await.is_ok() };
+                let line = tokio::select! {
+                    biased;
+                    _ = drained => {
+                        let text = "This host is no longer accepting mail, try another";
+                        let reply = Reply::new(421, reply::NOT_ACCEPTING, text).closing();
+                        return self.say(reply, State::Closed).await;
+                    }
+                    line = self.wire.line(strict) => line?,
+                };
+                self.line(line, state).await
+            }
+            State::Envelope(_) | State::Chunks(_) => {
+                let strict = self.is_strict();
+                let line = self.wire.line(strict).await?;
+                self.line(line, state).await
+            }
+            State::Closed => Ok(State::Closed),
+        }
+    }
+
+    async fn line(&mut self, line: Line, state: State) -> Result<State, Lost> {
+        if self.login.as_ref().is_some_and(Login::has_expired) {
+            return Err(Lost::Revoked);
+        }
+        let line = if matches!(line, Line::BareLineEnd) { self.excuse_line().await } else { line };
+        let Line::Whole(mut line) = line else { return self.bad_line(&line, state).await };
+        if self.tap.is_on() {
+            self.tap.heard(names(&self.dialogue.connection), &line);
+        }
+        faults::provoke("session", &line);
+        self.verb = command::verb(&line);
+        self.is_check &= matches!(self.verb, "EHLO" | "HELO" | "QUIT");
+        let verb = self.verb;
+        let next = match Dialogue::parse(self, verb, &line).await {
+            Ok(command) => {
+                self.waits = self.must_wait(&command);
+                let next = self.command(command, state).await;
+                self.waits = false;
+                next
+            }
+            Err(refusal) => self.refuse(refusal, state).await,
+        };
+        if self.verb == "AUTH" {
+            line.zeroize();
+        }
+        next
+    }
+
+    async fn command(&mut self, command: Command<'_>, state: State) -> Result<State, Lost> {
+        match command {
+            Command::Ehlo(name) => self.hello(name, true).await,
+            Command::Helo(name) => self.hello(name, false).await,
+            Command::StartTls => self.starttls(state).await,
+            Command::Auth { mechanism, initial } => self.auth(mechanism, initial, state).await,
+            Command::Mail { sender, parameters } => self.mail(sender, parameters, state).await,
+            Command::Rcpt { recipient, parameters } => {
+                self.rcpt(recipient, parameters, state).await
+            }
+            Command::Data => self.begin_data(state).await,
+            Command::Bdat { size, last } => Box::pin(self.bdat(size, last, state)).await,
+            Command::Rset => {
+                if let State::Chunks(mut receiving) = state {
+                    receiving.abort().await;
+                }
+                self.milter_refusal = None;
+                let reply = self.dialogue.reset();
+                self.say(reply, State::Ready).await
+            }
+            Command::Noop | Command::Vrfy | Command::Help | Command::Xforward => {
+                self.say(Dialogue::inform(&command), state).await
+            }
+            Command::Quit => {
+                self.quit = true;
+                self.check(Stage::Quit, &Transaction::default()).await;
+                let text = format!("{} closing connection", self.front.host_name);
+                self.say(Reply::new(221, reply::OK, text).closing(), State::Closed).await
+            }
+        }
+    }
+
+    /// Handles a line that does not have the form of a command.
+    async fn bad_line(&mut self, line: &Line, state: State) -> Result<State, Lost> {
+        self.verb = "other";
+        self.is_check = false;
+        let reply = match line {
+            Line::BareLineEnd => {
+                let text = "Command has a bare CR or LF; lines must end with CRLF";
+                Reply::new(550, reply::BARE_LINE_END, text)
+            }
+            Line::Tls => {
+                let text = "This port does not begin with TLS; use STARTTLS";
+                Reply::new(500, reply::BAD_COMMAND, text).closing()
+            }
+            Line::TooLong | Line::Whole(_) => Reply::new(500, reply::SYNTAX, "Line is too long"),
+        };
+        self.protocol_error(reply, state).await
+    }
+
+    async fn refuse(&mut self, refusal: Refusal, state: State) -> Result<State, Lost> {
+        let next = match refusal {
+            Refusal::Protocol(reply) => return self.protocol_error(reply, state).await,
+            Refusal::Policy(reply) => self.say(reply, state).await?,
+        };
+        match self.dialogue.too_many_refusals() {
+            Some(last) => self.say(last, State::Closed).await,
+            None => Ok(next),
+        }
+    }
+
+    /// Tells the client that it violated the protocol. After too many such errors, the session
+    /// ends.
+    async fn protocol_error(&mut self, reply: Reply, state: State) -> Result<State, Lost> {
+        let reply = self.soften(reply);
+        self.front.events.protocol_error(&self.peer(), &reply);
+        let next = self.say(reply, state).await?;
+        match self.dialogue.count_error() {
+            Some(last) if !matches!(next, State::Closed) => self.say(last, State::Closed).await,
+            _ => Ok(next),
+        }
+    }
+
+    /// Refuses a command at the wrong time (RFC 5321 §4.1.4).
+    async fn out_of_sequence(&mut self, text: &'static str, state: State) -> Result<State, Lost> {
+        self.protocol_error(Reply::new(503, reply::BAD_COMMAND, text), state).await
+    }
+
+    /// Sends a reply, and continues with `next`, or ends if the reply closes the session.
+    async fn say(&mut self, reply: Reply, next: State) -> Result<State, Lost> {
+        // Checked after the rules, so that this also catches clients that talk during a delay.
+        let early = self.waits && !reply.closes() && self.wire.has_early_input();
+        // Boxed, so that the future of every reply does not grow.
+        let reply = if early { Box::pin(self.reply_to_haste(reply)).await } else { reply };
+        let mut reply = self.soften(reply);
+        if self.is_hasty && self.waits && self.verb == "DATA" && reply.is_error() {
+            // The content follows anyway, and its lines must not be executed as commands.
+            reply = reply.closing();
+        }
+        self.front.activity.replies.count(self.verb, reply.class());
+        self.show(&reply);
+        self.wire.send(&reply).await?;
+        Ok(if reply.closes() { State::Closed } else { next })
+    }
+
+    /// Sends a reply before the last one to a command.
+    async fn add(&mut self, reply: Reply) -> Result<(), Lost> {
+        let reply = self.soften(reply);
+        self.show(&reply);
+        self.wire.send(&reply).await
+    }
+
+    /// Runs the rules of a stage, and applies their effects besides the verdict.
+    async fn run_rules(&mut self, stage: Stage, transaction: &Transaction) -> Decision {
+        let front = &self.front;
+        let check = front.rules.check(
+            stage,
+            &mut self.dialogue.connection,
+            transaction,
+            &front.eval_context,
+        );
+        let decision = timeout(RULES_DEADLINE, check).await.unwrap_or_else(|_| Decision {
+            verdict: Verdict::Defer("Checks timed out, try again later".into()),
+            codes: Codes { reply: None, enhanced: Some(reply::SYSTEM_LATER) },
+            log: vec![format!("rules of {stage:?} took too long")],
+            ..Decision::default()
+        });
+        self.pipelining_off |= decision.pipelining_off;
+        self.sync_off |= decision.enforce_sync_off;
+        self.charges.extend_from_slice(&decision.rate_charges);
+        for line in &decision.log {
+            self.front.events.note(&self.peer(), line);
+        }
+        if let Some((user, reason)) =
+            self.dialogue.connection.authenticated.as_ref().zip(decision.lock_user.as_ref())
+        {
+            (self.front.lock_user)(user, reason);
+        }
+        if !decision.delay.is_zero() && stage != Stage::NotQuit {
+            // Earlier replies must not wait for this one.
+            if self.wire.flush().await.is_ok() {
+                sleep(decision.delay.min(RULES_DELAY_MAX)).await;
+            }
+        }
+        decision
+    }
+
+    /// Prepares the rates that rules may count for this client.
+    fn prefetch_rates(&self, transaction: &Transaction) {
+        self.policy().prefetch_rates(
+            &self.dialogue.connection,
+            transaction,
+            &self.front.eval_context,
+        );
+    }
+
+    /// Handles an unexpected end of the input.
+    async fn lost(&mut self, lost: &Lost, in_transaction: bool) {
+        if self.greeted {
+            self.check(Stage::NotQuit, &Transaction::default()).await;
+        }
+        if !self.is_check {
+            self.front.events.connection_lost(&self.peer(), &lost.to_string(), in_transaction);
+        }
+        self.tap.end_of_content(names(&self.dialogue.connection));
+        self.note(&lost.to_string());
+        let (status, text) = match lost {
+            Lost::TimedOut => (reply::TIMED_OUT, "Idle timeout, closing connection"),
+            Lost::Revoked => {
+                (reply::POLICY_LATER, "Your login is no longer valid, authenticate again")
+            }
+            Lost::Closed | Lost::Io(_) | Lost::Tls(_) => return,
+        };
+        let reply = Reply::new(421, status, text);
+        self.show(&reply);
+        let _ = self.wire.send(&reply).await;
+    }
+
+    /// Shows a reply in traces.
+    fn show(&mut self, reply: &Reply) {
+        if self.tap.is_on() {
+            let mut bytes = Vec::new();
+            reply.write(&mut bytes);
+            self.tap.replied(names(&self.dialogue.connection), &bytes);
+        }
+    }
+
+    /// Adds a note to traces, for events other than commands and replies.
+    fn note(&mut self, text: &str) {
+        if self.tap.is_on() {
+            self.tap.note(names(&self.dialogue.connection), text);
+        }
+    }
+
+    fn peer(&self) -> Peer<'_> {
+        Peer { connection: &self.dialogue.connection, personality: &self.dialogue.personality.acl }
+    }
+
+    /// Whether the client must not send anything before the reply to this command (RFC 2920 §3.1).
+    /// Without PIPELINING, this applies to more commands. As in Exim, BDAT, AUTH, QUIT and HELP are
+    /// exempt. STARTTLS has its own check.
+    fn must_wait(&self, command: &Command<'_>) -> bool {
+        match command {
+            Command::Ehlo(_) | Command::Helo(_) | Command::Data | Command::Vrfy | Command::Noop => {
+                true
+            }
+            Command::Mail { .. } | Command::Rcpt { .. } | Command::Rset => {
+                !self.dialogue.connection.is_esmtp || !self.offers_pipelining()
+            }
+            Command::Bdat { .. }
+            | Command::Auth { .. }
+            | Command::Quit
+            | Command::Help
+            | Command::Xforward
+            | Command::StartTls => false,
+        }
+    }
+}
+
+/// Names of the client, for traces.
+fn names(connection: &Connection) -> Names<'_> {
+    [connection.client_name.as_deref(), connection.helo.as_deref()]
+}

@@ -1,0 +1,372 @@
+//! DATA and BDAT: from the first byte of content to the reply that takes responsibility for the
+//! message.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use ppsw_base::{Envelope, MessageId};
+use ppsw_mail::smtp::{
+    ContentReader, LineEnds,
+    reply::{self, Reply},
+};
+use ppsw_policy::{
+    Tolerance,
+    transaction::{Dialogue, Driver as _, ExceededLimit, FinalReplies, MailTransaction},
+};
+use ppsw_spool::queue::AcceptError;
+use ppsw_sys::limits::COMMIT_DEADLINE;
+use tokio::time::timeout;
+
+use super::{Session, State, names};
+use crate::{
+    Rejection,
+    content::{Content, Failure},
+    filtering::Filtering,
+    new_body::{NewBody, NewMessages},
+    wire::Lost,
+};
+
+/// Time for one whole message: enough for 100 MiB over a slow line (15 KiB/s), but not for a byte a
+/// minute.
+const DATA_TIME_MAX: Duration = Duration::from_secs(2 * 3600);
+
+/// A transaction whose content arrives.
+pub(super) struct Receiving {
+    pub(super) mail: Box<MailTransaction>,
+    pub(super) content: Content,
+    pub(super) id: MessageId,
+    pub(super) since: Instant,
+}
+
+impl Receiving {
+    /// Aborts the message.
+    pub(super) async fn abort(&mut self) {
+        self.content.abort().await;
+    }
+
+    /// Uses the body that a filter has sent instead of that of the client.
+    pub(super) async fn replace_body(
+        &mut self,
+        body: Result<NewBody, String>,
+    ) -> Result<(), Reply> {
+        let body = body.map_err(|error| {
+            tracing::warn!(id = %self.id, "cannot replace the body: {error}");
+            Failure::Spool(error).reply()
+        })?;
+        self.id = body.writer.id();
+        self.content.replace_body(body).await;
+        Ok(())
+    }
+
+    /// Passes the message on to the spool. It is safe when this returns `Ok`.
+    pub(super) async fn commit(&mut self, envelope: Envelope) -> Result<(), Reply> {
+        let Some(writer) = self.content.take_writer() else {
+            return Err(Failure::Spool("message has no writer".into()).reply());
+        };
+        // The spool observes the deadline itself. Should it fail to, it must not hold up the
+        // client.
+        let max_wait = COMMIT_DEADLINE + Duration::from_secs(5);
+        let result = match timeout(max_wait, writer.accept(envelope, COMMIT_DEADLINE)).await {
+            Ok(result) => result,
+            Err(_) => Err(AcceptError::NoMajority),
+        };
+        result.map(|_| ()).map_err(|error| {
+            tracing::warn!(%error, id = %self.id, "message rejected temporarily");
+            Failure::from(error).reply()
+        })
+    }
+}
+
+impl Session {
+    /// Handles the DATA command.
+    pub(super) async fn begin_data(&mut self, state: State) -> Result<State, Lost> {
+        if let Some(reply) = self.repeated_refusal(&state) {
+            return self.say(reply, state).await;
+        }
+        let mail = match state {
+            State::Envelope(mail) => mail,
+            State::Chunks(_) => {
+                return self.out_of_sequence("DATA and BDAT must not be mixed", state).await;
+            }
+            _ => return self.protocol_error(MailTransaction::missing(), state).await,
+        };
+        if let Some(reply) = mail.lacks_recipients() {
+            return self.protocol_error(reply, State::Envelope(mail)).await;
+        }
+        match self.begin_content(mail, ContentReader::data).await {
+            Ok(receiving) => self.say(MailTransaction::prompt(), State::Data(receiving)).await,
+            Err(reply) => self.say(reply, State::Ready).await,
+        }
+    }
+
+    /// Reads content up to the final dot.
+    pub(super) async fn data(&mut self, mut receiving: Box<Receiving>) -> Result<State, Lost> {
+        let all = async {
+            while !receiving.content.ended() {
+                let input = self.wire.content(|| receiving.content.shrink()).await?;
+                let used = receiving.content.feed(input).await;
+                self.wire.consume(used);
+                self.tap.count(used);
+                if receiving.content.is_hopeless() {
+                    return Ok::<_, Lost>(false);
+                }
+            }
+            Ok(true)
+        };
+        match timeout(DATA_TIME_MAX, all).await {
+            Ok(complete) => {
+                if !complete? {
+                    return self.hopeless(receiving).await;
+                }
+            }
+            Err(_) => return Err(Lost::TimedOut),
+        }
+        self.finish(receiving).await
+    }
+
+    /// Handles the BDAT command. Its octets follow even if it is refused (RFC 3030 §2).
+    pub(super) async fn bdat(
+        &mut self,
+        size: u64,
+        last: bool,
+        state: State,
+    ) -> Result<State, Lost> {
+        if let Some(reply) = self.repeated_refusal(&state) {
+            return self.skip_chunk(size, reply, state).await;
+        }
+        if self.dialogue.hides(ppsw_policy::Extension::Chunking)
+            && !matches!(state, State::Chunks(_))
+        {
+            let reply = Reply::new(502, reply::BAD_COMMAND, "BDAT is not available; use DATA");
+            return self.skip_chunk(size, reply, state).await;
+        }
+        let receiving = match state {
+            State::Chunks(receiving) => Ok(receiving),
+            State::Envelope(mail) => match mail.lacks_recipients() {
+                None => self
+                    .begin_content(mail, ContentReader::chunks)
+                    .await
+                    .map_err(|r| (r, State::Ready)),
+                Some(reply) => Err((reply, State::Envelope(mail))),
+            },
+            state => Err((MailTransaction::missing(), state)),
+        };
+        match receiving {
+            Ok(receiving) => {
+                let elapsed = self.front.clock.instant().saturating_duration_since(receiving.since);
+                let left = DATA_TIME_MAX.checked_sub(elapsed).ok_or(Lost::TimedOut)?;
+                if size > 0 {
+                    // A message may have any number of chunks. Its size and its time are limited.
+                    self.dialogue.note_progress();
+                }
+                let chunk = timeout(left, self.chunk(receiving, size, last));
+                chunk.await.map_err(|_| Lost::TimedOut)?
+            }
+            Err((reply, next)) => self.skip_chunk(size, reply, next).await,
+        }
+    }
+
+    async fn chunk(
+        &mut self,
+        mut receiving: Box<Receiving>,
+        size: u64,
+        last: bool,
+    ) -> Result<State, Lost> {
+        let mut left = size;
+        while left > 0 {
+            let input = self.wire.content(|| receiving.content.shrink()).await?;
+            let piece = usize::try_from(left).unwrap_or(usize::MAX).min(input.len());
+            let used = receiving.content.feed(&input[..piece]).await;
+            self.wire.consume(used);
+            self.tap.count(used);
+            left -= used as u64;
+            if receiving.content.is_hopeless() {
+                return self.hopeless(receiving).await;
+            }
+        }
+        if last {
+            return self.finish(receiving).await;
+        }
+        // Wrong line ends can be reported only for the whole message, other failures at once.
+        if receiving.content.failure().is_some() {
+            return self.finish(receiving).await;
+        }
+        self.tap.end_of_content(names(&self.dialogue.connection));
+        let reply = Reply::new(250, reply::OK, format!("{size} octets received"));
+        self.say(reply, State::Chunks(receiving)).await
+    }
+
+    /// Reads and discards the octets of a chunk that is refused. This ends the transaction (RFC
+    /// 3030 §2): otherwise the next message of a client that pipelines would get the sender of this
+    /// one.
+    async fn skip_chunk(&mut self, size: u64, reply: Reply, state: State) -> Result<State, Lost> {
+        let next = if matches!(state, State::Envelope(_)) { State::Ready } else { state };
+        if size > self.dialogue.personality.size_limit.saturating_mul(2) {
+            return self.protocol_error(reply.closing(), State::Closed).await;
+        }
+        let mut left = size;
+        while left > 0 {
+            let waiting = self.wire.content(|| ()).await?.len();
+            let used = usize::try_from(left).unwrap_or(usize::MAX).min(waiting);
+            self.wire.consume(used);
+            self.tap.count(used);
+            left -= used as u64;
+        }
+        self.tap.end_of_content(names(&self.dialogue.connection));
+        self.wire.shrink();
+        if reply.code() == 503 || reply.code() == 554 {
+            return self.protocol_error(reply, next).await;
+        }
+        self.say(reply, next).await
+    }
+
+    /// Returns the reply to content if a milter has refused the sender or all recipients. A client
+    /// that pipelines has sent the command anyway, and must not take a temporary refusal for a
+    /// permanent one.
+    fn repeated_refusal(&self, state: &State) -> Option<Reply> {
+        let is_empty = match state {
+            State::Ready => true,
+            State::Envelope(mail) => mail.lacks_recipients().is_some(),
+            _ => false,
+        };
+        self.milter_refusal.clone().filter(|_| is_empty)
+    }
+
+    /// Refuses a bounce about mail that its recipient has not sent: that would have had a tag.
+    fn forged_bounce(&self, mail: &MailTransaction) -> Option<Reply> {
+        // The tag was checked and removed before the message went to a content filter.
+        let is_bounce = mail.facts.sender.is_empty() && !self.dialogue.personality.is_reinjection;
+        let mut recipients = mail.recipients.iter().filter(|_| is_bounce);
+        let now = self.front.clock.now();
+        let forged = recipients.find(|to| {
+            let user = self.front.tagged.forged(&to.address, now);
+            user.is_some_and(|user| self.policy().tags(&user))
+        })?;
+        let text = format!(
+            "{} did not send the message that bounced: the BATV tag is missing",
+            forged.address
+        );
+        Some(Reply::new(550, reply::POLICY, text))
+    }
+
+    /// Asks the rules and the spool before content arrives. A refusal ends the transaction.
+    async fn begin_content(
+        &mut self,
+        mut mail: Box<MailTransaction>,
+        reader: impl FnOnce(LineEnds) -> ContentReader,
+    ) -> Result<Box<Receiving>, Reply> {
+        self.milter_refusal = None;
+        let refusal = mail.predata(self).await.err();
+        // Bounces are not checked at RCPT, because others ask there whether a sender exists.
+        if let Some(reply) = refusal.or_else(|| self.forged_bounce(&mail)) {
+            self.reject("predata", &mail, &reply, "");
+            return Err(reply);
+        }
+        let writer = match timeout(COMMIT_DEADLINE, self.front.intake.begin()).await {
+            Ok(Ok(writer)) => writer,
+            Ok(Err(error)) => return Err(self.spool_failed(&mail, error)),
+            Err(_) => return Err(self.spool_failed(&mail, AcceptError::NoPartition)),
+        };
+        let id = writer.id();
+        if let Some(reply) = self.ask_milters_about_data(&mail, id).await {
+            writer.abort().await;
+            self.reject("predata", &mail, &reply, "");
+            return Err(reply);
+        }
+        let front = Arc::clone(&self.front);
+        let (editor, needs) =
+            mail.begin_content(self, id, &front.host_name, front.clock.now()).await;
+        let line_ends = self.line_ends(&mail).await;
+        let limit = self.dialogue.personality.size_limit;
+        let filtering = needs.map(|needs| {
+            let new_bodies = Arc::new(NewMessages::new(Arc::clone(&self.front.intake), limit));
+            let facts = self.facts_of_message(&mail, Some(id));
+            Filtering::new(
+                self.front.filters.clone(),
+                self.milters.clone(),
+                needs,
+                facts,
+                new_bodies,
+            )
+        });
+        let content = Content::new(reader(line_ends), writer, editor, filtering, limit);
+        let since = self.front.clock.instant();
+        Ok(Box::new(Receiving { mail, content, id, since }))
+    }
+
+    fn spool_failed(&self, mail: &MailTransaction, error: AcceptError) -> Reply {
+        tracing::warn!(%error, "message rejected temporarily");
+        let reply = Failure::from(error).reply();
+        self.reject("data", mail, &reply, "");
+        reply
+    }
+
+    pub(super) fn reject_content(&self, receiving: &Receiving, reply: &Reply) {
+        self.reject("data", &receiving.mail, reply, &receiving.content.edited.facts.message_id);
+    }
+
+    fn reject(&self, stage: &'static str, mail: &MailTransaction, reply: &Reply, message_id: &str) {
+        let recipient = match mail.recipients.as_slice() {
+            [only] => Some(only.address.as_str()),
+            _ => None,
+        };
+        let sender = Some(mail.facts.sender.as_str());
+        self.note_rejection_for(
+            &Rejection { stage, sender, recipient, reply },
+            &mail.recipients,
+            message_id,
+        );
+    }
+
+    /// Ends the session of a client that is far beyond the limit, because reading on would be
+    /// useless.
+    async fn hopeless(&mut self, mut receiving: Box<Receiving>) -> Result<State, Lost> {
+        self.tap.end_of_content(names(&self.dialogue.connection));
+        receiving.abort().await;
+        let failure = receiving.content.failure().unwrap_or(&Failure::Limit(ExceededLimit::Size));
+        let reply = failure.reply().closing();
+        self.reject_content(&receiving, &reply);
+        self.say(reply, State::Closed).await
+    }
+
+    /// Handles complete content: the decision, the commit, and the reply.
+    async fn finish(&mut self, mut receiving: Box<Receiving>) -> Result<State, Lost> {
+        let dot = self.front.clock.instant();
+        self.tap.end_of_content(names(&self.dialogue.connection));
+        receiving.content.finish().await;
+        let sender = Some(receiving.mail.facts.sender.as_str());
+        if receiving.content.was_normalised()
+            && !Dialogue::tolerates(self, Tolerance::LineEnds, sender).await
+        {
+            receiving.content.fail(Failure::BareLineEnd).await;
+        }
+        self.wire.shrink();
+        self.dialogue.count_message();
+        let outcome = match receiving.content.failure() {
+            Some(failure) => {
+                if let Failure::Spool(error) = failure {
+                    tracing::warn!(%error, "message rejected temporarily");
+                }
+                Err(failure.reply())
+            }
+            None => self.decide(&mut receiving).await,
+        };
+        let FinalReplies { each, last: reply } = match outcome {
+            Ok(answer) => answer,
+            Err(reply) => {
+                receiving.abort().await;
+                self.reject_content(&receiving, &reply);
+                reply.into()
+            }
+        };
+        for reply in each {
+            self.add(reply).await?;
+        }
+        self.count_act(&receiving.mail.facts.sender, &reply, receiving.mail.bad_mail);
+        let elapsed = self.front.clock.instant().saturating_duration_since(dot);
+        metrics::histogram!("ppsw_smtp_message_seconds").record(elapsed.as_secs_f64());
+        self.say(reply, State::Ready).await
+    }
+}

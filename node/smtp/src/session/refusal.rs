@@ -1,0 +1,97 @@
+//! Refusals: their replies, their log, and soft bounce, which makes all of them temporary.
+
+use ppsw_base::{Owner, Recipient};
+use ppsw_mail::smtp::reply::Reply;
+use ppsw_policy::{
+    Connection,
+    offline::{Client, Comparison, Envelope},
+    transaction::Driver as _,
+};
+
+use super::Session;
+use crate::events::{RefusedMail, Rejection};
+
+/// Describes a transaction for an offline evaluation.
+fn envelope_of(connection: &Connection, sender: &str, recipient: Option<&str>) -> Envelope {
+    let certificate = connection.certificate.as_ref().filter(|it| it.verification_error.is_none());
+    let client = Client {
+        name: connection.client_name.clone(),
+        server: Some(connection.server.ip()),
+        port: Some(connection.server.port()),
+        service: Some(connection.service),
+        user: connection.authenticated.clone(),
+        tls: connection.tls.is_some(),
+        certificate: certificate.and_then(|it| it.names.first().cloned()),
+        ..Client::new(connection.client.ip())
+    };
+    Envelope {
+        helo: connection.helo.clone(),
+        sender: sender.to_owned(),
+        recipients: recipient.into_iter().map(str::to_owned).collect(),
+        ..Envelope::new(client)
+    }
+}
+
+impl Session {
+    /// Returns the reply that the client gets instead of this one.
+    pub(super) fn soften(&self, reply: Reply) -> Reply {
+        if self.softens(&reply) { reply.softened() } else { reply }
+    }
+
+    pub(super) fn softens(&self, reply: &Reply) -> bool {
+        reply.code() >= 500 && self.front.eval_context.facts.soft_bounces()
+    }
+
+    /// Makes the refusal of a sender or a recipient temporary, if a push has caused it and its
+    /// grace period lasts. The versions are compared offline, so that no rate is counted twice and
+    /// no other host is asked.
+    #[allow(clippy::needless_pass_by_ref_mut, reason = "sessions are Send, but not Sync")]
+    pub(super) async fn spare(
+        &mut self,
+        reply: Reply,
+        sender: &str,
+        recipient: Option<&str>,
+    ) -> Reply {
+        let grace = self.front.rules.grace().filter(|_| reply.code() >= 500);
+        let Some((grace, running)) = grace else { return reply };
+        let Some(baseline) = &grace.baseline else { return reply };
+        let envelope = envelope_of(&self.dialogue.connection, sender, recipient);
+        if Comparison::new(baseline, &running).new_refusal(&envelope).await.is_none() {
+            return reply;
+        }
+        grace.note_refusal(recipient.unwrap_or(sender));
+        reply.softened()
+    }
+
+    /// Reports a refusal to log and metrics.
+    pub(super) fn note_rejection(&self, rejection: &Rejection<'_>) {
+        self.note_rejection_for(rejection, &[], "");
+    }
+
+    /// Like [`Self::note_rejection`], for a message whose recipients were accepted.
+    pub(super) fn note_rejection_for(
+        &self,
+        rejection: &Rejection<'_>,
+        recipients: &[Recipient],
+        message_id: &str,
+    ) {
+        metrics::counter!("ppsw_smtp_rejects_total", "stage" => rejection.stage).increment(1);
+        self.record_refusal(rejection);
+        let reply = self.soften(rejection.reply.clone());
+        let rejection = Rejection { reply: &reply, ..*rejection };
+        let policy = self.policy();
+        let accounts = match (recipients, rejection.recipient) {
+            ([], Some(address)) => Vec::from_iter(policy.owner(address).logged()),
+            _ => recipients.iter().map(|it| it.owner.logged().unwrap_or_default()).collect(),
+        };
+        let user = self.dialogue.connection.authenticated.as_ref();
+        let mail = RefusedMail {
+            recipients,
+            message_id,
+            accounts,
+            sender_owner: rejection.sender.map_or(Owner::Unrecorded, |it| policy.owner(it)),
+            user_owner: user.map_or(Owner::Unrecorded, |user| policy.owner_of_login(user)),
+        };
+        self.front.events.rejected_for(&self.peer(), &rejection, mail);
+    }
+}

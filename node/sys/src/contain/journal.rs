@@ -1,0 +1,318 @@
+//! Files that tell the next process which messages this one was working on when it crashed.
+//!
+//! They are never synced: what a process has written survives its crash in the page cache. After
+//! a power failure they may be outdated, but then the machine has another boot id, and no message is
+//! blamed.
+
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    io,
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+};
+
+use ppsw_base::{MessageId, MutexExt as _, UnixMs};
+use ppsw_proto::control::{self as pb, suspicion::Role};
+use prost::Message as _;
+
+use crate::files;
+
+/// Has the boot id and a random number for this process. A clean end removes it.
+const PROCESS: &str = "process";
+
+/// Has a line for each message in flight.
+const IN_FLIGHT: &str = "in-flight";
+
+/// Has a line for each suspect in flight, which is updated whenever its state changes.
+const TRIALS: &str = "trials";
+
+/// Has what is known about earlier crashes.
+const EVIDENCE: &str = "evidence";
+
+/// Far more than any of the files has.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// A line has a message id, a state and a line end.
+const LINE_BYTES: usize = 18;
+
+/// States in a line: code of this process is executing for the message; a program is running for it;
+/// neither.
+const EXECUTING: char = 'x';
+const PROGRAM: char = 'p';
+const WAITING: char = ' ';
+
+/// An unclean end of the process before this one.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Crash {
+    pub(super) number: u64,
+    /// The machine has been started again since.
+    pub(super) rebooted: bool,
+    /// When a suspect was last worked on.
+    pub(super) last_trial: UnixMs,
+    pub(super) messages: Vec<(MessageId, Role)>,
+}
+
+/// The directory with the files.
+pub(super) struct Journal {
+    dir: PathBuf,
+    in_flight: Mutex<File>,
+    trials: File,
+    /// Whether a failure was logged. A full disk would otherwise cause a line for each message.
+    failed: AtomicBool,
+}
+
+impl Journal {
+    /// Reads what the last process has left: the evidence, and its crash.
+    pub(super) fn read(dir: &Path, boot: &str) -> (Vec<pb::Suspicion>, Option<Crash>) {
+        // A file that is missing or damaged only means that fewer messages are suspected.
+        let read = |name| files::read(&dir.join(name), FILE_BYTES_MAX).unwrap_or_default();
+        let saved = pb::CrashNews::decode(&*read(EVIDENCE)).unwrap_or_default().suspicions;
+        let process = String::from_utf8(read(PROCESS)).unwrap_or_default();
+        let crash = process.split_once(' ').and_then(|(number, then)| {
+            let rebooted = then != boot;
+            let mut messages: Vec<_> = blame(&parse(&read(TRIALS)), rebooted);
+            messages.extend(parse(&read(IN_FLIGHT)).iter().map(|(id, _)| (*id, Role::InFlight)));
+            // Keeps the gravest role of each message.
+            messages.sort_by_key(|(id, role)| (*id, std::cmp::Reverse(*role)));
+            messages.dedup_by_key(|(id, _)| *id);
+            let last_trial = files::modified(&dir.join(TRIALS)).unwrap_or_default();
+            Some(Crash { number: number.parse().ok()?, rebooted, last_trial, messages })
+        });
+        (saved, crash)
+    }
+
+    /// Begins the journal of this process. `evidence` replaces what the last one has left.
+    pub(super) fn begin(dir: &Path, boot: &str, evidence: Vec<pb::Suspicion>) -> io::Result<Self> {
+        save(dir, evidence)?;
+        let in_flight = Mutex::new(files::create(&dir.join(IN_FLIGHT))?);
+        let trials = files::create(&dir.join(TRIALS))?;
+        let process = format!("{} {boot}", rand::random::<u64>());
+        files::replace(&dir.join(PROCESS), process.as_bytes())?;
+        Ok(Self { dir: dir.to_owned(), in_flight, trials, failed: AtomicBool::new(false) })
+    }
+
+    /// Records a clean end.
+    pub(super) fn end(&self) {
+        self.check(files::remove(&self.dir.join(PROCESS)));
+    }
+
+    pub(super) fn save(&self, evidence: Vec<pb::Suspicion>) {
+        self.check(save(&self.dir, evidence));
+    }
+
+    /// Writes the first lines of the messages in flight. They are fetched while the file is locked, so that
+    /// older ones never replace newer ones.
+    pub(super) fn write_in_flight(&self, lines: impl FnOnce() -> Vec<u8>) {
+        let file = lock(&self.in_flight);
+        self.check(file.write_all_at(&lines(), 0));
+    }
+
+    /// Whether a write has failed, so that the content of the files is unknown.
+    pub(super) fn has_failed(&self) -> bool {
+        self.failed.load(Ordering::Relaxed)
+    }
+
+    fn check(&self, result: io::Result<()>) {
+        if let Err(error) = result
+            && !self.failed.swap(true, Ordering::Relaxed)
+        {
+            warn_of(&self.dir, &error);
+        }
+    }
+}
+
+/// Mail must flow without the journal too, for example if the disk is full.
+pub(super) fn warn_of(dir: &Path, error: &io::Error) {
+    tracing::warn!(dir = %dir.display(), %error, "cannot record the messages in flight, so a crash cannot be traced to one");
+}
+
+fn save(dir: &Path, suspicions: Vec<pb::Suspicion>) -> io::Result<()> {
+    files::replace(&dir.join(EVIDENCE), &pb::CrashNews { node: 0, suspicions }.encode_to_vec())
+}
+
+fn parse(file: &[u8]) -> Vec<(MessageId, char)> {
+    let line = |line: &[u8]| {
+        let (id, state) = line.split_at(LINE_BYTES - 2);
+        Some((str::from_utf8(id).ok()?.parse().ok()?, char::from(state[0])))
+    };
+    file.chunks_exact(LINE_BYTES).filter_map(line).collect()
+}
+
+/// Finds the suspect that was being tried alone: the only one that was executing. A suspect that was
+/// waiting for a server cannot have ended the process.
+fn blame(trials: &[(MessageId, char)], rebooted: bool) -> Vec<(MessageId, Role)> {
+    let executing = trials.iter().filter(|(_, state)| *state != WAITING).count();
+    let role = |state| match (state, executing) {
+        _ if rebooted => Role::InFlight,
+        (EXECUTING, 1) => Role::Alone,
+        (PROGRAM, 1) => Role::Program,
+        (EXECUTING | PROGRAM, _) => Role::Executing,
+        _ => Role::InFlight,
+    };
+    trials.iter().map(|(id, state)| (*id, role(*state))).collect()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.locked()
+}
+
+/// The messages in flight, as the lines of their file.
+#[derive(Default)]
+pub(super) struct InFlight {
+    lines: Vec<u8>,
+    work: Vec<Option<(MessageId, Arc<Activity>)>>,
+    /// The first free line is used next, so that the changes stay at the beginning of the file.
+    free: BTreeSet<usize>,
+    /// The number of lines up to the last one that differs from the file.
+    unwritten_lines: usize,
+}
+
+impl InFlight {
+    /// Adds a message. A suspect reports to `trials`.
+    pub(super) fn add(&mut self, id: MessageId, trials: Option<&Arc<Journal>>) -> Arc<Activity> {
+        use io::Write as _;
+        let line = self.free.pop_first().unwrap_or_else(|| {
+            self.work.push(None);
+            self.lines.resize(self.lines.len() + LINE_BYTES, b' ');
+            self.work.len() - 1
+        });
+        // The line has exactly this length.
+        let _ = writeln!(&mut self.lines[line * LINE_BYTES..], "{id}{WAITING}");
+        self.unwritten_lines = self.unwritten_lines.max(line + 1);
+        let trial = trials.map(|journal| Trial {
+            journal: Arc::clone(journal),
+            id,
+            ended: Mutex::new(false),
+        });
+        let (executing, programs) = Default::default();
+        let activity = Arc::new(Activity { line, executing, programs, trial });
+        self.work[line] = Some((id, Arc::clone(&activity)));
+        activity
+    }
+
+    pub(super) fn remove(&mut self, activity: &Activity) {
+        activity.write(true);
+        self.lines[activity.line * LINE_BYTES] = b' ';
+        self.work[activity.line] = None;
+        self.free.insert(activity.line);
+        self.unwritten_lines = self.unwritten_lines.max(activity.line + 1);
+    }
+
+    /// Returns the beginning of the file, as far as it has changed since the last call.
+    pub(super) fn take_unwritten(&mut self, has_write_failed: bool) -> Vec<u8> {
+        let changed = std::mem::take(&mut self.unwritten_lines);
+        let count = if has_write_failed { self.work.len() } else { changed };
+        self.lines[..count * LINE_BYTES].to_vec()
+    }
+
+    pub(super) fn is_executing(&self, id: MessageId) -> bool {
+        self.work.iter().flatten().any(|(one, activity)| *one == id && activity.is_executing())
+    }
+}
+
+/// Whether anything is executing for a message in flight.
+pub(super) struct Activity {
+    /// Number of its line, in both files.
+    line: usize,
+    /// Number of threads and programs that are executing for it.
+    executing: AtomicUsize,
+    /// Number of programs among them.
+    programs: AtomicUsize,
+    trial: Option<Trial>,
+}
+
+/// A suspect's line in the file of trials. It is written twice for each poll, which only suspects
+/// can afford.
+struct Trial {
+    journal: Arc<Journal>,
+    id: MessageId,
+    /// From then on, the line may belong to another message.
+    ended: Mutex<bool>,
+}
+
+/// Counts as executing until it is dropped.
+pub(super) struct Executing {
+    activity: Arc<Activity>,
+    is_program: bool,
+}
+
+impl Activity {
+    /// Notes that a thread of this process executes for the message.
+    pub(super) fn execute(self: &Arc<Self>) -> Executing {
+        if self.executing.fetch_add(1, Ordering::SeqCst) == 0 {
+            self.write(false);
+        }
+        Executing { activity: Arc::clone(self), is_program: false }
+    }
+
+    /// Notes that a program runs for the message.
+    pub(super) fn run_program(self: &Arc<Self>) -> Executing {
+        self.programs.fetch_add(1, Ordering::SeqCst);
+        self.executing.fetch_add(1, Ordering::SeqCst);
+        self.write(false);
+        Executing { activity: Arc::clone(self), is_program: true }
+    }
+
+    pub(super) fn is_executing(&self) -> bool {
+        self.executing.load(Ordering::SeqCst) > 0
+    }
+
+    /// Writes the state of a trial, or erases it if it `ends`.
+    fn write(&self, ends: bool) {
+        let Some(Trial { journal, id, ended }) = &self.trial else { return };
+        let mut ended = lock(ended);
+        if *ended {
+            return;
+        }
+        *ended = ends;
+        let line = if ends {
+            format!("{:1$}\n", "", LINE_BYTES - 1)
+        } else if self.programs.load(Ordering::SeqCst) > 0 {
+            format!("{id}{PROGRAM}\n")
+        } else if self.is_executing() {
+            format!("{id}{EXECUTING}\n")
+        } else {
+            format!("{id}{WAITING}\n")
+        };
+        journal
+            .check(journal.trials.write_all_at(line.as_bytes(), (self.line * LINE_BYTES) as u64));
+    }
+}
+
+impl Drop for Executing {
+    fn drop(&mut self) {
+        let Self { activity, is_program } = self;
+        if *is_program {
+            activity.programs.fetch_sub(1, Ordering::SeqCst);
+        }
+        if activity.executing.fetch_sub(1, Ordering::SeqCst) == 1 || *is_program {
+            activity.write(false);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn writes_become_short_again_after_a_burst() {
+        let id = |counter| MessageId { second: 1, counter, node: 1 };
+        let mut in_flight = InFlight::default();
+        let burst: Vec<_> = (0..100).map(|counter| in_flight.add(id(counter), None)).collect();
+        let mut file = in_flight.take_unwritten(false);
+        for activity in &burst[..99] {
+            in_flight.remove(activity);
+        }
+        file[..99 * LINE_BYTES].copy_from_slice(&in_flight.take_unwritten(false));
+        in_flight.add(id(100), None);
+        file[..LINE_BYTES].copy_from_slice(&in_flight.take_unwritten(false));
+        assert_eq!(in_flight.take_unwritten(true), file);
+        assert_eq!(parse(&file), [(id(100), WAITING), (id(99), WAITING)]);
+    }
+}

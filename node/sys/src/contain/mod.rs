@@ -1,0 +1,23 @@
+//! Limits the damage of bugs that we have not found yet: they may delay one message, but must not
+//! stop the cluster (docs/internals/containment.md).
+//!
+//! * `scope` runs sessions, attempts and web requests so that a panic ends only one of them.
+//! * `watchdog` turns an endless loop in such a task into a crash.
+//! * `journal` leaves a record of the messages that a crash interrupts.
+//! * `evidence` is what the cluster knows about messages and crashes.
+//! * `suspects` has these messages tried one at a time, and says which must be held.
+//! * `faults` has deliberate bugs for tests.
+
+mod evidence;
+pub mod faults;
+mod journal;
+mod scope;
+mod suspects;
+mod watchdog;
+
+pub use scope::handle_panics;
+pub use scope::{Panicked, SLED_THREADS, Scope, Task, inherit};
+pub use suspects::Reasons;
+pub use suspects::Suspects;
+pub use suspects::Work;
+pub use watchdog::start as start_watchdog;

@@ -1,0 +1,440 @@
+//! Messages that may have caused a crash. They are tried one at a time, beside all other mail.
+
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use ppsw_base::{Clock, MessageId, MutexExt as _, NodeId, levels::HOLD_LEVEL};
+use ppsw_control::Plane;
+use ppsw_proto::control::{self as pb, suspicion::Role};
+use ppsw_spool::ticks;
+use tokio::task::spawn_blocking;
+use tracing::{error, warn};
+
+use super::{
+    evidence::{Evidence, is_accused},
+    journal::{self, Activity, Crash, InFlight, Journal},
+    scope::{Scope, Task},
+};
+use crate::files;
+
+/// How often a node tells the others, if there is something to tell.
+const TELL_PERIOD: Duration = Duration::from_millis(250);
+
+/// After a new suspicion, no trial begins for this time, so that nodes can tell what they know.
+const NEWS_WAIT: Duration = Duration::from_secs(1);
+
+/// How long a message that was tried alone during a crash waits for nodes that are down. It may have
+/// caused their crash too.
+const WITNESS_WAIT: Duration = Duration::from_secs(60);
+
+/// Time after a start within which a node learns the feature level of its cluster.
+const LEVEL_WAIT: Duration = Duration::from_secs(10);
+
+/// How long a suspect keeps the turn. Each suspect that needs longer halves this time for the next
+/// ones, so that many messages for a silent server do not block the others.
+const TURN_MAX: Duration = Duration::from_secs(3);
+
+/// See [`TURN_MAX`].
+const TURN_MIN: Duration = Duration::from_millis(50);
+
+/// A suspect keeps the turn at least this long while it is executing.
+const EXECUTING_TURN: Duration = Duration::from_secs(1);
+
+/// The same for a suspect that was executing during a crash. Otherwise two slow culprits might never
+/// be told apart.
+const EXECUTING_AGAIN_TURN: Duration = Duration::from_secs(300);
+
+/// The suspects of a node, and the messages that it is working on. Clones share them. The default
+/// value writes no journal.
+#[derive(Clone, Default)]
+pub struct Suspects(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    journal: Option<Arc<Journal>>,
+    evidence: Evidence,
+    in_flight: InFlight,
+    turn: Option<Turn>,
+    /// Number of suspects that have used up their turn since `alerted`.
+    slow: u32,
+    /// When the latest suspicion arose.
+    alerted: Option<Instant>,
+    /// The other nodes.
+    others: Vec<NodeId>,
+    /// When each node has last told what it knows.
+    heard: BTreeMap<NodeId, Instant>,
+    reasons: Reasons,
+}
+
+/// Whether all nodes can store why a message is held.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Reasons {
+    #[default]
+    Stored,
+    /// Some node is too old.
+    Unsupported,
+    /// This node has only just started, and may not know the cluster's feature level yet.
+    Unknown,
+}
+
+struct Turn {
+    activity: Arc<Activity>,
+    ends: Instant,
+    ends_if_executing: Instant,
+}
+
+/// Work on a queued message. A crash before this is dropped makes the message a suspect.
+pub struct Work {
+    suspects: Suspects,
+    id: MessageId,
+    activity: Arc<Activity>,
+    is_trial: bool,
+}
+
+impl Suspects {
+    /// Reads what the last process has left in `dir`, and begins the journal of this one. Dropping
+    /// the result records a clean end.
+    pub fn open(&self, dir: &Path, clock: &dyn Clock) -> impl Sized + use<> {
+        // Without a boot id, a power failure looks like a crash.
+        let boot = files::read_proc("sys/kernel/random/boot_id").unwrap_or_default();
+        self.open_in(dir, &boot, clock);
+        CleanEnd(self.0.locked().journal.clone())
+    }
+
+    fn open_in(&self, dir: &Path, boot: &str, clock: &dyn Clock) {
+        let (saved, crash) = Journal::read(dir, boot);
+        let mut state = self.0.locked();
+        state.evidence = Evidence::new(clock.now());
+        state.reasons = Reasons::Unknown;
+        state.evidence.learn(&saved);
+        state.evidence.expire(clock.now());
+        if let Some(crash) = crash {
+            report(&crash);
+            for (id, role) in crash.messages {
+                let at = if is_accused(role) { crash.last_trial } else { clock.now() };
+                state.evidence.suspect(id, crash.number, role, at);
+            }
+        }
+        state.alert(clock.instant());
+        let evidence = state.evidence.take_unsaved().unwrap_or_default();
+        let journal = Journal::begin(dir, boot, evidence);
+        state.journal =
+            journal.inspect_err(|error| journal::warn_of(dir, error)).ok().map(Arc::new);
+    }
+
+    /// Exchanges evidence with the other nodes, and saves it. Never returns.
+    ///
+    /// This is no topic of `shared::broadcast`, which starts only after delivery has begun: a trial
+    /// must wait for this evidence, and its repetition shows which witnesses are alive.
+    pub async fn share(self, plane: Plane, clock: Arc<dyn Clock>) {
+        let started = clock.instant();
+        loop {
+            let mut others = plane.sharing();
+            others.retain(|node| *node != plane.node());
+            let reasons = match plane.supports(HOLD_LEVEL) {
+                true => Reasons::Stored,
+                false if clock.instant() < started + LEVEL_WAIT => Reasons::Unknown,
+                false => Reasons::Unsupported,
+            };
+            // With a lease, this node has applied all changes of the membership.
+            let is_only_node = plane.leads_control() && plane.state().members.len() == 1;
+            let (suspicions, unsaved) = {
+                let mut state = self.0.locked();
+                (state.others, state.reasons) = (others, reasons);
+                if is_only_node {
+                    state.evidence.do_without_witness();
+                }
+                state.evidence.expire(clock.now());
+                let unsaved = state.evidence.take_unsaved().zip(state.journal.clone());
+                (state.evidence.take_update(), unsaved)
+            };
+            let tell = async {
+                if !suspicions.is_empty() {
+                    let crashes = Some(pb::CrashNews { node: plane.node(), suspicions });
+                    plane.broadcast(pb::ClientNews { crashes, ..Default::default() }).await;
+                }
+            };
+            let save = async {
+                if let Some((evidence, journal)) = unsaved {
+                    // Fails only while the runtime shuts down.
+                    let _ = spawn_blocking(move || journal.save(evidence)).await;
+                }
+            };
+            tokio::join!(tell, save, ticks::pause(TELL_PERIOD));
+        }
+    }
+
+    /// Takes what another node knows.
+    pub fn learn(&self, update: &pb::CrashNews, now: Instant) {
+        let mut state = self.0.locked();
+        if state.evidence.learn(&update.suspicions) {
+            state.alert(now);
+        }
+        state.heard.insert(update.node, now);
+    }
+
+    /// Suspects messages that a former leader may have been working on. It cannot tell before it is
+    /// back, and by then the culprit would have ended this node too.
+    pub fn inherit(&self, ids: Vec<MessageId>, clock: &dyn Clock) {
+        if ids.is_empty() {
+            return;
+        }
+        let (crash, now) = (rand::random(), clock.now());
+        let mut state = self.0.locked();
+        ids.into_iter().for_each(|id| state.evidence.suspect(id, crash, Role::InFlight, now));
+        state.alert(clock.instant());
+    }
+
+    pub fn is_suspect(&self, id: MessageId) -> bool {
+        self.0.locked().evidence.role(id).is_some()
+    }
+
+    /// Whether code or a program is executing for a message at this moment.
+    pub fn is_executing(&self, id: MessageId) -> bool {
+        self.0.locked().in_flight.is_executing(id)
+    }
+
+    /// The messages that were tried alone during two crashes. They are not tried again.
+    pub fn convicted(&self) -> Vec<MessageId> {
+        self.0.locked().evidence.convicted()
+    }
+
+    pub fn reasons(&self) -> Reasons {
+        self.0.locked().reasons
+    }
+
+    /// Gives a message a fresh start: no earlier crash counts against it any more.
+    pub fn settle(&self, id: MessageId) {
+        self.0.locked().evidence.settle(id);
+    }
+
+    /// Begins work on a message. Returns `None` if it is a suspect that has to wait. Await
+    /// [`Self::write_journal`] before the work itself.
+    pub fn begin(&self, id: MessageId, now: Instant) -> Option<Work> {
+        let mut state = self.0.locked();
+        let role = state.evidence.role(id);
+        let activity = match role {
+            None => state.in_flight.add(id, None),
+            Some(role) => state.begin_trial(id, role, now)?,
+        };
+        Some(Work { suspects: self.clone(), id, activity, is_trial: role.is_some() })
+    }
+
+    /// Writes down all work that has begun. One call serves any number of messages.
+    pub async fn write_journal(&self) {
+        let Some(journal) = self.0.locked().journal.clone() else { return };
+        let suspects = self.clone();
+        let write = move || {
+            journal.write_in_flight(|| {
+                suspects.0.locked().in_flight.take_unwritten(journal.has_failed())
+            })
+        };
+        // Fails only while the runtime shuts down.
+        let _ = spawn_blocking(write).await;
+    }
+}
+
+impl std::fmt::Debug for Suspects {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Suspects").finish_non_exhaustive()
+    }
+}
+
+impl State {
+    fn alert(&mut self, now: Instant) {
+        (self.alerted, self.slow) = (Some(now), 0);
+    }
+
+    fn begin_trial(&mut self, id: MessageId, role: Role, now: Instant) -> Option<Arc<Activity>> {
+        if !self.is_turn_free(now) || !self.is_informed(role, now) || self.evidence.is_convicted(id)
+        {
+            return None;
+        }
+        let (waiting, executing) = match role {
+            Role::InFlight => {
+                let turn = (TURN_MAX / (1 << self.slow.min(16))).max(TURN_MIN);
+                (turn, turn.max(EXECUTING_TURN))
+            }
+            Role::Executing | Role::Program | Role::Alone => (TURN_MAX, EXECUTING_AGAIN_TURN),
+        };
+        let activity = self.in_flight.add(id, self.journal.as_ref());
+        let (ends, ends_if_executing) = (now + waiting, now + executing);
+        self.turn = Some(Turn { activity: Arc::clone(&activity), ends, ends_if_executing });
+        Some(activity)
+    }
+
+    /// Takes the turn from a suspect whose time is over. Its attempt goes on.
+    fn is_turn_free(&mut self, now: Instant) -> bool {
+        let is_over = |turn: &mut Turn| {
+            now >= if turn.activity.is_executing() { turn.ends_if_executing } else { turn.ends }
+        };
+        if self.turn.take_if(is_over).is_some() {
+            self.slow = self.slow.saturating_add(1);
+        }
+        self.turn.is_none()
+    }
+
+    /// Whether the other nodes have had their chance to tell about crashes that we do not know.
+    fn is_informed(&self, role: Role, now: Instant) -> bool {
+        let Some(alerted) = self.alerted.filter(|_| !self.others.is_empty()) else { return true };
+        let has_told = |node| self.heard.get(node).is_some_and(|at| *at >= alerted);
+        let is_missing = is_accused(role) && !self.others.iter().all(has_told);
+        now >= alerted + if is_missing { WITNESS_WAIT } else { NEWS_WAIT }
+    }
+}
+
+impl Work {
+    pub fn scope(&self, task: Task) -> Scope {
+        Scope::of_message(task, self.id, Arc::clone(&self.activity))
+    }
+
+    /// Whether the message is a suspect that is being tried alone.
+    pub const fn is_trial(&self) -> bool {
+        self.is_trial
+    }
+}
+
+impl Drop for Work {
+    fn drop(&mut self) {
+        let mut state = self.suspects.0.locked();
+        state.turn.take_if(|turn| Arc::ptr_eq(&turn.activity, &self.activity));
+        state.in_flight.remove(&self.activity);
+    }
+}
+
+struct CleanEnd(Option<Arc<Journal>>);
+
+impl Drop for CleanEnd {
+    fn drop(&mut self) {
+        if let Some(journal) = &self.0 {
+            journal.end();
+        }
+    }
+}
+
+fn report(crash: &Crash) {
+    let in_flight = crash.messages.len();
+    if crash.rebooted {
+        return warn!(in_flight, "the machine went down while this node was running");
+    }
+    warn!(
+        in_flight,
+        "this node has crashed; the messages that were in flight are retried one at a time"
+    );
+    for (id, _) in crash.messages.iter().filter(|(_, role)| is_accused(*role)) {
+        error!(%id, "this message was being tried alone during the crash");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_base::SystemClock;
+
+    use super::*;
+
+    fn id(counter: u64) -> MessageId {
+        MessageId { second: 1, counter, node: 1 }
+    }
+
+    fn start(dir: &Path, boot: &str) -> Suspects {
+        let suspects = Suspects::default();
+        suspects.open_in(dir, boot, &SystemClock);
+        suspects
+    }
+
+    /// Starts a node that crashes while code is executing for message 1.
+    async fn crash(dir: &Path, boot: &str) -> Vec<MessageId> {
+        let suspects = start(dir, boot);
+        if let Some(work) = suspects.begin(id(1), SystemClock.instant()) {
+            suspects.write_journal().await;
+            std::mem::forget(work.activity.execute());
+            std::mem::forget(work);
+        }
+        suspects.convicted()
+    }
+
+    #[tokio::test]
+    async fn third_crash_convicts_and_a_fresh_start_forgets() {
+        let dir = tempfile::tempdir().unwrap();
+        for _ in 0..3 {
+            assert_eq!(crash(dir.path(), "boot").await, []);
+        }
+        let suspects = start(dir.path(), "boot");
+        assert_eq!(suspects.convicted(), [id(1)]);
+        assert!(suspects.begin(id(1), SystemClock.instant()).is_none());
+        suspects.settle(id(1));
+        assert!(!suspects.begin(id(1), SystemClock.instant()).unwrap().is_trial());
+    }
+
+    #[tokio::test]
+    async fn power_failures_convict_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        for boot in 0..6 {
+            assert_eq!(crash(dir.path(), &boot.to_string()).await, []);
+        }
+    }
+
+    #[tokio::test]
+    async fn clean_end_leaves_no_suspects() {
+        let (dir, suspects) = (tempfile::tempdir().unwrap(), Suspects::default());
+        let running = suspects.open(dir.path(), &SystemClock);
+        let _work = suspects.begin(id(1), SystemClock.instant());
+        suspects.write_journal().await;
+        drop(running);
+        assert!(!start(dir.path(), "boot").is_suspect(id(1)));
+    }
+
+    #[test]
+    fn slow_suspects_pass_the_turn_on_and_are_not_blamed() {
+        let dir = tempfile::tempdir().unwrap();
+        let suspects = start(dir.path(), "boot");
+        suspects.inherit((0..=100).map(id).collect(), &SystemClock);
+        let begun = SystemClock.instant();
+        let (mut now, mut slow) = (begun, Vec::new());
+        while slow.len() < 100 {
+            slow.extend(suspects.begin(id(slow.len() as u64), now));
+            assert!(suspects.begin(id(100), now).is_none(), "one at a time");
+            now += TURN_MIN;
+        }
+        assert!(now - begun < Duration::from_secs(12), "{:?}", now - begun);
+        let blamed = || {
+            let mut messages = Journal::read(dir.path(), "boot").1.unwrap().messages;
+            messages.retain(|(_, role)| *role != Role::InFlight);
+            messages
+        };
+        let last = suspects.begin(id(100), now).unwrap();
+        last.scope(Task::Delivery).compute(|| ());
+        assert_eq!(blamed(), [], "it has the turn, but waits for a server");
+        let program = last.activity.run_program();
+        assert_eq!(last.scope(Task::Delivery).compute(blamed), [(id(100), Role::Program)]);
+        drop(program);
+        slow[7].scope(Task::Delivery).compute(|| {
+            assert_eq!(blamed(), [(id(7), Role::Alone)]);
+            let both = last.scope(Task::Delivery).compute(blamed);
+            assert_eq!(both, [(id(7), Role::Executing), (id(100), Role::Executing)]);
+        });
+        drop(last);
+        assert_eq!(blamed(), []);
+    }
+
+    #[test]
+    fn message_that_was_alone_in_a_crash_waits_for_nodes_that_are_down() {
+        let suspects = Suspects::default();
+        let now = SystemClock.instant();
+        let mut state = suspects.0.locked();
+        state.others = vec![2, 3];
+        state.evidence.suspect(id(1), 1, Role::Alone, SystemClock.now());
+        state.alert(now);
+        drop(state);
+        let tell = |node| suspects.learn(&pb::CrashNews { node, suspicions: Vec::new() }, now);
+        tell(2);
+        assert!(suspects.begin(id(1), now + NEWS_WAIT).is_none());
+        assert!(suspects.begin(id(1), now + WITNESS_WAIT).is_some());
+        tell(3);
+        assert!(suspects.begin(id(1), now + NEWS_WAIT).is_some());
+    }
+}

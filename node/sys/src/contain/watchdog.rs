@@ -1,0 +1,171 @@
+//! Ends the process if a contained task is in an endless loop. A thread cannot be stopped, but a
+//! crash is attributed to a message.
+//!
+//! Only the CPU time that a thread uses for one step of work counts. It does not grow while the
+//! process is stopped, waits for a disk, or waits for its turn on an overloaded machine.
+
+use std::{
+    io,
+    sync::{
+        Arc, Mutex, MutexGuard, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
+    thread,
+    time::Duration,
+};
+
+use ppsw_base::MutexExt as _;
+
+use super::faults;
+use crate::files;
+
+/// CPU time for one poll of a task, which normally needs less than a millisecond. The other nodes
+/// have taken over long before.
+const POLL_CPU_MAX: Duration = Duration::from_secs(10);
+
+/// CPU time for one computation on a blocking thread. The largest list post needs about two seconds.
+const COMPUTATION_CPU_MAX: Duration = Duration::from_secs(60);
+
+/// Pause between two looks at the threads.
+const PERIOD: Duration = Duration::from_millis(500);
+
+/// The threads that have executed contained tasks.
+static WATCHED: Mutex<Vec<Watched>> = Mutex::new(Vec::new());
+
+thread_local! {
+    static STEP: Arc<AtomicU64> = register();
+}
+
+/// The kind of thread that executes a step of work. The values are the low bits of a step.
+#[derive(Clone, Copy)]
+pub(super) enum Thread {
+    Async = 1,
+    Blocking = 2,
+}
+
+/// The bits of a step that hold its [`Thread`], or 0 between steps. The others count the steps.
+const KIND: u64 = 3;
+
+struct Watched {
+    thread: i32,
+    step: Weak<AtomicU64>,
+    meter: Meter,
+}
+
+/// Measures the CPU time of the step that a thread is executing.
+#[derive(Default)]
+struct Meter {
+    step: u64,
+    /// CPU time of the thread at the last look, if it was in this step.
+    before: Option<Duration>,
+    used: Duration,
+}
+
+impl Meter {
+    /// Returns the CPU time that the step has used, as far as it was seen.
+    fn look(&mut self, step: u64, cpu_time: impl FnOnce() -> Option<Duration>) -> Duration {
+        if step != self.step || step & KIND == 0 {
+            *self = Self { step, ..Self::default() };
+        } else if let Some(now) = cpu_time() {
+            // Some hypervisors charge the time of a suspension to the threads that were running.
+            self.used += now.saturating_sub(self.before.unwrap_or(now)).min(2 * PERIOD);
+            self.before = Some(now);
+        }
+        self.used
+    }
+}
+
+/// Ends a step of work. It is false within another step, which goes on.
+pub(super) struct Step(bool);
+
+/// Begins a step of work on this thread.
+pub(super) fn watch(thread: Thread) -> Step {
+    STEP.with(|step| {
+        // Only this thread writes the value.
+        let before = step.load(Ordering::Relaxed);
+        let begins = before & KIND == 0;
+        if begins {
+            step.store(before + thread as u64, Ordering::Relaxed);
+        }
+        Step(begins)
+    })
+}
+
+impl Drop for Step {
+    fn drop(&mut self) {
+        if self.0 {
+            STEP.with(|step| {
+                step.store((step.load(Ordering::Relaxed) | KIND) + 1, Ordering::Relaxed)
+            });
+        }
+    }
+}
+
+fn register() -> Arc<AtomicU64> {
+    let step = Arc::default();
+    let thread = rustix::thread::gettid().as_raw_nonzero().get();
+    let mut watched = watched();
+    watched.retain(|one| one.step.strong_count() > 0);
+    watched.push(Watched { thread, step: Arc::downgrade(&step), meter: Meter::default() });
+    step
+}
+
+fn watched() -> MutexGuard<'static, Vec<Watched>> {
+    WATCHED.locked()
+}
+
+/// Starts the thread that watches the others.
+pub fn start() -> io::Result<()> {
+    let run = || {
+        loop {
+            thread::sleep(PERIOD);
+            watched().iter_mut().for_each(check);
+        }
+    };
+    thread::Builder::new().name("watchdog".to_owned()).spawn(run).map(drop)
+}
+
+fn check(watched: &mut Watched) {
+    let Some(step) = watched.step.upgrade().map(|step| step.load(Ordering::Relaxed)) else {
+        return;
+    };
+    let used = watched.meter.look(step, || cpu_time(watched.thread));
+    let limit =
+        if step & KIND == Thread::Async as u64 { POLL_CPU_MAX } else { COMPUTATION_CPU_MAX };
+    if used >= faults::cpu_limit(limit) {
+        tracing::error!(
+            thread = watched.thread,
+            "one step of a task has used {used:?} of CPU time, so it must be in an endless loop; \
+             this is a bug in ppswd; exiting"
+        );
+        std::process::abort();
+    }
+}
+
+/// Returns the user and system time of a thread (proc_pid_stat(5)).
+fn cpu_time(thread: i32) -> Option<Duration> {
+    let stat = files::read_proc(&format!("self/task/{thread}/stat"))?;
+    // The name of the thread may contain anything.
+    let times = stat.rsplit_once(") ")?.1.split(' ').skip(11).take(2);
+    let ticks: u64 = times.map(|ticks| ticks.parse::<u64>().ok()).sum::<Option<_>>()?;
+    Some(Duration::from_millis(ticks * 1_000 / rustix::param::clock_ticks_per_second()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_cpu_time_of_one_step_counts() {
+        let mut meter = Meter::default();
+        let mut look = |step, ms| meter.look(step, || Some(Duration::from_millis(ms))).as_millis();
+        assert_eq!([look(1, 7_000), look(1, 7_500), look(1, 8_000)], [0, 0, 500]);
+        // The process is stopped, or waits for its disk.
+        assert_eq!([look(1, 8_000), look(1, 8_000)], [500, 500]);
+        // The machine was suspended for an hour.
+        assert_eq!(look(1, 3_608_000), 1_500);
+        // Many short steps, and work outside of steps.
+        assert_eq!([look(5, 3_609_000), look(9, 3_610_000)], [0, 0]);
+        assert_eq!([look(12, 3_611_000), look(12, 3_612_000), look(12, 3_613_000)], [0, 0, 0]);
+    }
+}

@@ -1,0 +1,151 @@
+//! The protocol between a node and the runner, with one connection for each program.
+//!
+//! 1. The node sends a [`Launch`], and the runner replies with `Ready` or `Refused`.
+//! 2. The node sends one byte with the program's three streams attached. That starts the program.
+//! 3. The runner replies with `Ended` or `Refused`. If the node closes its side first, the runner
+//!    kills the program.
+//!
+//! Messages are lines of JSON. After an upgrade, the old node talks to the new runner until it is
+//! restarted, so the runner must go on understanding all released forms.
+
+use std::{
+    io::{self, IoSlice, IoSliceMut},
+    mem::MaybeUninit,
+    os::{
+        fd::{AsFd as _, OwnedFd},
+        unix::process::ExitStatusExt as _,
+    },
+    path::Path,
+    process::ExitStatus,
+    time::Duration,
+};
+
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _, Interest},
+    net::UnixStream,
+    time::timeout,
+};
+
+use super::{Launch, Streams};
+
+/// Longest message. The kernel starts no program with more than 2 MiB of arguments.
+const LINE_BYTES_MAX: usize = 4 << 20;
+
+/// How long the runner may need to start, or to kill a program.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A message from the runner to the node.
+#[derive(Debug, Deserialize, Serialize)]
+pub enum Reply {
+    Ready,
+    /// The program has not run, for this reason.
+    Refused(String),
+    /// The program has ended with this status of wait(2).
+    Ended(i32),
+}
+
+/// Either side of a connection.
+pub struct Connection {
+    stream: UnixStream,
+    /// The beginning of the next message.
+    received: Vec<u8>,
+}
+
+impl Connection {
+    pub const fn new(stream: UnixStream) -> Self {
+        Self { stream, received: Vec::new() }
+    }
+
+    /// Connects to the runner, and waits until it is ready to start the program.
+    pub(super) async fn prepare(socket: &Path, launch: &Launch) -> Result<Self, String> {
+        let ask = async {
+            let mut connection = Self::new(UnixStream::connect(socket).await?);
+            connection.send(launch).await?;
+            let reply = connection.receive().await?;
+            Ok((connection, reply))
+        };
+        let answer: io::Result<_> =
+            timeout(REPLY_TIMEOUT, ask).await.unwrap_or_else(|late| Err(late.into()));
+        match answer {
+            Ok((connection, Reply::Ready)) => Ok(connection),
+            Ok((_, Reply::Refused(why))) => Err(why),
+            Ok((_, reply)) => Err(format!("expected the runner to be ready, found {reply:?}")),
+            Err(error) => Err(format!(
+                "the runner at {} does not answer: {error}; see `systemctl status ppswd-runner.socket`",
+                socket.display()
+            )),
+        }
+    }
+
+    pub(super) async fn start(&self, streams: &Streams) -> io::Result<()> {
+        let send = || {
+            let descriptors = streams.each_ref().map(OwnedFd::as_fd);
+            let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+            let mut attached = SendAncillaryBuffer::new(&mut space);
+            attached.push(SendAncillaryMessage::ScmRights(&descriptors));
+            Ok(sendmsg(&self.stream, &[IoSlice::new(b"\n")], &mut attached, SendFlags::NOSIGNAL)?)
+        };
+        self.stream.async_io(Interest::WRITABLE, send).await.map(drop)
+    }
+
+    pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
+        match self.receive().await {
+            Ok(Reply::Ended(status)) => Ok(ExitStatus::from_raw(status)),
+            Ok(Reply::Refused(why)) => Err(io::Error::other(why)),
+            Ok(Reply::Ready) => Err(io::Error::other("the runner has sent no exit status")),
+            Err(error) => Err(io::Error::other(format!("the runner has failed: {error}"))),
+        }
+    }
+
+    pub(super) async fn kill(&mut self) -> io::Result<ExitStatus> {
+        self.stream.shutdown().await?;
+        timeout(REPLY_TIMEOUT, self.wait()).await?
+    }
+
+    pub async fn send(&mut self, message: &(impl Serialize + Sync)) -> io::Result<()> {
+        let mut line = serde_json::to_vec(message)?;
+        line.push(b'\n');
+        self.stream.write_all(&line).await
+    }
+
+    /// Reads a message. This can be cancelled and called again. The two sides take turns, so nothing
+    /// follows the line.
+    pub async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+        while !self.received.ends_with(b"\n") {
+            if self.received.len() > LINE_BYTES_MAX {
+                return Err(io::Error::other(format!("expected at most {LINE_BYTES_MAX} bytes")));
+            }
+            if self.stream.read_buf(&mut self.received).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(serde_json::from_slice(&std::mem::take(&mut self.received))?)
+    }
+
+    /// Waits for the streams. Returns `None` if the node has decided not to start the program.
+    pub async fn streams(&self) -> io::Result<Option<Streams>> {
+        let receive = || {
+            let mut byte = [0];
+            let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+            let mut attached = RecvAncillaryBuffer::new(&mut space);
+            let flags = RecvFlags::CMSG_CLOEXEC;
+            recvmsg(&self.stream, &mut [IoSliceMut::new(&mut byte)], &mut attached, flags)?;
+            Ok(attached.drain().find_map(|message| match message {
+                RecvAncillaryMessage::ScmRights(all) => Vec::from_iter(all).try_into().ok(),
+                _ => None,
+            }))
+        };
+        self.stream.async_io(Interest::READABLE, receive).await
+    }
+
+    /// Waits until the node no longer wants the program to run.
+    pub async fn closed(&mut self) {
+        // The node sends nothing more, so any result means the same.
+        let _ = self.stream.read_u8().await;
+    }
+}

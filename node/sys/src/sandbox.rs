@@ -1,0 +1,155 @@
+//! Asks systemd what the node's unit forbids, with all its drop-ins.
+
+use std::{
+    collections::HashMap,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+use super::program::RUNNER_VARIABLE;
+
+/// The unit of the package.
+pub const UNIT: &str = "ppswd.service";
+
+const PROPERTIES: &str = "ExecStart,User,Environment,ProtectSystem,ProtectHome,PrivateTmp,ReadWritePaths,\
+                          BindPaths,BindReadOnlyPaths";
+
+/// The kind of access that the node needs to a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    Read,
+    Write,
+}
+
+/// The properties of the node's unit.
+#[derive(Debug)]
+pub struct Sandbox(HashMap<String, String>);
+
+impl Sandbox {
+    /// Returns the unit that runs the node with the settings file `settings`, if there is one.
+    pub fn of_node(settings: &Path) -> Option<Self> {
+        let mut show = Command::new("systemctl");
+        show.args(["show", "--property", PROPERTIES, UNIT]).stdin(Stdio::null());
+        let unit = Self::parse(&String::from_utf8_lossy(&show.output().ok()?.stdout));
+        let settings = resolved(&std::path::absolute(settings).ok()?);
+        let is_ours = unit.words("ExecStart").any(|word| resolved(Path::new(word)) == settings);
+        is_ours.then_some(unit)
+    }
+
+    fn parse(text: &str) -> Self {
+        let properties = text.lines().filter_map(|line| line.split_once('='));
+        Self(properties.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    fn get(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    fn words(&self, name: &str) -> impl Iterator<Item = &str> {
+        self.get(name).split_whitespace()
+    }
+
+    /// Returns the node's user, unless that is root.
+    pub fn user(&self) -> Option<&str> {
+        Some(self.get("User")).filter(|user| !["", "root", "0"].contains(user))
+    }
+
+    /// Whether the runner starts the node's programs.
+    pub fn has_runner(&self) -> bool {
+        let mut variables = self.words("Environment").filter_map(|it| it.split_once('='));
+        variables.any(|(name, socket)| name == RUNNER_VARIABLE && !socket.is_empty())
+    }
+
+    /// Describes each path that the unit forbids. A path comes with the name of its setting.
+    pub fn forbidden<'a>(
+        &self,
+        paths: impl Iterator<Item = (&'static str, &'a Path, Access)>,
+    ) -> Vec<String> {
+        let describe = |(setting, path, access): (&str, &Path, Access)| {
+            let lines = self.remedy(path, access)?.replace('\n', "\n    ");
+            Some(format!(
+                "`{setting}` is {}, which {UNIT} does not allow. Run `systemctl edit ppswd`, and add \
+                 this drop-in:\n    [Service]\n    {lines}",
+                path.display()
+            ))
+        };
+        paths.filter_map(describe).collect()
+    }
+
+    /// If the unit forbids this access, returns the lines of a drop-in that allows it.
+    fn remedy(&self, path: &Path, access: Access) -> Option<String> {
+        let path = resolved(path);
+        let is_below = |dirs: &[&str]| dirs.iter().any(|dir| path.starts_with(dir));
+        let lists = |name| {
+            let entries = self.words(name).map(|entry| entry.trim_start_matches(['-', '+']));
+            entries.filter_map(|entry| entry.split(':').next()).any(|dir| path.starts_with(dir))
+        };
+        let is_bound = lists("BindPaths") || (access == Access::Read && lists("BindReadOnlyPaths"));
+        let shown = path.display().to_string().replace('%', "%%");
+        let shown = if shown.contains(' ') { format!("\"{shown}\"") } else { shown };
+        let bind = match access {
+            Access::Read => format!("BindReadOnlyPaths={shown}"),
+            Access::Write => format!("BindPaths={shown}"),
+        };
+        let is_in_home = is_below(&["/home", "/root", "/run/user"]);
+        let is_read_only = match self.get("ProtectSystem") {
+            "strict" => !is_below(&["/var/lib/ppswd", "/var/log/ppswd", "/run/ppswd"]),
+            "full" => is_below(&["/usr", "/boot", "/efi", "/etc"]),
+            "yes" => is_below(&["/usr", "/boot", "/efi"]),
+            _ => false,
+        };
+        let is_read_only = is_read_only || (is_in_home && self.get("ProtectHome") == "read-only");
+        let is_private = (is_in_home && self.get("ProtectHome") == "tmpfs")
+            || (is_below(&["/tmp", "/var/tmp"]) && self.get("PrivateTmp") == "yes");
+        if is_in_home && self.get("ProtectHome") == "yes" {
+            Some(format!("ProtectHome=tmpfs\n{bind}"))
+        } else if is_bound {
+            None
+        } else if is_private {
+            Some(bind)
+        } else if access == Access::Write && is_read_only && !lists("ReadWritePaths") {
+            Some(format!("ReadWritePaths={shown}"))
+        } else {
+            None
+        }
+    }
+}
+
+/// Follows the links in the part of `path` that exists.
+fn resolved(path: &Path) -> PathBuf {
+    let of_ancestor = |ancestor: &Path| {
+        let mut real = ancestor.canonicalize().ok()?;
+        real.extend(path.strip_prefix(ancestor).ok()?);
+        Some(real)
+    };
+    path.ancestors().find_map(of_ancestor).unwrap_or_else(|| path.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PACKAGED: &str = "ProtectSystem=full\nProtectHome=yes\nPrivateTmp=yes\n";
+
+    #[test]
+    fn forbidden_path_has_a_remedy_that_ends_the_warning() {
+        for (path, access, expected) in [
+            ("/usr/local/mail", Access::Write, "ReadWritePaths=/usr/local/mail"),
+            ("/var/tmp/mail", Access::Write, "BindPaths=/var/tmp/mail"),
+            ("/home/a/certs", Access::Read, "ProtectHome=tmpfs\nBindReadOnlyPaths=/home/a/certs"),
+        ] {
+            let remedy = Sandbox::parse(PACKAGED).remedy(Path::new(path), access).unwrap();
+            assert_eq!(remedy, expected);
+            let changed = Sandbox::parse(&format!("{PACKAGED}{remedy}"));
+            assert_eq!(changed.remedy(Path::new(path), access), None, "{path}");
+        }
+    }
+
+    #[test]
+    fn other_disks_need_no_drop_in() {
+        let unit = Sandbox::parse(PACKAGED);
+        assert_eq!(unit.remedy(Path::new("/srv/spool/ppswd"), Access::Write), None);
+        assert_eq!(unit.remedy(Path::new("/homes/mail"), Access::Write), None);
+        assert_eq!(unit.remedy(Path::new("/etc/ppswd/certs"), Access::Read), None);
+    }
+}

@@ -1,0 +1,163 @@
+//! Lets `dev` act as an operator of its own cluster: it creates join tokens, pushes the
+//! configuration, and asks for the status.
+
+use std::{collections::BTreeMap, net::SocketAddr, path::Path, time::Duration};
+
+use ppsw_control::client::{self, Credentials};
+use ppsw_proto::control::{GroupStatus, activate_reply::Result as Done};
+use ppsw_sys::{files, limits::DEV_START_MAX};
+use tokio::time::timeout;
+
+/// Timeout for an answer of the control plane, which may have to ask nodes that are down.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+/// The part of the cluster's status that `dev` waits for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ClusterStatus {
+    partitions: Vec<PartitionStatus>,
+    /// The cluster has not yet noticed that all nodes support the newest features.
+    is_upgrading: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct PartitionStatus {
+    id: u64,
+    /// 0 if there is none.
+    leader: u64,
+    voters: Vec<u64>,
+}
+
+/// On a busy machine, a connection may miss a ping and be closed. Repeating a push is harmless.
+const PUSH_TRIES: usize = 3;
+
+/// Number of voters of a partition, if there are enough nodes.
+const VOTERS: usize = 3;
+
+impl ClusterStatus {
+    /// Returns what a cluster of `nodes` still lacks: each partition must have all its voters, and
+    /// its home must lead it.
+    pub(super) fn missing(&self, nodes: u16) -> Vec<String> {
+        let voters = VOTERS.min(usize::from(nodes));
+        let mut reasons = Vec::new();
+        if self.is_upgrading {
+            reasons.push("the newest features are not enabled yet".to_owned());
+        }
+        for home in 1..=u64::from(nodes) {
+            let Some(partition) = self.partitions.iter().find(|partition| partition.id == home)
+            else {
+                reasons.push(format!("partition {home} does not exist yet"));
+                continue;
+            };
+            if partition.voters.len() < voters {
+                reasons.push(format!(
+                    "partition {home} has {} of {voters} voters",
+                    partition.voters.len()
+                ));
+            }
+            if partition.leader != home {
+                reasons.push(format!("partition {home} is led by node {}", partition.leader));
+            }
+        }
+        reasons
+    }
+}
+
+/// A connection to the control plane. Errors are texts for people.
+pub(super) struct Operator {
+    client: client::Operator,
+}
+
+impl Operator {
+    pub(super) async fn connect(address: SocketAddr, credentials: &Path) -> Result<Self, String> {
+        let credentials = Credentials::load(credentials).map_err(|error| error.to_string())?;
+        let address = address.to_string();
+        let connect = client::Operator::connect(&address, &credentials);
+        let client = within(connect).await?.map_err(|error| error.to_string())?;
+        Ok(Self { client })
+    }
+
+    /// Creates a token with which the other nodes of this cluster can join now.
+    pub(super) async fn create_token(&self) -> Result<String, String> {
+        within(self.client.create_token(DEV_START_MAX)).await?.map_err(|status| text(&status))
+    }
+
+    /// Pushes a directory as the cluster's version of policy and tables. Does nothing if it is
+    /// active already.
+    pub(super) async fn push(&self, dir: &Path) -> Result<(), String> {
+        let files = files::read_tree(dir).map_err(|errors| {
+            errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
+        })?;
+        let files: BTreeMap<_, _> =
+            files.into_iter().map(|(path, content)| (path, content.into())).collect();
+        let mut admin = self.client.admin();
+        let push = async {
+            let mut tries = 1..PUSH_TRIES;
+            loop {
+                let (files, reason) = (files.clone(), "ppswd dev".to_owned());
+                let version = client::NewVersion { files, reason, ..client::NewVersion::default() };
+                match client::push(&mut admin, version).await {
+                    Err(_) if tries.next().is_some() => {}
+                    pushed => return pushed,
+                }
+            }
+        };
+        let pushed = timeout(DEV_START_MAX, push).await.map_err(|_| "no answer to a push")?;
+        match pushed.map_err(|status| text(&status))?.done {
+            Done::Refused(refusal) => Err(refusal.lines.join("\n")),
+            Done::Activated(_) | Done::Unchanged(_) => Ok(()),
+        }
+    }
+
+    pub(super) async fn status(&self) -> Result<ClusterStatus, String> {
+        let reply = within(self.client.status()).await?.map_err(|status| text(&status))?;
+        let partition = |group: GroupStatus| PartitionStatus {
+            id: u64::from(group.id),
+            leader: group.leader,
+            voters: group.voters,
+        };
+        let reports = reply.nodes.iter().filter_map(|node| node.report.as_ref());
+        let supported = reports.map(|report| report.feature_level).min();
+        Ok(ClusterStatus {
+            is_upgrading: reply.settings.map(|settings| settings.feature_level) < supported,
+            partitions: reply.partitions.into_iter().map(partition).collect(),
+        })
+    }
+}
+
+async fn within<T>(call: impl Future<Output = T>) -> Result<T, String> {
+    timeout(ANSWER_MAX, call)
+        .await
+        .map_err(|_| format!("no answer within {} s", ANSWER_MAX.as_secs()))
+}
+
+fn text(status: &tonic::Status) -> String {
+    format!("{}: {}", status.code(), status.message())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partitions_must_be_at_home_with_all_voters() {
+        let partition =
+            |id, leader, voters: &[u64]| PartitionStatus { id, leader, voters: voters.to_vec() };
+        let mut status = ClusterStatus {
+            partitions: vec![
+                partition(1, 1, &[1, 2, 3]),
+                partition(2, 3, &[1, 2, 3]),
+                partition(3, 3, &[3]),
+            ],
+            is_upgrading: false,
+        };
+        assert_eq!(
+            status.missing(3),
+            ["partition 2 is led by node 3", "partition 3 has 1 of 3 voters"]
+        );
+        assert_eq!(status.missing(4)[2], "partition 4 does not exist yet");
+        status.partitions = vec![partition(1, 1, &[1])];
+        assert!(status.missing(1).is_empty());
+        status.is_upgrading = true;
+        assert_eq!(status.missing(1), ["the newest features are not enabled yet"]);
+    }
+}

@@ -1,0 +1,198 @@
+//! `ppswd runner`: starts one program for the node, outside the node's sandbox.
+//!
+//! systemd starts this as root for each connection to `ppswd-runner.socket`. It trusts only
+//! `ppswd.toml`, which the node cannot change, and gives up root before the program starts. The
+//! process has a single thread, so the system calls that change one thread change all of it.
+
+use std::{
+    io,
+    os::{
+        fd::AsFd as _,
+        unix::{fs::MetadataExt as _, net::UnixStream, process::ExitStatusExt as _},
+    },
+    path::Path,
+    process::ExitStatus,
+};
+
+use ppsw_config::NodeConfig;
+use ppsw_control::identity;
+use ppsw_sys::{
+    files,
+    program::{
+        Launch, Purpose, Streams,
+        runner::{Connection, Reply},
+        user::User,
+    },
+};
+use rustix::{
+    fs::{FileType, Gid, Uid, fchown, fstat},
+    io::Errno,
+    mount::{MountFlags, MountPropagationFlags, mount, mount_bind, mount_change},
+    net::{UCred, sockopt::socket_peercred},
+    thread::{
+        UnshareFlags, set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid,
+    },
+};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// The entries of `data` with mail, keys or password hashes. A dot and a suffix may follow, as in
+/// `log.aside-1`. The rest of `data` stays visible, because it is also the home of the node's user.
+const PRIVATE: [&str; 9] = [
+    "identity",
+    "log",
+    "sled",
+    "blobs",
+    "edits",
+    "history",
+    "learned",
+    "joining-key",
+    "rejoining-key",
+];
+
+/// The identity that a program gets.
+struct Account {
+    user: User,
+    groups: Vec<Gid>,
+}
+
+/// Serves the connection on standard input.
+///
+/// # Errors
+/// Standard input is no connection, or the node cannot be told of the result.
+pub fn serve(settings: &Path) -> io::Result<()> {
+    let stream = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let node = socket_peercred(&stream).map_err(|error| {
+        io::Error::other(format!("expected a connection of ppswd-runner.socket as input: {error}"))
+    })?;
+    stream.set_nonblocking(true)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let mut connection = Connection::new(stream.try_into()?);
+        let launch = connection.receive().await?;
+        let reply = match run(&mut connection, &launch, settings, node).await {
+            Ok(Some(status)) => Reply::Ended(status.into_raw()),
+            Ok(None) => return Ok(()),
+            Err(why) => Reply::Refused(why),
+        };
+        match connection.send(&reply).await {
+            // The node has stopped, and will try again.
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+            sent => sent,
+        }
+    })
+}
+
+/// Returns how the program has ended, or `None` if the node did not start it.
+async fn run(
+    connection: &mut Connection,
+    launch: &Launch,
+    settings: &Path,
+    node: UCred,
+) -> Result<Option<ExitStatus>, String> {
+    let config = NodeConfig::read(settings).map_err(|error| error.to_string())?;
+    check_caller(&config, settings, node)?;
+    let account = account(launch, &config, node)?;
+    if account.user.uid == node.uid.as_raw() {
+        hide(&config.data).map_err(|error| {
+            format!("cannot hide the queue from the program: {error}; give it a `user` of its own")
+        })?;
+    }
+    let attend = async {
+        connection.send(&Reply::Ready).await?;
+        let Some(streams) = connection.streams().await? else { return Ok(None) };
+        hand_over(&streams, node, &account.user)?;
+        assume(&account)?;
+        let user = matches!(launch.purpose, Purpose::Pipe { .. }).then_some(&account.user);
+        let mut terminate = signal(SignalKind::terminate())?;
+        let mut process = launch.command(user).start(streams).await?;
+        tokio::select! {
+            status = process.wait() => status.map(Some),
+            () = connection.closed() => process.kill().await.map(Some),
+            // The node could not learn the result, and would run the program a second time.
+            _ = terminate.recv() => process.kill().await.map(Some),
+        }
+    };
+    attend.await.map_err(|error: io::Error| error.to_string())
+}
+
+/// Other members of the socket's group, such as readers of the mail log, may not start programs.
+fn check_caller(config: &NodeConfig, settings: &Path, node: UCred) -> Result<(), String> {
+    let owner = identity::dir(&config.data).metadata().map(|found| found.uid());
+    if owner.is_ok_and(|owner| owner == node.uid.as_raw()) && !node.uid.is_root() {
+        return Ok(());
+    }
+    Err(format!(
+        "the runner expected to be called by the node of {}, but the user {} does not own its `data`; \
+         if the node has other settings, name them in a drop-in for ppswd-runner@.service",
+        settings.display(),
+        node.uid.as_raw()
+    ))
+}
+
+fn account(launch: &Launch, config: &NodeConfig, node: UCred) -> Result<Account, String> {
+    let wanted = match &launch.purpose {
+        Purpose::Command => None,
+        Purpose::Pipe { user } => user.as_deref(),
+    };
+    let user = User::find(wanted, node.uid.as_raw())?;
+    if user.uid != node.uid.as_raw() {
+        config.permit_pipe_user(wanted.unwrap_or_default())?;
+        return Ok(Account { user, groups: Vec::new() });
+    }
+    // The program may need the node's groups, for example to read a password file.
+    let user = User { gid: node.gid.as_raw(), ..user };
+    let status = files::read_proc(&format!("{}/status", node.pid.as_raw_pid()));
+    let status = status.ok_or("cannot find out the groups of the node")?;
+    let groups = status.lines().find_map(|line| line.strip_prefix("Groups:")).unwrap_or_default();
+    let groups = groups.split_whitespace().filter_map(|id| id.parse().ok());
+    Ok(Account { user, groups: groups.map(Gid::from_raw).collect() })
+}
+
+/// Covers the private files and directories with empty ones, for this process and its children. File
+/// permissions keep other users out, but not the node's own.
+fn hide(data: &Path) -> io::Result<()> {
+    #[allow(deprecated, reason = "it is unsound only with the flag for file descriptors")]
+    rustix::thread::unshare(UnshareFlags::NEWNS)?;
+    mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
+    for entry in data.read_dir()? {
+        let path = entry?.path();
+        let is_private =
+            path.file_prefix().is_some_and(|name| PRIVATE.iter().any(|it| name == *it));
+        if !is_private {
+            continue;
+        }
+        let covered = if path.is_dir() {
+            mount("hidden", &path, "tmpfs", MountFlags::RDONLY, c"mode=0")
+        } else {
+            mount_bind("/dev/null", &path)
+        };
+        // The node may just have renamed a temporary file.
+        if covered != Err(Errno::NOENT) {
+            covered?;
+        }
+    }
+    // Otherwise the program could use crontab(1) to run outside this namespace.
+    Ok(set_no_new_privs(true)?)
+}
+
+/// Lets the program open its streams again, as `/dev/stdin` or `/dev/stderr`.
+fn hand_over(streams: &Streams, node: UCred, user: &User) -> io::Result<()> {
+    for stream in streams {
+        let found = fstat(stream)?;
+        let is_pipe = FileType::from_raw_mode(found.st_mode) == FileType::Fifo;
+        // The node must not be able to give away a file that it has merely opened.
+        if found.st_uid == node.uid.as_raw() && (is_pipe || found.st_nlink == 0) {
+            fchown(stream, Some(Uid::from_raw(user.uid)), None)?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives up root for good.
+fn assume(account: &Account) -> io::Result<()> {
+    let uid = Uid::from_raw(account.user.uid);
+    let gid = Gid::from_raw(account.user.gid);
+    set_thread_groups(&account.groups)?;
+    set_thread_res_gid(gid, gid, gid)?;
+    Ok(set_thread_res_uid(uid, uid, uid)?)
+}

@@ -1,0 +1,246 @@
+//! `ppswd salvage`: saves the waiting mail of dead nodes, or of a lost cluster, from their data
+//! directories. It changes nothing there.
+
+mod maildir;
+
+use std::{
+    collections::HashSet,
+    fmt::Display,
+    fs::File,
+    io::{self, Write as _},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use clap::{ArgGroup, Args};
+use ppsw_base::{Clock as _, NodeId, SystemClock};
+use ppsw_control::{
+    client::{Credentials, Operator},
+    identity, kept, listing,
+    requeue::{History, Tally},
+    state::ControlMachine,
+};
+use ppsw_spool::{
+    env::SystemDisk,
+    log::is_old_copy,
+    queue::{Salvage, Salvaged},
+};
+use ppsw_sys::{Failure, files};
+
+use self::maildir::Maildir;
+
+/// Name of a cluster that neither the files nor the logs of its nodes name.
+const UNKNOWN_CLUSTER: &str = "unknown";
+
+/// The command line of `ppswd salvage`.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("destination").required(true))]
+pub struct SalvageArgs {
+    /// Data directory of a stopped node (`data` in ppswd.toml), or a copy. Give all that are left of one cluster.
+    #[arg(required = true, value_name = "DATA")]
+    data: Vec<PathBuf>,
+    /// List the waiting messages, like `ppswctl queue list`.
+    #[arg(long, group = "destination")]
+    list: bool,
+    /// Print the list as JSON.
+    #[arg(long, requires = "list")]
+    json: bool,
+    /// Write the waiting messages into this Maildir.
+    #[arg(long, value_name = "DIR", group = "destination")]
+    maildir: Option<PathBuf>,
+    /// Add the waiting messages to the queue of a cluster. Any of its nodes will do.
+    #[arg(long, value_name = "HOST:PORT", group = "destination", requires = "credentials")]
+    into: Option<String>,
+    /// Directory with the administrator's credentials of that cluster.
+    #[arg(long, value_name = "DIR", requires = "into")]
+    credentials: Option<PathBuf>,
+}
+
+/// A log in a data directory.
+struct Source {
+    log: PathBuf,
+    /// Cluster and number of the node, if they are known.
+    owner: Option<(String, NodeId)>,
+    /// Whether its entries may contradict those of the other logs.
+    diverged: bool,
+    _lock: Option<File>,
+}
+
+/// Logs that were read together.
+struct Found {
+    history: History,
+    /// Number of the node of each log; 0 if it is not known.
+    nodes: Vec<NodeId>,
+}
+
+/// Runs `ppswd salvage`.
+///
+/// # Errors
+/// A directory cannot be read, or the messages cannot be written.
+pub async fn salvage(args: SalvageArgs) -> Result<(), Failure> {
+    // Reads the whole logs, which blocks.
+    let (_locks, found) = tokio::task::spawn_blocking(move || {
+        let sources = args.data.iter().map(|data| sources(data));
+        let sources = sources.collect::<Result<Vec<_>, _>>()?;
+        let sources: Vec<Source> = sources.into_iter().flatten().collect();
+        read(&sources).map(|found| (sources, found))
+    })
+    .await??;
+    match (args.maildir, args.into.zip(args.credentials)) {
+        (Some(dir), _) => export(&found, &dir),
+        (None, Some((address, credentials))) => add(&found, &address, &credentials).await,
+        (None, None) => {
+            // Fails if standard output is closed early.
+            let _ = list(&found, args.json);
+            Ok(())
+        }
+    }
+}
+
+/// Reads the logs. Those that share a history are merged, so that they fill each other's gaps. One
+/// that has diverged is read alone, because merging would keep only one of two histories.
+fn read(sources: &[Source]) -> Result<Vec<Found>, Failure> {
+    let (diverged, shared): (Vec<&Source>, Vec<&Source>) =
+        sources.iter().partition(|source| source.diverged);
+    let sets = std::iter::once(shared).chain(diverged.into_iter().map(|source| vec![source]));
+    let mut all = Vec::new();
+    for set in sets.filter(|set| !set.is_empty()) {
+        let logs: Vec<PathBuf> = set.iter().map(|source| source.log.clone()).collect();
+        let salvage = Arc::new(Salvage::read(&SystemDisk, &logs)?);
+        salvage.damage().iter().for_each(|damage| report(damage));
+        let history = History {
+            cluster: cluster(sources, &salvage)?,
+            diverged: set.iter().any(|source| source.diverged),
+            salvage,
+        };
+        let nodes = set.iter().map(|it| it.owner.as_ref().map_or(0, |(_, node)| *node)).collect();
+        all.push(Found { history, nodes });
+    }
+    Ok(all)
+}
+
+/// Returns each waiting message once, with the logs that contain it.
+fn messages(all: &[Found]) -> impl Iterator<Item = (&Found, Salvaged)> {
+    let mut seen = HashSet::new();
+    all.iter()
+        .flat_map(|found| found.history.salvage.messages().map(move |salvaged| (found, salvaged)))
+        .filter(move |(_, salvaged)| seen.insert(salvaged.message.id))
+}
+
+async fn add(all: &[Found], address: &str, credentials: &Path) -> Result<(), Failure> {
+    let admin = Operator::connect(address, &Credentials::load(credentials)?).await?.admin();
+    let mut tally = Tally::default();
+    for found in all {
+        let added = tally.add(&found.history, &admin, report).await;
+        added.map_err(|status| status.message().to_owned())?;
+    }
+    let (added, known, refused) = (tally.added(), tally.known(), tally.refused);
+    say(&format!("{added} messages added, {known} were there already"));
+    for partition in tally.silent.iter().filter(|_| added > 0) {
+        report(&format!(
+            "partition {partition} has no leader. If it has some of these messages too, they will be delivered twice"
+        ));
+    }
+    if refused > 0 {
+        return Err(format!(
+            "{refused} messages were not added, see above: run the same command again, which adds none twice"
+        )
+        .into());
+    }
+    Ok(())
+}
+
+/// Returns the log of a data directory, and the kept copies in it that still have mail.
+fn sources(given: &Path) -> Result<Vec<Source>, Failure> {
+    let expected =
+        |error| format!("{}: expected a node's data directory: {error}", given.display());
+    given.metadata().map_err(expected)?;
+    let is_data = given.join("log").is_dir();
+    let log = if is_data { given.join("log") } else { given.to_owned() };
+    // A log can be given itself, also one that was moved aside or kept.
+    let is_in_data = given.ends_with("log") || kept::is_copy(given);
+    let data = given.parent().filter(|_| !is_data && is_in_data).unwrap_or(given);
+    let owner = identity::of_data(data);
+    let diverged = kept::is_copy(&log) || is_old_copy(&SystemDisk, &log);
+    // A node does not change a kept copy.
+    let lock = if kept::is_copy(&log) { None } else { files::lock_to_read(data)? };
+    let mut sources = vec![Source { log, owner: owner.clone(), diverged, _lock: lock }];
+    for copy in kept::list(given)?.into_iter().filter(|copy| copy.has_mail) {
+        let log = PathBuf::from(copy.path);
+        sources.push(Source { log, owner: owner.clone(), diverged: true, _lock: None });
+    }
+    Ok(sources)
+}
+
+/// Returns the name of the cluster to which all directories belong.
+fn cluster(sources: &[Source], salvage: &Salvage) -> Result<String, Failure> {
+    let mut owners = sources.iter().filter_map(|source| Some((source, source.owner.as_ref()?)));
+    if let Some((first, (cluster, _))) = owners.next() {
+        return match owners.find(|(_, (other, _))| other != cluster) {
+            None => Ok(cluster.clone()),
+            Some((second, (other, _))) => Err(format!(
+                "expected directories of one cluster: {} is of {cluster}, {} of {other}. Salvage each cluster alone",
+                first.log.display(),
+                second.log.display()
+            )
+            .into()),
+        };
+    }
+    let control = ControlMachine::default();
+    salvage.replay_control(&control);
+    let name = control.watch().borrow().cluster.clone();
+    Ok(if name.is_empty() { UNKNOWN_CLUSTER.to_owned() } else { name })
+}
+
+/// Names something that is lost on standard error, which may be closed.
+fn report(lost: &dyn Display) {
+    let _ = writeln!(io::stderr(), "{lost}");
+}
+
+/// Prints a line to standard output, which may be closed.
+fn say(line: &str) {
+    let _ = writeln!(io::stdout(), "{line}");
+}
+
+fn list(all: &[Found], json: bool) -> io::Result<()> {
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    let now_ms = SystemClock.now().0;
+    let mut separator = "[";
+    for (found, salvaged) in messages(all) {
+        let node = found.nodes.get(salvaged.log).copied().unwrap_or_default();
+        let item = listing::item(&salvaged.message, salvaged.partition, node, None);
+        if json {
+            write!(out, "{separator}{}", listing::item_json(&item))?;
+            separator = ",";
+        } else {
+            writeln!(out, "{}", listing::item_lines(&item, now_ms, None))?;
+        }
+    }
+    if json {
+        writeln!(out, "{}]", if separator == "[" { "[" } else { "" })?;
+    }
+    out.flush()
+}
+
+fn export(all: &[Found], dir: &Path) -> Result<(), Failure> {
+    let maildir = Maildir::open(dir)?;
+    let (mut written, mut known) = (0, 0);
+    for (found, salvaged) in messages(all) {
+        let History { salvage, cluster, .. } = &found.history;
+        let message = &salvaged.message;
+        let name = format!("{}.{}.{cluster}", message.id.second, message.id);
+        if maildir.has(&name) {
+            known += 1;
+            continue;
+        }
+        let head = maildir::head(message);
+        let prepend = std::iter::once_with(|| salvage.prepend(&salvaged));
+        match maildir.store(&name, &head, prepend.chain(salvage.body(&salvaged)))? {
+            Ok(()) => written += 1,
+            Err(damage) => report(&damage),
+        }
+    }
+    maildir.finish()?;
+    say(&format!("{written} messages written to {}, {known} were there already", dir.display()));
+    Ok(())
+}

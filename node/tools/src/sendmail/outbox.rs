@@ -1,0 +1,240 @@
+//! Sends messages, and looks after those that no node accepts.
+//!
+//! A message leaves the disk only when each recipient was accepted by a node, or named in a bounce that
+//! is on its way. If no bounce is possible, the message is held until somebody runs `sendmail -q`.
+
+use std::{
+    io,
+    os::unix::process::CommandExt as _,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use ppsw_base::{Clock as _, Status, SystemClock, UnixMs};
+use ppsw_client::diagnostic::Diagnostic;
+use ppsw_mail::message::plain;
+use ppsw_sys::files;
+
+use super::{
+    compose::Message,
+    kept::{self, Kept, State},
+    report::{Refusal, bounce},
+    settings::Settings,
+    submit::{Answers, Nodes, Patience},
+};
+
+/// Retry interval of the queue runner.
+const RETRY: Duration = Duration::from_secs(10);
+
+/// How long a message waits for a node.
+const LIFETIME_MS: u64 = 5 * 86_400_000;
+
+/// The result of an attempt.
+pub(super) struct Sent {
+    pub(super) refused: Vec<Refusal>,
+    /// The way in which the refusals were handled.
+    pub(super) remedy: Remedy,
+    /// The reason why recipients still wait, if there are any.
+    pub(super) deferred: Option<String>,
+}
+
+/// The result of a later attempt.
+pub(super) enum Retried {
+    /// The message has left the queue, or another process is sending it.
+    Done,
+    /// It has been waiting since this time, in milliseconds since 1970.
+    Deferred { since: u64, why: String },
+    /// Its file cannot be read or changed, as this text explains. It stays for the next run.
+    Failed(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Remedy {
+    /// None was needed, or none was possible because the spool cannot be written.
+    None,
+    Bounced,
+    Held(PathBuf),
+}
+
+pub(super) struct Outbox<'a> {
+    settings: &'a Settings,
+    nodes: Nodes<'a>,
+    /// Files that this process has left waiting.
+    waiting: Vec<PathBuf>,
+}
+
+impl<'a> Outbox<'a> {
+    pub(super) fn new(settings: &'a Settings) -> Self {
+        let nodes = Nodes { addresses: settings.nodes.clone(), name: &settings.domain };
+        Self { settings, nodes, waiting: Vec::new() }
+    }
+
+    /// Sends a message now, or queues it.
+    ///
+    /// # Errors
+    /// The message can neither be sent nor stored.
+    pub(super) fn send(&mut self, message: &Message) -> io::Result<Sent> {
+        let dir = &self.settings.spool;
+        let now = SystemClock.now();
+        _ = kept::prepare(dir);
+        let sent = match Kept::create(dir, message.clone(), now.0, State::Waiting) {
+            Ok(kept) => self.attempt(kept, Patience::Brief),
+            Err(error) => {
+                let Answers { waiting, why, refused } = self.nodes.ask(message, Patience::Long);
+                if !waiting.is_empty() {
+                    let dir = dir.display();
+                    let why = format!("{why}; cannot queue the message in {dir}: {error}");
+                    return Err(io::Error::other(why));
+                }
+                let is_told = self.bounce(message, &refused, now, Patience::Long);
+                let remedy = if is_told { Remedy::Bounced } else { Remedy::None };
+                Ok(Sent { refused, remedy, deferred: None })
+            }
+        };
+        self.retry_later();
+        sent
+    }
+
+    /// Tries to send a message that is on disk, and keeps it for the recipients that still wait.
+    fn attempt(&mut self, kept: Kept, patience: Patience) -> io::Result<Sent> {
+        let Answers { mut waiting, why, mut refused } = self.nodes.ask(&kept.message, patience);
+        if kept.since.saturating_add(LIFETIME_MS) < SystemClock.now().0 {
+            let why = format!("No node has accepted the message in time: {why}");
+            let why = Diagnostic::local(Status::EXPIRED, &why);
+            refused.extend(waiting.drain(..).map(|address| Refusal { address, why: why.clone() }));
+        }
+        self.waiting.push(kept.path.clone());
+        let remedy = if refused.is_empty() {
+            Ok(Remedy::None)
+        } else if self.bounce(&kept.message, &refused, UnixMs(kept.since), patience) {
+            Ok(Remedy::Bounced)
+        } else {
+            self.hold(&kept, &refused).map(Remedy::Held)
+        };
+        if remedy.is_err() {
+            waiting.extend(refused.iter().map(|refusal| refusal.address.clone()));
+        }
+        let deferred = (!waiting.is_empty()).then(|| why.clone());
+        if waiting.is_empty() { kept.remove() } else { kept.keep_for(waiting, &why) }?;
+        Ok(Sent { refused, remedy: remedy?, deferred })
+    }
+
+    /// Tells the sender about refusals. Returns whether a node has the bounce, or it is queued.
+    fn bounce(
+        &mut self,
+        message: &Message,
+        refused: &[Refusal],
+        since: UnixMs,
+        patience: Patience,
+    ) -> bool {
+        let settings = self.settings;
+        let now = SystemClock.now();
+        let content = (!refused.is_empty())
+            .then(|| bounce(message, refused, &settings.domain, since, now))
+            .flatten();
+        let Some(content) = content else { return false };
+        let sender = std::slice::from_ref(&message.sender);
+        let Ok(recipients) = settings.users().completed_recipients(sender) else { return false };
+        let mut report = Message { recipients, content, ..Message::default() };
+        let Answers { waiting, refused, .. } = self.nodes.ask(&report, patience);
+        if waiting.is_empty() {
+            return refused.len() < report.recipients.len();
+        }
+        report.recipients = waiting;
+        let queued = Kept::create(&settings.spool, report, now.0, State::Waiting);
+        queued.map(|report| self.waiting.push(report.path)).is_ok()
+    }
+
+    fn hold(&self, kept: &Kept, refused: &[Refusal]) -> io::Result<PathBuf> {
+        let recipients = refused.iter().map(|refusal| refusal.address.clone()).collect();
+        let why = refused.first().map(|refusal| refusal.why.text.clone()).unwrap_or_default();
+        let message = Message { recipients, ..kept.message.clone() };
+        Ok(Kept::create(&self.settings.spool, message, kept.since, State::Held(why))?.path)
+    }
+
+    /// Starts a queue runner for the files that still wait. It gets their names, because most users
+    /// cannot list the directory.
+    fn retry_later(&mut self) {
+        let mut waiting = std::mem::take(&mut self.waiting);
+        waiting.retain(|path| files::exists(path));
+        if waiting.is_empty() || kept::is_served(&self.settings.spool) {
+            return;
+        }
+        let Ok(program) = std::env::current_exe() else { return };
+        let mut command = Command::new(program);
+        command.args(["sendmail", &format!("-q{}s", RETRY.as_secs())]);
+        command.args(waiting).process_group(0);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+        // If it cannot start, the next message or the service sends these, too.
+        _ = command.spawn();
+    }
+
+    /// Tries all messages once, including the held ones. These may have a new alias by now.
+    pub(super) fn flush(&mut self) -> io::Result<()> {
+        let settings = self.settings;
+        let users = settings.users();
+        for path in kept::list_held(&settings.spool)? {
+            let Ok(Some(held)) = Kept::open(&path) else { continue };
+            // It stays held as long as its aliases cannot be read.
+            let Ok(recipients) = users.completed_recipients(&held.message.recipients) else {
+                continue;
+            };
+            let message = Message { recipients, ..held.message.clone() };
+            Kept::create(&settings.spool, message, SystemClock.now().0, State::Waiting)?;
+            held.remove()?;
+        }
+        for path in kept::list(&settings.spool)? {
+            if let Retried::Failed(text) = self.retry(&path) {
+                super::warn(&text);
+            }
+        }
+        self.retry_later();
+        Ok(())
+    }
+
+    /// Tries a waiting message again, and logs the recipients that are refused.
+    pub(super) fn retry(&mut self, path: &Path) -> Retried {
+        let failed = |what: &str, error: io::Error, advice: &str| {
+            Retried::Failed(plain(&format!("{}: {what}: {error}; {advice}", path.display())))
+        };
+        let kept = match Kept::open(path) {
+            Ok(Some(kept)) => kept,
+            Ok(None) => return Retried::Done,
+            Err(error) => {
+                return failed(
+                    "expected a queued message, but cannot read it",
+                    error,
+                    "repair or delete the file",
+                );
+            }
+        };
+        let since = kept.since;
+        let sender = kept.message.sender.clone();
+        let Sent { refused, remedy, deferred } = match self.attempt(kept, Patience::Long) {
+            Ok(sent) => sent,
+            Err(error) => {
+                let advice =
+                    "it may be sent again, so check the space and the permissions of the spool";
+                return failed("cannot record the result of an attempt", error, advice);
+            }
+        };
+        if let Some(Refusal { address, why }) = refused.first() {
+            let end = match remedy {
+                Remedy::Held(path) => format!("held in {}", path.display()),
+                _ => "returned".to_owned(),
+            };
+            let others = if refused.len() > 1 { " and others" } else { "" };
+            super::warn(&plain(&format!(
+                "a message from <{sender}> to {address}{others} is {end}: {}",
+                why.text
+            )));
+        }
+        deferred.map_or(Retried::Done, |why| Retried::Deferred { since, why: plain(&why) })
+    }
+
+    /// Returns the files that this process may have left waiting.
+    pub(super) fn into_waiting(self) -> Vec<PathBuf> {
+        self.waiting
+    }
+}

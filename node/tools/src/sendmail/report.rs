@@ -1,0 +1,100 @@
+//! Writes the bounce for recipients that no node has accepted. Pure.
+
+use ppsw_base::{Envelope, UnixMs};
+use ppsw_client::diagnostic::Diagnostic;
+use ppsw_mail::message::{
+    Status,
+    bounce::{Event, Forwarding, Kind, Report, Reported, ReturnPath, Returned, asks, entitlement},
+    field_values, header_and_body,
+};
+
+use super::compose::{Message, new_id};
+
+/// Longest message that a bounce returns with its body. It is generous, because the output of a cron job
+/// exists nowhere else.
+const RETURNED_BYTES_MAX: usize = 1 << 20;
+
+/// A recipient that will never be accepted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Refusal {
+    pub(super) address: String,
+    pub(super) why: Diagnostic,
+}
+
+/// Returns the content of a bounce, unless the sender cannot get one or wants none. `since`: when the
+/// message was sent.
+pub(super) fn bounce(
+    message: &Message,
+    refused: &[Refusal],
+    domain: &str,
+    since: UnixMs,
+    now: UnixMs,
+) -> Option<Vec<u8>> {
+    let wishes = &message.notifications;
+    if !asks(&wishes.notify, Event::Failure) {
+        return None;
+    }
+    let reported = |Refusal { address, why }: &Refusal| Reported {
+        recipient: address.clone(),
+        original: String::new(),
+        forwarding: Forwarding::No,
+        text: why.text.clone(),
+        status: why.status.unwrap_or(Status::UNDEFINED),
+        remote: None,
+        reply: None,
+        output: String::new(),
+    };
+    let header = header_and_body(&message.content).0;
+    let message_id = field_values(header, "Message-ID").next().unwrap_or_default();
+    let envelope = Envelope {
+        sender: message.sender.clone(),
+        received: since,
+        ret: wishes.ret,
+        envelope_id: wishes.envelope_id.clone(),
+        message_id_field: String::from_utf8_lossy(message_id).into_owned(),
+        ..Envelope::default()
+    };
+    let extent = entitlement(Event::Failure, &envelope, ReturnPath::Plausible)?;
+    let id = new_id(now);
+    let report = Report {
+        kind: Kind::Failed,
+        id,
+        to: &message.sender,
+        reporter: domain,
+        domain,
+        reply_to: None,
+        wording: None,
+        about: id,
+        envelope: &envelope,
+        recipients: &refused.iter().map(reported).collect::<Vec<_>>(),
+        returned: &Returned::of(&message.content, true, extent, RETURNED_BYTES_MAX),
+        now,
+    };
+    Some(report.to_message().1.to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bounce_returns_the_message_to_senders_who_want_it() {
+        let refused = [Refusal {
+            address: "b@x".into(),
+            why: Diagnostic::from_coded_text("550 5.1.1 unknown"),
+        }];
+        let text = |message: &Message| {
+            let content = bounce(message, &refused, "d", UnixMs(0), UnixMs(0));
+            content.map(|content| String::from_utf8(content).unwrap())
+        };
+        let content = b"Subject: s\r\n\r\noutput\r\n".to_vec();
+        let mut message = Message { sender: "a@d".into(), content, ..Message::default() };
+        let whole = text(&message).unwrap();
+        assert!(whole.contains("Status: 5.1.1") && whole.contains("\r\n\r\noutput\r\n"), "{whole}");
+        message.notifications.ret = Some(ppsw_base::Ret::Headers);
+        assert!(!text(&message).unwrap().contains("output"));
+        assert_eq!(text(&Message { sender: String::new(), ..message.clone() }), None);
+        message.notifications.notify = "NEVER".into();
+        assert_eq!(text(&message), None);
+    }
+}

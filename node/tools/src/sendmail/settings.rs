@@ -1,0 +1,172 @@
+//! Reads `sendmail.toml`, and what the system knows about this machine and its users.
+
+use std::{
+    cell::RefCell,
+    collections::BTreeSet,
+    io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use ppsw_sys::files;
+use serde::Deserialize;
+
+use super::{
+    aliases::{Aliases, Fault, Include},
+    users::{LOCALHOST, Users},
+};
+
+/// Environment variable with another configuration file.
+const CONFIG: &str = "PPSW_SENDMAIL";
+const CONFIG_FILE: &str = "/etc/ppswd/sendmail.toml";
+const CONFIG_BYTES_MAX: u64 = 64 << 10;
+
+const ALIASES_FILE: &str = "/etc/aliases";
+const ALIASES_BYTES_MAX: u64 = 4 << 20;
+
+/// `sendmail.toml`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    address: Vec<String>,
+    spool: PathBuf,
+    domain: Option<String>,
+    aliases: Option<PathBuf>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Settings {
+    /// SMTP listeners of the nodes, the nearest first.
+    pub(super) nodes: Vec<String>,
+    /// Directory for messages that wait.
+    pub(super) spool: PathBuf,
+    /// Domain of local users.
+    pub(super) domain: String,
+    pub(super) aliases: PathBuf,
+    /// Names of this machine.
+    machine: Vec<String>,
+}
+
+impl Settings {
+    pub(super) fn path() -> PathBuf {
+        std::env::var_os(CONFIG).map_or_else(|| CONFIG_FILE.into(), PathBuf::from)
+    }
+
+    /// # Errors
+    /// A text that names the file and its fault.
+    pub(super) fn load() -> Result<Self, String> {
+        let path = Self::path();
+        let wrong = |why: String| format!("{}: {why}", path.display());
+        let text = read(&path, CONFIG_BYTES_MAX).map_err(|error| wrong(error.to_string()))?;
+        let file: File = toml::from_str(&text).map_err(|error| wrong(error.to_string()))?;
+        let first_line = |path: &str| {
+            let text = read(Path::new(path), CONFIG_BYTES_MAX).ok()?;
+            Some(text.lines().next()?.trim().to_owned()).filter(|line| !line.is_empty())
+        };
+        let names = ["/etc/mailname", "/proc/sys/kernel/hostname"];
+        let machine: Vec<String> = names.into_iter().filter_map(first_line).collect();
+        let domain = file.domain.or_else(|| machine.first().cloned());
+        Ok(Self {
+            nodes: file.address,
+            spool: file.spool,
+            domain: domain.unwrap_or_else(|| LOCALHOST.to_owned()),
+            aliases: file.aliases.unwrap_or_else(|| ALIASES_FILE.into()),
+            machine,
+        })
+    }
+
+    /// Reads the aliases.
+    pub(super) fn users(&self) -> Users<'_> {
+        self.users_with(&|path| read(Path::new(path), ALIASES_BYTES_MAX))
+    }
+
+    fn users_with(&self, include: Include<'_>) -> Users<'_> {
+        let (text, unreadable) = match read(&self.aliases, ALIASES_BYTES_MAX) {
+            Ok(text) => (text, None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => (String::new(), None),
+            Err(error) => (String::new(), Some(format!("{}: {error}", self.aliases.display()))),
+        };
+        let aliases = Aliases::parse(&text, include);
+        Users { domain: &self.domain, machine: &self.machine, aliases, unreadable }
+    }
+
+    /// Returns all faults of the aliases, including those that only other users would meet.
+    pub(super) fn check_aliases(&self) -> Vec<String> {
+        let paths = RefCell::new(BTreeSet::from([self.aliases.clone()]));
+        let Users { aliases, unreadable, .. } = self.users_with(&|path| {
+            paths.borrow_mut().insert(path.into());
+            read(Path::new(path), ALIASES_BYTES_MAX)
+        });
+        let mut faults: Vec<String> = unreadable.into_iter().collect();
+        faults.extend(aliases.faults.iter().map(|fault| self.describe(fault)));
+        faults.extend(paths.into_inner().iter().filter_map(|path| hidden_from_others(path)));
+        faults
+    }
+
+    pub(super) fn describe(&self, fault: &Fault) -> String {
+        format!("{}:{}: {}", self.aliases.display(), fault.line, fault.why)
+    }
+}
+
+/// Says why not all users can read a file. The program runs with the rights of whoever sends mail.
+fn hidden_from_others(path: &Path) -> Option<String> {
+    let real = path.canonicalize().ok()?;
+    real.ancestors().find_map(|part| {
+        let (needed, right) = if part == real { (0o004, 'r') } else { (0o001, 'x') };
+        let mode = part.metadata().ok()?.mode() & 0o777;
+        let (file, part) = (path.display(), part.display());
+        (mode & needed == 0).then(|| {
+            format!(
+                "{file}: expected a file that all users can read, found mode {mode:04o}: \
+                 run chmod o+{right} {part}"
+            )
+        })
+    })
+}
+
+/// Returns name and full name of the user who runs this process.
+pub(super) fn this_user() -> (String, String) {
+    let id = rustix::process::getuid().as_raw().to_string();
+    let users = read(Path::new("/etc/passwd"), 64 << 20).unwrap_or_default();
+    let mut users = users.lines().map(|line| line.split(':').collect::<Vec<_>>());
+    let user = users.find(|user| user.get(2) == Some(&&*id));
+    let (name, full_name) = match user.as_deref() {
+        Some([name, _, _, _, about, ..]) => {
+            ((*name).to_owned(), about.split(',').next().unwrap_or_default().to_owned())
+        }
+        _ => (std::env::var("LOGNAME").unwrap_or(id), String::new()),
+    };
+    (name, std::env::var("NAME").unwrap_or(full_name))
+}
+
+fn read(path: &Path, bytes_max: u64) -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&files::read(path, bytes_max)?).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::PermissionsExt as _};
+
+    use super::*;
+
+    #[test]
+    fn files_that_others_cannot_read_are_faults() {
+        let dir = tempfile::tempdir().unwrap();
+        let (aliases, list) = (dir.path().join("aliases"), dir.path().join("list"));
+        files::write(&aliases, format!("a: :include:{}\n", list.display()).as_bytes()).unwrap();
+        files::write(&list, b"b@x\n").unwrap();
+        for (path, mode) in [(&*aliases, 0o644), (&*list, 0o600), (dir.path(), 0o700)] {
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        }
+        let (nodes, machine, spool) = (Vec::new(), Vec::new(), PathBuf::new());
+        let mut settings = Settings { nodes, spool, domain: "d".into(), aliases, machine };
+        let faults = settings.check_aliases();
+        assert_eq!(faults.len(), 2, "{faults:?}");
+        assert!(faults[0].contains("0700: run chmod o+x"), "{faults:?}");
+        assert!(faults[1].contains("0600: run chmod o+r"), "{faults:?}");
+
+        // Not even root can read a directory as a file.
+        settings.aliases = dir.path().to_owned();
+        assert!(settings.users().recipients(&["root".to_owned()]).is_err());
+    }
+}

@@ -1,0 +1,277 @@
+//! Hands a message to the first node that accepts it.
+
+use std::{net::SocketAddr, time::Duration};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use ppsw_base::Status;
+use ppsw_client::{
+    connect::TcpConnector,
+    diagnostic::Diagnostic,
+    envelope::{Mail, Rcpt, RecipientResult},
+    session::{ConnectionKey, RemoteServer, Session},
+    traits::{Fence, InMemoryBody},
+    transaction::{self, SessionState},
+};
+use ppsw_mail::smtp::address::mailbox_fault;
+use ppsw_observe::trace::Tracer;
+use ppsw_policy::{
+    retry::Cause,
+    route::{ClientOptions, Tls},
+};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+use super::{compose::Message, report::Refusal};
+
+/// Time for a node's greeting, and again for its answers to the envelope. It is short, because the nodes
+/// are nearby.
+const BRIEF: Duration = Duration::from_secs(5);
+
+/// The same for a second attempt. A node may be busy, or need minutes to verify addresses.
+const LONG: Duration = Duration::from_secs(300);
+
+/// Each further second for a transaction allows for this much content.
+const BYTES_PER_SECOND: u64 = 100_000;
+
+/// Further time for which a caller waits for the reply to the content. The node may have the message
+/// by then, so giving up can cause a duplicate.
+const CALLER_WAITS: Duration = Duration::from_secs(60);
+
+/// The same if nobody waits (RFC 5321 §4.5.3.2.6).
+const RUNNER_WAITS: Duration = Duration::from_secs(600);
+
+/// How long a slow node is waited for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Patience {
+    /// A program waits, and the message can be retried later.
+    Brief,
+    /// Nodes that were too slow get a second, long attempt.
+    Long,
+}
+
+/// Answers of the nodes for each recipient.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Answers {
+    /// Deferred recipients, and the reason for the last one.
+    pub(super) waiting: Vec<String>,
+    pub(super) why: String,
+    pub(super) refused: Vec<Refusal>,
+}
+
+/// The nodes, in the order in which they are asked.
+pub(super) struct Nodes<'a> {
+    pub(super) addresses: Vec<String>,
+    /// Our name in EHLO.
+    pub(super) name: &'a str,
+}
+
+/// The reason why a node has not decided about a message.
+enum Failure {
+    Silent,
+    Other(String),
+}
+
+impl Nodes<'_> {
+    /// Asks the nodes in their order, until no recipient is deferred.
+    pub(super) fn ask(&mut self, message: &Message, patience: Patience) -> Answers {
+        let mut answers = screened(message);
+        match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+            Ok(runtime) => {
+                runtime.block_on(self.ask_all(message, patience, &mut answers));
+                // A name lookup that has timed out may still be running.
+                runtime.shutdown_background();
+            }
+            Err(error) => answers.why = error.to_string(),
+        }
+        answers
+    }
+
+    async fn ask_all(&mut self, message: &Message, patience: Patience, answers: &mut Answers) {
+        let last_reply = if patience == Patience::Brief { CALLER_WAITS } else { RUNNER_WAITS };
+        let content = Bytes::copy_from_slice(&message.content);
+        let brief = Attempt { name: self.name, message, content, limit: BRIEF, last_reply };
+        let silent = brief.at_each(&self.addresses, answers).await;
+        // Further messages need not wait for them.
+        self.addresses.sort_by_key(|node| silent.contains(node));
+        if patience == Patience::Long {
+            Attempt { limit: LONG, ..brief }.at_each(&silent, answers).await;
+        }
+    }
+}
+
+/// Refuses malformed addresses, which could otherwise be taken for further commands.
+fn screened(message: &Message) -> Answers {
+    let sender = Some(&message.sender).filter(|sender| !sender.is_empty());
+    let of_sender = sender.and_then(|sender| mailbox_fault(sender));
+    let mut answers = Answers { why: "no node has an address".to_owned(), ..Answers::default() };
+    for address in message.recipients.iter().cloned() {
+        let (status, why) = match (&of_sender, mailbox_fault(&address)) {
+            (Some(why), _) => {
+                (Status::BAD_SENDER, format!("The sender is not a mail address: {why}"))
+            }
+            (None, Some(why)) => (Status::BAD_SYNTAX, format!("This is not a mail address: {why}")),
+            (None, None) => {
+                answers.waiting.push(address);
+                continue;
+            }
+        };
+        answers.refused.push(Refusal { address, why: Diagnostic::local(status, &why) });
+    }
+    answers
+}
+
+/// An attempt to hand over a message.
+struct Attempt<'a> {
+    name: &'a str,
+    message: &'a Message,
+    content: Bytes,
+    /// Time for each step before the end of the content.
+    limit: Duration,
+    last_reply: Duration,
+}
+
+impl Attempt<'_> {
+    /// Returns the nodes that did not answer in time.
+    async fn at_each(&self, nodes: &[String], answers: &mut Answers) -> Vec<String> {
+        let mut silent = Vec::new();
+        for node in nodes {
+            if answers.waiting.is_empty() {
+                break;
+            }
+            let mut failures = Vec::new();
+            match timeout(self.limit, tokio::net::lookup_host(node)).await {
+                Ok(Ok(addresses)) => {
+                    for address in addresses {
+                        if !answers.waiting.is_empty() {
+                            failures.extend(self.at(address, answers).await.err());
+                        }
+                    }
+                }
+                Ok(Err(error)) => failures.push(Failure::Other(error.to_string())),
+                Err(_) => failures.push(Failure::Silent),
+            }
+            if failures.iter().any(|failure| matches!(failure, Failure::Silent)) {
+                answers.why = format!("{node}: no answer within {} s", self.limit.as_secs());
+                silent.push(node.clone());
+            } else if let Some(Failure::Other(why)) = failures.last() {
+                answers.why = format!("{node}: {why}");
+            }
+        }
+        silent
+    }
+
+    async fn at(&self, to: SocketAddr, answers: &mut Answers) -> Result<(), Failure> {
+        let mut session = self.open(to).await?;
+        let wishes = &self.message.notifications;
+        let mail = Mail {
+            sender: self.message.sender.clone(),
+            size: self.content.len() as u64,
+            eight_bit: !self.content.is_ascii(),
+            // The client finds out whether it is needed.
+            smtputf8: true,
+            ret: wishes.ret,
+            envelope_id: wishes.envelope_id.clone(),
+            ..Mail::default()
+        };
+        let rcpt = |to: &String| Rcpt {
+            address: to.clone(),
+            notify: wishes.notify.clone(),
+            original: String::new(),
+        };
+        let recipients: Vec<Rcpt> = answers.waiting.iter().map(rcpt).collect();
+        let (mut body, client) =
+            (InMemoryBody(Some(self.content.clone())), ClientOptions::default());
+        let upload = Duration::from_secs(mail.size / BYTES_PER_SECOND);
+        let fence = Deadline(Instant::now() + self.limit + upload);
+        let sent = transaction::send(&mut session, &client, &mail, &recipients, &mut body, &fence);
+        let outcome =
+            timeout_at(fence.0 + self.last_reply, sent).await.map_err(|_| Failure::Silent)?;
+        if outcome.session_state == SessionState::Reusable {
+            // The answers count even if the node says nothing more.
+            _ = timeout(Duration::from_secs(1), session.quit()).await;
+        }
+        let is_late = outcome.answers.contains(&RecipientResult::Fenced);
+        answers.waiting.clear();
+        for (Rcpt { address, .. }, answer) in recipients.into_iter().zip(outcome.answers) {
+            match answer {
+                RecipientResult::Delivered(_) => {}
+                RecipientResult::Failed(why) => answers.refused.push(Refusal { address, why }),
+                RecipientResult::Deferred { why: Diagnostic { text, .. }, .. }
+                | RecipientResult::Unread(text)
+                | RecipientResult::Suspended { text, .. } => {
+                    answers.why = text;
+                    answers.waiting.push(address);
+                }
+                RecipientResult::Fenced => answers.waiting.push(address),
+            }
+        }
+        if is_late { Err(Failure::Silent) } else { Ok(()) }
+    }
+
+    async fn open(&self, to: SocketAddr) -> Result<Session, Failure> {
+        let line = ConnectionKey::anonymous(to, Tls::May);
+        let (tracer, connector) = (Tracer::default(), TcpConnector::default());
+        let remote =
+            RemoteServer { connection: &line, name: self.name, token: None, tracer: &tracer };
+        // A node that is down must not cost a long wait in the second attempt.
+        let opened = Session::open(&connector, remote, self.name, BRIEF);
+        let opened = timeout(self.limit, opened).await.map_err(|_| Failure::Silent)?;
+        opened.map_err(|error| match error.cause() {
+            Cause::TimeoutConnect => Failure::Silent,
+            _ => Failure::Other(error.to_string()),
+        })
+    }
+}
+
+/// Ends a transaction that has not reached the end of its content in time. The node cannot have
+/// accepted the message then, so the next one may be asked without a duplicate.
+struct Deadline(Instant);
+
+#[async_trait]
+impl Fence for Deadline {
+    fn holds(&self) -> bool {
+        true
+    }
+    async fn begun(&self) -> bool {
+        true
+    }
+    fn is_open(&self) -> bool {
+        true
+    }
+    async fn broken(&self) {
+        sleep_until(self.0).await;
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "the test plays the nodes")]
+mod tests {
+    use tokio::{io::AsyncWriteExt as _, net::TcpListener};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn nodes_that_fall_silent_are_left_behind() {
+        let mut nodes = Vec::new();
+        for said in ["", "220 node\r\n"] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            nodes.push(listener.local_addr().unwrap().to_string());
+            tokio::spawn(async move {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                stream.write_all(said.as_bytes()).await.unwrap();
+                if !said.is_empty() {
+                    stream.readable().await.unwrap();
+                    stream.write_all(b"250 node\r\n").await.unwrap();
+                }
+                std::future::pending::<()>().await;
+            });
+        }
+        let recipients = ["a@x.example", "a@x.example>\r\nQUIT"].map(str::to_owned).to_vec();
+        let message = Message { recipients, ..Message::default() };
+        let (content, limit) = (Bytes::from_static(b"x\r\n"), Duration::from_millis(200));
+        let attempt = Attempt { name: "here", message: &message, content, limit, last_reply: LONG };
+        let mut answers = screened(&message);
+        assert_eq!(attempt.at_each(&nodes, &mut answers).await, nodes);
+        assert_eq!((answers.waiting, answers.refused.len()), (vec!["a@x.example".to_owned()], 1));
+    }
+}

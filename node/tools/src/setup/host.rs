@@ -1,0 +1,104 @@
+//! Finds the name and the address of this machine, or asks for them.
+
+use std::{
+    io::{self, IsTerminal as _},
+    net::IpAddr,
+    process::Command,
+};
+
+use ppsw_sys::Failure;
+
+use super::output;
+
+/// Installers append these when they know no domain.
+const PLACEHOLDERS: [&str; 3] = [".localdomain", ".local", ".localhost"];
+
+/// Returns the fully qualified name, because other mail servers refuse greetings with a short one.
+pub(super) fn name() -> Result<String, Failure> {
+    let own = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let resolved = output(Command::new("hostname").arg("--fqdn")).ok();
+    if let Some(name) = resolved.into_iter().chain([own.clone()]).find(|name| is_qualified(name)) {
+        return Ok(name);
+    }
+    let question = format!("This machine's name {own:?} has no domain. What is its full name?");
+    ask(&question, "--name", |answer| is_qualified(answer).then(|| answer.to_owned()))
+}
+
+pub(super) fn is_qualified(name: &str) -> bool {
+    let name = name.trim_end_matches('.');
+    name.contains('.') && !PLACEHOLDERS.iter().any(|suffix| name.ends_with(suffix))
+}
+
+/// `peer` is a node that has to reach this one.
+pub(super) fn address(peer: Option<IpAddr>) -> Result<IpAddr, Failure> {
+    let interfaces = if_addrs::get_if_addrs()?;
+    let found = candidates(interfaces.iter().map(if_addrs::Interface::ip).collect(), peer);
+    match found[..] {
+        [] => {
+            Err("this machine has no address that other nodes could reach; set up its network, or use --address".into())
+        }
+        [only] => Ok(only),
+        _ => {
+            let list = Vec::from_iter(found.iter().map(IpAddr::to_string)).join(", ");
+            let question = format!("This machine has the addresses {list}. Which one is for mail?");
+            ask(&question, "--address", |answer| {
+                answer.parse().ok().filter(|it| found.contains(it))
+            })
+        }
+    }
+}
+
+/// Returns the addresses that other machines can reach. The family of the peer comes first, or else
+/// IPv4, because many senders have only that.
+fn candidates(mut all: Vec<IpAddr>, peer: Option<IpAddr>) -> Vec<IpAddr> {
+    all.retain(|address| match address {
+        IpAddr::V4(address) => !address.is_loopback() && !address.is_link_local(),
+        IpAddr::V6(address) => !address.is_loopback() && !address.is_unicast_link_local(),
+    });
+    let wants_ipv4 = peer.is_none_or(|peer| peer.is_ipv4());
+    if peer.is_some() || all.iter().any(IpAddr::is_ipv4) {
+        all.retain(|address| address.is_ipv4() == wants_ipv4);
+    }
+    all.sort();
+    all.dedup();
+    all
+}
+
+/// Asks until the answer is acceptable. A script is told the flag instead.
+fn ask<T>(question: &str, flag: &str, accept: impl Fn(&str) -> Option<T>) -> Result<T, Failure> {
+    while io::stdin().is_terminal() {
+        eprint!("{question} ");
+        let mut answer = String::new();
+        if io::stdin().read_line(&mut answer)? == 0 {
+            break;
+        }
+        if let Some(value) = accept(answer.trim()) {
+            return Ok(value);
+        }
+    }
+    Err(format!("{question} Repeat the command with {flag}").into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_reachable_addresses_are_candidates() {
+        let of = |all: &str| {
+            let found = candidates(all.split(' ').map(|it| it.parse().unwrap()).collect(), None);
+            Vec::from_iter(found.iter().map(IpAddr::to_string)).join(" ")
+        };
+        assert_eq!(of("127.0.0.1 ::1 fe80::1 169.254.0.7 2001:db8::1 192.0.2.1"), "192.0.2.1");
+        assert_eq!(of("127.0.0.1 fe80::1 2001:db8::1"), "2001:db8::1");
+        assert_eq!(of("192.0.2.1 10.0.0.1"), "10.0.0.1 192.0.2.1");
+        let [four, six] = ["192.0.2.1", "2001:db8::1"].map(|it| it.parse().unwrap());
+        assert_eq!(candidates(vec![four, six], "2001:db8::4".parse().ok()), [six]);
+    }
+
+    #[test]
+    fn placeholders_are_no_domains() {
+        assert!(is_qualified("ppsw-1.example.edu"));
+        assert!(!["ppsw-1", "ppsw-1.", "localhost.localdomain"].into_iter().any(is_qualified));
+    }
+}

@@ -1,0 +1,186 @@
+//! Writes `ppswd.toml`, unless somebody has already changed it.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    path::Path,
+};
+
+use ppsw_config::{NODE_CONFIG_BYTES_MAX, NodeConfig};
+use ppsw_control::identity::{self, Identity};
+use ppsw_mail::canonical;
+use ppsw_sys::{Failure, files, net, sandbox::Sandbox};
+
+use super::{MachineArgs, host, say};
+
+/// The file that the unit of the package names.
+pub(super) const PATH: &str = "/etc/ppswd/ppswd.toml";
+
+const DATA: &str = "/var/lib/ppswd";
+
+/// The settings of this node.
+pub(super) struct Settings {
+    pub(super) config: NodeConfig,
+    /// The content for `PATH`, unless the file is kept.
+    new: Option<String>,
+}
+
+impl Settings {
+    /// Decides on the settings, and checks that the node can run with them. Writes nothing, so that a
+    /// command that has failed can be repeated with other flags.
+    pub(super) fn plan(args: &MachineArgs, peer: Option<IpAddr>) -> Result<Self, Failure> {
+        let path = Path::new(PATH);
+        let settings = match files::read(path, NODE_CONFIG_BYTES_MAX) {
+            Ok(found) if found != ppsw_config::annotated()?.as_bytes() => {
+                let config = NodeConfig::parse(path, &found)?;
+                check_flags(args, &config)?;
+                say(&format!("Using the existing settings in {PATH}."));
+                Self { config, new: None }
+            }
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(format!("cannot read {PATH}: {error}").into());
+            }
+            _ => {
+                let text = compose(args, peer)?;
+                Self { config: NodeConfig::parse(path, text.as_bytes())?, new: Some(text) }
+            }
+        };
+        settings.check()?;
+        Ok(settings)
+    }
+
+    fn check(&self) -> Result<(), Failure> {
+        let unit = Sandbox::of_node(Path::new(PATH));
+        let forbidden = unit.map(|unit| unit.forbidden(self.config.paths())).unwrap_or_default();
+        if !forbidden.is_empty() {
+            return Err(forbidden.join("\n").into());
+        }
+        // A member may be running, and use the ports itself.
+        if self.identity()?.is_none() {
+            self.config.addresses().try_for_each(|address| net::listen(address).map(drop))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the identity, if this machine is already a node.
+    pub(super) fn identity(&self) -> io::Result<Option<Identity>> {
+        let data = &self.config.data;
+        files::exists(&identity::dir(data)).then(|| Identity::load(data)).transpose()
+    }
+
+    pub(super) fn save(&self) -> io::Result<()> {
+        let Some(text) = &self.new else { return Ok(()) };
+        ppsw_control::write_public_file(Path::new(PATH), text.as_bytes())?;
+        let NodeConfig { name, control, .. } = &self.config;
+        say(&format!("Wrote {PATH} for {name} at {}.", control.ip()));
+        Ok(())
+    }
+
+    /// Says which ports must not be public.
+    pub(super) fn firewall(&self) -> String {
+        let http = self.config.http.port();
+        let control = self.config.control.port();
+        format!(
+            "In your firewall, open the ports {http} and {control} only to nodes, operators and monitoring."
+        )
+    }
+}
+
+/// A flag cannot change a file that is kept, and must not be ignored either.
+fn check_flags(args: &MachineArgs, config: &NodeConfig) -> Result<(), String> {
+    let MachineArgs { name, address, public_address, data, site } = args;
+    let has_public = |wanted| config.sources().0.iter().any(|it| it.public_address == Some(wanted));
+    let differences = [
+        ("--name", name.as_ref().is_some_and(|it| canonical(it) != canonical(&config.name))),
+        ("--address", address.is_some_and(|it| it != config.control.ip())),
+        ("--public-address", public_address.is_some_and(|it| !has_public(it))),
+        ("--data", data.as_ref().is_some_and(|it| *it != config.data)),
+        ("--site", site.as_ref().is_some_and(|it| *it != config.location().site)),
+    ];
+    match differences.into_iter().find(|(_, differs)| *differs) {
+        Some((flag, _)) => Err(format!(
+            "{flag} differs from the value in {PATH}, which is not overwritten; edit that file, or leave out the flag"
+        )),
+        None => Ok(()),
+    }
+}
+
+fn compose(args: &MachineArgs, peer: Option<IpAddr>) -> Result<String, Failure> {
+    let name = args.name.clone().map_or_else(host::name, Ok)?;
+    if !host::is_qualified(&name) {
+        return Err(format!("--name: expected a name with its domain, found {name:?}").into());
+    }
+    let address = args.address.map_or_else(|| host::address(peer), Ok)?;
+    if address.is_unspecified() {
+        return Err(
+            format!("--address: expected one address of this machine, found {address}").into()
+        );
+    }
+    let data = std::path::absolute(args.data.as_deref().unwrap_or_else(|| Path::new(DATA)))?;
+    let data = data.to_str().ok_or("--data: expected a path in UTF-8")?;
+    let web = net::listen(SocketAddr::new(address, 80));
+    let has_web_server = web.is_err_and(|error| error.source.kind() == io::ErrorKind::AddrInUse);
+    if has_web_server {
+        say("Port 80 is in use, so certificates need the challenge dns-01 or another ACME client.");
+    }
+    Ok(text(args, &canonical(&name), address, data, has_web_server))
+}
+
+fn text(
+    args: &MachineArgs,
+    name: &str,
+    address: IpAddr,
+    data: &str,
+    has_web_server: bool,
+) -> String {
+    let line = |setting: &str, value: &str| format!("{setting} = {}\n", toml::Value::from(value));
+    let port = |setting, port| line(setting, &SocketAddr::new(address, port).to_string());
+    let mut text =
+        "# Settings of this node. `ppswd config` and ppswd.toml(5) describe all of them.\n"
+            .to_owned();
+    text += &line("name", name);
+    text.extend(args.site.as_deref().map(|site| line("site", site)));
+    text += &line("data", data);
+    text += &line("log", "/var/log/ppswd");
+    text += &line("config", "/etc/ppswd/config");
+    text += &line("certificates", "/etc/ppswd/certs");
+    text += &port("control", 2590);
+    text += &port("http", 2580);
+    text.extend((!has_web_server).then(|| port("acme_http", 80)));
+    text += "# Users that pipe transports may run programs as.\npipe_users = []\n";
+    for (service, number) in [("smtp", 25), ("submission", 587), ("submissions", 465)] {
+        text += "\n[[listener]]\n";
+        text += &line("service", service);
+        text += &port("address", number);
+    }
+    if let Some(public) = args.public_address {
+        text += "\n[[source]]\n";
+        text += &line("personality", "*");
+        text += &line("address", &address.to_string());
+        text += &line("public_address", &public.to_string());
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn written_settings_agree_with_the_flags() {
+        let address = "2001:db8::1".parse().unwrap();
+        let mut args = MachineArgs {
+            name: Some("a.example.edu".into()),
+            address: Some(address),
+            public_address: "2001:db8::2".parse().ok(),
+            data: Some("/srv/\"mail\"".into()),
+            site: Some("north".into()),
+        };
+        let text = text(&args, "a.example.edu", address, "/srv/\"mail\"", false);
+        let config = NodeConfig::parse(Path::new(PATH), text.as_bytes()).unwrap();
+        assert_eq!(config.control.to_string(), "[2001:db8::1]:2590");
+        assert_eq!(check_flags(&args, &config), Ok(()));
+        args.site = Some("south".into());
+        assert!(check_flags(&args, &config).unwrap_err().starts_with("--site differs"));
+    }
+}

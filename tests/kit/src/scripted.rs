@@ -1,0 +1,376 @@
+//! A scripted SMTP and LMTP server, for the unit tests of the client and of delivery.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![allow(clippy::disallowed_methods, reason = "a test server on loopback")]
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use rustls::ServerConfig;
+use tokio::{
+    io::AsyncReadExt as _,
+    net::{TcpListener, TcpStream},
+    sync::Notify,
+    task::AbortHandle,
+};
+use tokio_rustls::TlsAcceptor;
+
+use crate::server::Connection;
+
+/// Timeout for a silent client: longer than any test.
+const IDLE_MAX: Duration = Duration::from_secs(600);
+
+/// Where the server closes the connection instead of answering.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum At {
+    Greeting,
+    Ehlo,
+    Mail,
+    Rcpt,
+    Data,
+    /// After some bytes of data.
+    InData,
+    /// After the final dot, without a reply.
+    Dot,
+}
+
+/// Reaction to STARTTLS.
+#[derive(Clone)]
+pub enum StartTls {
+    Works(Arc<ServerConfig>),
+    /// 454.
+    Refused,
+    /// 220, and then no handshake.
+    Breaks,
+    /// 220, and a further reply in plaintext before the handshake.
+    Injects(Arc<ServerConfig>),
+    /// These last words, if any, and the end of the connection.
+    HangsUp(Option<&'static str>),
+    /// 220, and then silence.
+    Stalls,
+    /// A handshake, and then the same as `HangsUp`.
+    HangsUpAfter(Arc<ServerConfig>, Option<&'static str>),
+}
+
+type Hook = Arc<dyn Fn() + Send + Sync>;
+
+/// Replies of the server.
+#[derive(Clone)]
+pub struct Script {
+    pub greeting: &'static str,
+    pub ehlo: &'static str,
+    pub helo: &'static str,
+    pub mail: &'static str,
+    /// Reply to RCPT: the first entry whose word the command contains, else 250.
+    pub rcpt: Vec<(&'static str, &'static str)>,
+    pub data: &'static str,
+    /// Replies to the final dot; for LMTP by recipient, like `rcpt`.
+    pub dot: Vec<(&'static str, &'static str)>,
+    pub lmtp: bool,
+    pub close: Option<At>,
+    /// Called when DATA has been answered.
+    pub in_data: Option<Hook>,
+    /// Called when RCPT arrives.
+    pub at_rcpt: Option<Hook>,
+    /// Delays the greeting until it is notified.
+    pub greets: Option<Arc<Notify>>,
+    /// Reaction to STARTTLS. While it is set, the first EHLO offers only STARTTLS.
+    pub starttls: Option<StartTls>,
+    pub auth: &'static str,
+    /// Reply to a chunk that is not the last. If it is a refusal, it also answers a first chunk
+    /// that is the last.
+    pub chunk: &'static str,
+    /// Largest number of transactions over one connection, and the reply to the next `MAIL`.
+    pub mails_max: Option<(usize, &'static str)>,
+    /// Largest number of recipients in one transaction, and the reply to the others.
+    pub rcpts_max: Option<(usize, &'static str)>,
+    /// Reply to `DATA` in a transaction with more recipients than that.
+    pub data_after_surplus: &'static str,
+}
+
+impl Default for Script {
+    fn default() -> Self {
+        Self {
+            greeting: "220 here ESMTP",
+            ehlo: "250-here\r\n250-PIPELINING\r\n250-8BITMIME\r\n250 SIZE 1000000",
+            helo: "250 here",
+            mail: "250 ok",
+            rcpt: vec![],
+            data: "354 go on",
+            dot: vec![("", "250 2.0.0 taken")],
+            lmtp: false,
+            close: None,
+            in_data: None,
+            at_rcpt: None,
+            greets: None,
+            starttls: None,
+            auth: "235 2.7.0 welcome",
+            chunk: "250 2.0.0 go on",
+            mails_max: None,
+            rcpts_max: None,
+            data_after_surplus: "354 go on",
+        }
+    }
+}
+
+/// A message as the server received it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Taken {
+    pub mail: String,
+    pub rcpts: Vec<String>,
+    /// Content without dot-stuffing; `complete`: the final dot arrived.
+    pub data: Vec<u8>,
+    pub complete: bool,
+    /// Whether the content came in chunks.
+    pub chunks: bool,
+}
+
+#[derive(Default)]
+pub struct Seen {
+    pub taken: Mutex<Vec<Taken>>,
+    pub commands: Mutex<Vec<String>>,
+    pub connections: AtomicUsize,
+    /// Source addresses of the connections.
+    pub peers: Mutex<Vec<IpAddr>>,
+}
+
+pub struct Server {
+    pub address: SocketAddr,
+    pub seen: Arc<Seen>,
+    task: AbortHandle,
+}
+
+impl Server {
+    pub async fn start(script: Script) -> Self {
+        Self::start_at("127.0.0.1:0".parse().unwrap(), script).await
+    }
+
+    pub async fn start_at(address: SocketAddr, script: Script) -> Self {
+        let listener = TcpListener::bind(address).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let seen = Arc::new(Seen::default());
+        let seeing = Arc::clone(&seen);
+        let task = tokio::spawn(async move {
+            loop {
+                let (stream, peer) = listener.accept().await.unwrap();
+                seeing.peers.lock().unwrap().push(peer.ip());
+                seeing.connections.fetch_add(1, Ordering::SeqCst);
+                let script = script.clone();
+                let seen = Arc::clone(&seeing);
+                tokio::spawn(async move { talk(stream, &script, &seen).await });
+            }
+        });
+        Self { address, seen, task: task.abort_handle() }
+    }
+
+    /// Messages that arrived completely.
+    pub fn complete(&self) -> Vec<Taken> {
+        let taken = self.seen.taken.lock().unwrap();
+        taken.iter().filter(|taken| taken.complete && !taken.rcpts.is_empty()).cloned().collect()
+    }
+
+    pub fn commands(&self) -> Vec<String> {
+        self.seen.commands.lock().unwrap().clone()
+    }
+
+    pub fn connections(&self) -> usize {
+        self.seen.connections.load(Ordering::SeqCst)
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+fn by_word(replies: &[(&'static str, &'static str)], text: &str) -> &'static str {
+    replies.iter().find(|(word, _)| text.contains(word)).map_or("250 ok", |(_, reply)| reply)
+}
+
+/// Serves one connection. Returns `None` when it is over.
+async fn talk(stream: TcpStream, script: &Script, seen: &Seen) -> Option<()> {
+    let mut client = Connection::new(stream, IDLE_MAX);
+    let mut offers = script.starttls.as_ref();
+    if script.close == Some(At::Greeting) {
+        return None;
+    }
+    if let Some(greets) = &script.greets {
+        greets.notified().await;
+    }
+    say(&mut client, script.greeting).await?;
+    let mut taken = Taken::default();
+    let mut mails = 0;
+    let mut surplus = false;
+    loop {
+        let line = client.command().await.ok()??;
+        seen.commands.lock().unwrap().push(line.clone());
+        let verb = line.split(' ').next().unwrap().to_uppercase();
+        let (at, reply) = match verb.as_str() {
+            "EHLO" | "LHLO" if offers.is_some() => (Some(At::Ehlo), "250-here\r\n250 STARTTLS"),
+            "EHLO" | "LHLO" => (Some(At::Ehlo), script.ehlo),
+            "STARTTLS" => {
+                let config = match offers.take()? {
+                    StartTls::Refused => {
+                        say(&mut client, "454 4.7.0 not now").await?;
+                        continue;
+                    }
+                    StartTls::Breaks => {
+                        say(&mut client, "220 go on").await?;
+                        return None;
+                    }
+                    StartTls::HangsUp(words) => {
+                        say(&mut client, (*words)?).await?;
+                        return None;
+                    }
+                    StartTls::Stalls => {
+                        say(&mut client, "220 go on").await?;
+                        return std::future::pending().await;
+                    }
+                    StartTls::HangsUpAfter(config, words) => {
+                        say(&mut client, "220 go on").await?;
+                        let acceptor = TlsAcceptor::from(Arc::clone(config));
+                        let mut stream = acceptor.accept(client.into_stream()).await.ok()?;
+                        // Unread input would make the end of the connection overtake the words.
+                        stream.read_buf(&mut Vec::with_capacity(512)).await.ok()?;
+                        say(&mut Connection::new(stream, IDLE_MAX), (*words)?).await?;
+                        return None;
+                    }
+                    StartTls::Works(config) => {
+                        say(&mut client, "220 go on").await?;
+                        config
+                    }
+                    StartTls::Injects(config) => {
+                        say(&mut client, "220 go on\r\n250 done").await?;
+                        config
+                    }
+                };
+                let acceptor = TlsAcceptor::from(Arc::clone(config));
+                let stream = acceptor.accept(client.into_stream()).await.ok()?;
+                client = Connection::new(stream, IDLE_MAX);
+                continue;
+            }
+            "HELO" => (Some(At::Ehlo), script.helo),
+            "MAIL" => {
+                (taken, surplus) = (Taken { mail: line.clone(), ..Taken::default() }, false);
+                mails += 1;
+                match script.mails_max {
+                    Some((most, reply)) if mails > most => (Some(At::Mail), reply),
+                    _ => (Some(At::Mail), script.mail),
+                }
+            }
+            "RCPT" | "DATA" if script.mails_max.is_some_and(|(most, _)| mails > most) => {
+                (None, "503 5.5.1 MAIL first")
+            }
+            "RCPT" => {
+                if let Some(hook) = &script.at_rcpt {
+                    hook();
+                }
+                let mut reply = by_word(&script.rcpt, &line);
+                if let Some((most, too_many)) = script.rcpts_max
+                    && taken.rcpts.len() >= most
+                {
+                    (reply, surplus) = (too_many, true);
+                }
+                if reply.starts_with('2') && script.mail.starts_with('2') {
+                    taken.rcpts.push(line.clone());
+                }
+                (Some(At::Rcpt), reply)
+            }
+            "DATA" => {
+                if script.close == Some(At::Data) {
+                    return None;
+                }
+                let reply = if surplus { script.data_after_surplus } else { script.data };
+                say(&mut client, reply).await?;
+                if reply.starts_with("354") {
+                    data(&mut client, script, seen, std::mem::take(&mut taken)).await?;
+                }
+                continue;
+            }
+            "AUTH" => (None, script.auth),
+            "BDAT" => {
+                let mut words = line.split(' ').skip(1);
+                let length = words.next()?.parse().ok()?;
+                taken.data.extend(client.bytes(length).await.ok()?);
+                let first = !std::mem::replace(&mut taken.chunks, true);
+                if words.next() != Some("LAST") || (first && !script.chunk.starts_with('2')) {
+                    say(&mut client, script.chunk).await?;
+                } else if script.chunk.starts_with('2') {
+                    taken.complete = true;
+                    answer_dot(&mut client, script, seen, std::mem::take(&mut taken)).await?;
+                } else {
+                    say(&mut client, "503 5.5.1 no transaction").await?;
+                }
+                continue;
+            }
+            "QUIT" => (None, "221 bye"),
+            _ => (None, "250 ok"),
+        };
+        if at.is_some() && at == script.close {
+            return None;
+        }
+        say(&mut client, reply).await?;
+        if verb == "QUIT" || reply.starts_with("421") {
+            return None;
+        }
+    }
+}
+
+async fn data(
+    client: &mut Connection,
+    script: &Script,
+    seen: &Seen,
+    mut taken: Taken,
+) -> Option<()> {
+    if let Some(hook) = &script.in_data {
+        hook();
+    }
+    if script.close == Some(At::InData) {
+        client.bytes(4).await.ok()?;
+        return None;
+    }
+    loop {
+        match client.content(&mut taken.data).await {
+            Ok(true) => break,
+            Ok(false) => {}
+            Err(_) => {
+                seen.taken.lock().unwrap().push(taken);
+                return None;
+            }
+        }
+    }
+    taken.complete = true;
+    answer_dot(client, script, seen, taken).await
+}
+
+/// Stores a complete message, and answers.
+async fn answer_dot(
+    client: &mut Connection,
+    script: &Script,
+    seen: &Seen,
+    taken: Taken,
+) -> Option<()> {
+    seen.taken.lock().unwrap().push(taken.clone());
+    if script.close == Some(At::Dot) {
+        return None;
+    }
+    if script.lmtp {
+        for rcpt in &taken.rcpts {
+            say(client, by_word(&script.dot, rcpt)).await?;
+        }
+    } else {
+        say(client, by_word(&script.dot, "")).await?;
+    }
+    Some(())
+}
+
+async fn say(client: &mut Connection, reply: &str) -> Option<()> {
+    client.reply(reply);
+    client.flush().await.ok()
+}
