@@ -41,7 +41,7 @@ libfuzzer_sys::fuzz_target!(init: { LazyLock::force(&CONFIGURATION); }, |data: &
         let _ = judge(&CONFIGURATION, &LIST, &settings, "a@x.example", &received);
         let cut = Received::read(&content[..end + 2 + (content.len() - end - 2) / 2]);
         assert!(cut.authors == received.authors, "the body changes the authors");
-        let author = if data.len() % 2 == 0 { Author::Kept } else { Author::List };
+        let author = if data.len().is_multiple_of(2) { Author::Kept } else { Author::List };
         let copy = Received::read(&for_members(&content, &settings, author));
         assert!(copy.has_been_through(&LIST), "the copy could loop");
     });

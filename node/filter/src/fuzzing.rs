@@ -1,4 +1,5 @@
 //! Lets a filter answer arbitrary bytes, for the fuzz target `filter_answer`.
+#![allow(clippy::panic, reason = "a fuzz target fails by panicking")]
 
 use std::{io::Cursor, time::Duration};
 
