@@ -23,8 +23,10 @@ const ROUNDS: usize = 3;
 
 /// Functions that are counted in a node: sessions of clients, and attempts to deliver. The rest of its
 /// work depends on the time, and is counted in the simulation.
-const PARTS: [&str; 2] =
-    ["ppsw_smtp::session::serve::{{closure}}", "ppsw_deliver::attempt::work::{{closure}}"];
+const PARTS: [&str; 2] = [
+    "ppsw_smtp::session::serve::{{closure}}",
+    "ppsw_deliver::attempt::plan_transmit_and_record::{{closure}}",
+];
 
 /// More than the budget by this part fails.
 const TOLERANCE: f64 = 0.03;
@@ -55,6 +57,11 @@ fn alone() -> (Cost, Cost) {
         })
     });
     let relayed = cheapest(relayed);
+    // callgrind says nothing about a function that it does not find.
+    let profile = std::fs::read_to_string(node.cluster.dir().join("callgrind.1")).unwrap();
+    for part in PARTS {
+        assert!(profile.contains(part), "{part} has not run; if it was renamed, correct PARTS");
+    }
     suspend(&node.cluster);
     let accepted = (0..ROUNDS).map(|_| node.count(|cluster| send(cluster, COUNTED)));
     (cheapest(accepted), relayed)
