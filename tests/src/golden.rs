@@ -37,8 +37,12 @@ pub struct Clause {
 /// Replaces the router `lists` of the example by the routers of `deploy/list-program.kdl`. `options` are
 /// those of the `pipe` transport that name the program and its user.
 pub fn with_list_program(policy: &str, options: &str) -> String {
-    let program = include_str!("../../deploy/list-program.kdl")
-        .replace("command=\"/opt/exim/sbin/explode_list\"", options);
+    with_list_program_of(include_str!("../../deploy/list-program.kdl"), policy, options)
+}
+
+/// Like [`with_list_program`], with any version of `list-program.kdl`.
+pub fn with_list_program_of(file: &str, policy: &str, options: &str) -> String {
+    let program = file.replace("command=\"/opt/exim/sbin/explode_list\"", options);
     let block = |start: &str| program.split_once(start).unwrap().1.split_once("\n}").unwrap().0;
     let own = "lists \"lists\" domains=\"lists.cam.ac.uk\"";
     assert!(policy.contains(own), "{policy}");

@@ -13,6 +13,7 @@ use ppsw_tests::{
     client::{Client, send_message},
     cluster::{Cluster, PATIENCE},
     poll,
+    recipes::{Block, blocks, edit},
     sink::ID_FIELD,
     wait_for,
 };
@@ -192,45 +193,11 @@ fn every_recipe_works_on_the_demo() {
                     let effect = effects.next().filter(|(name, _)| *name == heading);
                     effect.unwrap_or_else(|| panic!("{heading} is not next in EFFECTS")).1(&demo);
                 }
-                _ => edit(&demo, prose, code),
+                _ => edit(&demo.dir().join("config"), prose, code),
             }
         }
     }
     assert_eq!(effects.next().map(|(name, _)| name), None, "the page lacks a recipe");
-}
-
-/// A code block, and the text before it.
-struct Block<'a> {
-    prose: &'a str,
-    language: &'a str,
-    code: &'a str,
-}
-
-fn blocks(section: &str) -> Vec<Block<'_>> {
-    let mut pieces = section.split("```");
-    let mut blocks = Vec::new();
-    while let (Some(prose), Some(block)) = (pieces.next(), pieces.next()) {
-        let (language, code) = block.split_once('\n').unwrap();
-        blocks.push(Block { prose, language, code });
-    }
-    blocks
-}
-
-/// Adds `code` "to" a file, or "above", "below" or "after" the first match of a text in the policy.
-fn edit(demo: &Cluster, prose: &str, code: &str) {
-    let place = Regex::new(r"\b(to|above|below|after)\s`([^`]+)`:\s*$").unwrap().captures(prose);
-    let (_, [word, name]) = place.unwrap_or_else(|| panic!("no place for {code}")).extract();
-    let path = demo.dir().join("config").join(if word == "to" { name } else { "policy.kdl" });
-    let mut text = fs::read_to_string(&path).unwrap_or_default();
-    match (word, text.find(name)) {
-        ("to", _) => text.push_str(code),
-        (_, None) => panic!("the policy has no {name}"),
-        ("above", Some(at)) => text.insert_str(text[..at].rfind('\n').unwrap() + 1, code),
-        ("below", Some(at)) => text.insert_str(at + text[at..].find('\n').unwrap() + 1, code),
-        (_, Some(at)) => text.insert_str(at + name.len(), &format!(" {}", code.trim())),
-    }
-    fs::create_dir_all(path.parent().unwrap()).unwrap();
-    fs::write(path, text).unwrap();
 }
 
 fn run(demo: &Cluster, script: &str) -> String {

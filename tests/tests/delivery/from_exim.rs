@@ -11,6 +11,8 @@ use std::{
 };
 
 use ppsw_tests::{
+    envelopes::{self, Envelope},
+    folders::copy,
     hops::wait_for_listener,
     process::{Guard, program},
     stores,
@@ -18,8 +20,7 @@ use ppsw_tests::{
 use tempfile::TempDir;
 
 use crate::comparison::{
-    Server, copy,
-    envelopes::{self, Envelope},
+    Server,
     node::Node,
     run,
     world::{ID_FIELD, PEER, RESOLVER, World},

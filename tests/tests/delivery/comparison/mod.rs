@@ -1,19 +1,13 @@
 //! Sends the same envelopes to another mail server and to a node, and records what becomes of them.
 
-pub(crate) mod envelopes;
 pub(crate) mod node;
 pub(crate) mod world;
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    net::SocketAddr,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeSet, net::SocketAddr};
 
-use ppsw_tests::client::Client;
+use ppsw_tests::{client::Client, envelopes::Envelope};
 
-use self::{envelopes::Envelope, world::World};
+use self::world::World;
 
 /// The number of clients at a time.
 const CLIENTS: usize = 4;
@@ -102,19 +96,4 @@ fn session(server: SocketAddr, envelope: &Envelope, content: &str) -> Vec<(u16, 
     }
     client.quit();
     replies
-}
-
-pub(crate) fn files_below(dir: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
-}
-
-/// Replaces a directory by a copy of another.
-pub(crate) fn copy(from: &Path, to: &Path) {
-    drop(fs::remove_dir_all(to));
-    for file in files_below(from) {
-        let target = to.join(file.strip_prefix(from).unwrap());
-        fs::create_dir_all(target.parent().unwrap()).unwrap();
-        fs::write(target, fs::read(file).unwrap()).unwrap();
-    }
 }

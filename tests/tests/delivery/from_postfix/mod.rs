@@ -12,12 +12,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ppsw_tests::postfix;
+use ppsw_tests::{
+    envelopes::{self, Envelope},
+    folders::copy,
+    postfix,
+};
 
 use self::servers::Postfix;
 use crate::comparison::{
-    Outcome, copy,
-    envelopes::{self, Envelope},
+    Outcome,
     node::Node,
     run,
     world::{self, World},

@@ -2,11 +2,10 @@
 
 use std::{fs, path::Path, process::Command};
 
-use ppsw_tests::process::program;
+use ppsw_tests::{folders::copy, process::program};
 use serde_json::Value;
 
 use super::servers::Postfix;
-use crate::comparison::copy;
 
 /// Mistakes in the configuration `gateway`: a file, a text and its replacement, and the kind of
 /// change that a replay must report.

@@ -11,6 +11,7 @@ use std::{
 
 use ppsw_tests::{
     cluster::PATIENCE,
+    folders::{copy, files_below},
     hops::wait_for_listener,
     postfix::{self, Master, Setup},
     wait_for,
@@ -19,7 +20,7 @@ use regex::Regex;
 use tempfile::TempDir;
 
 use crate::comparison::{
-    Server, copy, files_below,
+    Server,
     world::{PEER, RESOLVER, id_in},
 };
 

@@ -19,14 +19,14 @@ const ODD_HELOS: [&str; 6] =
     ["pc1", "NPI_3F2A", "a..b", "127.50.0.1", "[127.50.0.1]", "mx.home.example"];
 
 #[derive(Debug)]
-pub(crate) struct Envelope {
-    pub(crate) client: IpAddr,
-    pub(crate) submission: bool,
-    pub(crate) helo: String,
-    pub(crate) sender: String,
-    pub(crate) recipients: Vec<String>,
+pub struct Envelope {
+    pub client: IpAddr,
+    pub submission: bool,
+    pub helo: String,
+    pub sender: String,
+    pub recipients: Vec<String>,
     /// A header field.
-    pub(crate) field: String,
+    pub field: String,
 }
 
 #[derive(Default)]
@@ -40,7 +40,7 @@ struct Words {
     fields: Vec<String>,
 }
 
-pub(crate) fn generate(folder: &Path, zone: &str, count: u64, seed: u64) -> Vec<Envelope> {
+pub fn generate(folder: &Path, zone: &str, count: u64, seed: u64) -> Vec<Envelope> {
     let mut random = StdRng::seed_from_u64(seed);
     let words = Words::of(folder, zone, &mut random);
     let master_cf = fs::read_to_string(folder.join("master.cf")).unwrap_or_default();
