@@ -1,0 +1,183 @@
+//! The changes since the last release that are intended. `intended.toml` describes their forms.
+
+use regex::Regex;
+use serde::Deserialize;
+
+use crate::{differences::Difference, transcript::Place};
+
+/// An entry with patterns may select at most this share of the steps of a site.
+const SELECTED_PERCENT_MAX: usize = 10;
+
+/// A shorter quotation would not identify a line of the changelog.
+const QUOTATION_WORDS_MIN: usize = 6;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Intended {
+    #[serde(default)]
+    replacement: Vec<Replacement>,
+    #[serde(default)]
+    change: Vec<Change>,
+}
+
+/// A fixed text has become another. This can hide nothing else, so it may apply to all work.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Replacement {
+    changelog: String,
+    place: Place,
+    old: String,
+    new: String,
+}
+
+/// Some work has another result.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Change {
+    changelog: String,
+    /// Each of these must occur in the description of the step.
+    work: Vec<Pattern>,
+    #[serde(default)]
+    own_policy: bool,
+    places: Vec<Place>,
+    /// Each line that has gone or come must match one of these.
+    old: Vec<Pattern>,
+    new: Vec<Pattern>,
+}
+
+/// A whole line, in which `…` stands for any text.
+#[derive(Deserialize)]
+#[serde(from = "String")]
+struct Pattern(Regex);
+
+impl From<String> for Pattern {
+    fn from(text: String) -> Self {
+        Self(Regex::new(&format!("(?mi)^{}$", regex::escape(&text).replace('…', ".*"))).unwrap())
+    }
+}
+
+impl Intended {
+    pub(crate) fn load() -> Self {
+        toml::from_str(include_str!("intended.toml")).unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    /// Refuses entries that select too many of these descriptions of steps.
+    pub(crate) fn check_breadth(&self, steps: &[String]) -> Result<(), String> {
+        for change in &self.change {
+            let selected = steps.iter().filter(|step| change.selects(step)).count();
+            if selected * 100 > steps.len() * SELECTED_PERCENT_MAX {
+                return Err(format!(
+                    "the entry for {:?} may select {SELECTED_PERCENT_MAX} % of the steps, but \
+                     selects {selected} of {}; make its `work` narrower",
+                    change.changelog,
+                    steps.len()
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the entries explain all lines of a difference, which one of these steps has caused.
+    pub(crate) fn covers(
+        &self,
+        difference: &Difference,
+        causes: &[String],
+        is_own_policy: bool,
+    ) -> bool {
+        let place = difference.key.place;
+        let mut replaced = difference.old.join("\n");
+        for replacement in self.replacement.iter().filter(|entry| entry.place == place) {
+            replaced = replaced.replace(&replacement.old, &replacement.new);
+        }
+        if replaced == difference.new.join("\n") && replaced != difference.old.join("\n") {
+            return true;
+        }
+        let mut old = Vec::new();
+        let mut new = Vec::new();
+        for change in self.change.iter().filter(|entry| entry.places.contains(&place)) {
+            let applies = is_own_policy || !change.own_policy;
+            if applies && causes.iter().any(|step| change.selects(step)) {
+                old.extend(&change.old);
+                new.extend(&change.new);
+            }
+        }
+        all_match(&difference.old, &old) && all_match(&difference.new, &new)
+    }
+}
+
+impl Change {
+    fn selects(&self, step: &str) -> bool {
+        self.work.iter().all(|pattern| pattern.0.is_match(step))
+    }
+}
+
+fn all_match(lines: &[String], patterns: &[&Pattern]) -> bool {
+    lines.iter().all(|line| patterns.iter().any(|pattern| pattern.0.is_match(line)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Difference, Intended, Place, QUOTATION_WORDS_MIN};
+    use crate::{release::repository, transcript::Key};
+
+    const EXAMPLE: &str = r#"
+        replacement = [{ changelog = "", place = "replies", old = "OK", new = "Fine" }]
+        change = [{ changelog = "", work = ["RCPT …+…"], places = ["replies"], old = ["250 …"], new = ["550 …"] }]
+    "#;
+
+    fn covers(step: &str, place: Place, old: &str, new: &str) -> bool {
+        let difference = Difference {
+            key: Key { step: 0, place, receiver: String::new() },
+            context: String::new(),
+            old: old.lines().map(str::to_owned).collect(),
+            new: new.lines().map(str::to_owned).collect(),
+        };
+        toml::from_str::<Intended>(EXAMPLE).unwrap().covers(&difference, &[step.to_owned()], false)
+    }
+
+    fn in_one_line(text: &str) -> String {
+        text.split_whitespace().collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn every_entry_quotes_the_unreleased_section_of_the_changelog() {
+        let changelog = std::fs::read_to_string(repository().join("CHANGELOG.md")).unwrap();
+        let mut sections = changelog.split("\n## ");
+        let unreleased =
+            sections.find(|section| section.lines().next().unwrap().ends_with("(unreleased)"));
+        let unreleased = in_one_line(unreleased.unwrap_or_default());
+        let intended = Intended::load();
+        let replacements = intended.replacement.iter().map(|entry| &entry.changelog);
+        for quotation in replacements.chain(intended.change.iter().map(|entry| &entry.changelog)) {
+            assert!(
+                quotation.split_whitespace().count() >= QUOTATION_WORDS_MIN,
+                "expected at least {QUOTATION_WORDS_MIN} words, found {quotation:?}; quote more"
+            );
+            assert!(
+                unreleased.contains(&in_one_line(quotation)),
+                "the unreleased section of CHANGELOG.md lacks {quotation:?}; correct the quotation \
+                 in intended.toml, or remove the entry if the change has been released"
+            );
+        }
+    }
+
+    #[test]
+    fn an_entry_covers_only_what_it_says() {
+        assert!(covers("RCPT a", Place::Replies, "250 OK", "250 Fine"));
+        assert!(!covers("RCPT a", Place::Replies, "250 OK", "251 Fine"));
+        assert!(!covers("RCPT a", Place::Copy, "250 OK", "250 Fine"));
+        assert!(covers("MAIL b\nRCPT a+x", Place::Replies, "250 OK", "550 No"));
+        assert!(!covers("MAIL b+x\nRCPT a", Place::Replies, "250 OK", "550 No"));
+        assert!(!covers("RCPT a+x", Place::Replies, "250 OK", "550 No\n421 Bye"));
+    }
+
+    #[test]
+    fn a_broad_entry_is_refused() {
+        let intended: Intended = toml::from_str(EXAMPLE).unwrap();
+        let mut steps = vec!["RCPT a".to_owned(); 9];
+        steps.push("RCPT a+x".to_owned());
+        assert_eq!(intended.check_breadth(&steps), Ok(()));
+        steps.push("RCPT b+x".to_owned());
+        assert!(intended.check_breadth(&steps).unwrap_err().contains("selects 2 of 11"));
+    }
+}

@@ -1,0 +1,82 @@
+//! Gives the same work to the programs of the last release and to the new ones, and compares all that
+//! can be seen from outside. docs/internals/testing.md describes the variables and `intended.toml`.
+
+#![allow(clippy::disallowed_methods, reason = "tests use the machine as it is")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    reason = "a test fails by panicking"
+)]
+
+mod compare;
+mod differences;
+mod intended;
+mod masks;
+mod node;
+mod policy;
+mod release;
+mod report;
+mod run;
+mod session;
+mod sites;
+mod transcript;
+mod work;
+mod world;
+
+use compare::compare;
+
+#[test]
+#[ignore = "needs the programs of a release"]
+fn starter() {
+    compare(&sites::starter());
+}
+
+#[test]
+#[ignore = "needs the programs of a release"]
+fn recipes() {
+    compare(&sites::recipes());
+}
+
+#[test]
+#[ignore = "needs the programs of a release"]
+fn cambridge() {
+    compare(&sites::cambridge());
+}
+
+#[test]
+#[ignore = "needs the programs of a release"]
+fn lists() {
+    compare(&sites::lists());
+}
+
+#[test]
+#[ignore = "needs the programs of a release"]
+fn operators_day() {
+    compare(&sites::operators_day());
+}
+
+#[test]
+#[ignore = "needs the programs of a release"]
+fn microsoft365() {
+    compare(&sites::microsoft365());
+}
+
+#[test]
+#[ignore = "needs the programs of a release"]
+fn policies_for_exim() {
+    compare(&sites::exim());
+}
+
+/// All imports together would take too long for one job.
+#[test]
+#[ignore = "needs the programs of a release"]
+fn first_imports_from_postfix() {
+    compare(&sites::imports()[..3]);
+}
+
+#[test]
+#[ignore = "needs the programs of a release"]
+fn other_imports_from_postfix() {
+    compare(&sites::imports()[3..]);
+}

@@ -1,0 +1,58 @@
+//! All that can be seen of a run from outside.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+/// The kinds of observations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Place {
+    /// The commands of a client, and the node's replies.
+    Replies,
+    /// Who has got a message or a report about it, and for whom it waits and why.
+    Fate,
+    /// The commands and the content that a next hop or a program has got.
+    Copy,
+    /// What a scanner has got of an accepted message.
+    Scan,
+    /// The envelopes that a next hop has got without content: callouts, and those that it has refused.
+    Envelopes,
+    /// The exit code of an operator's command.
+    Command,
+    /// The first bytes that the node has sent to a server with TLS, and its HTTP requests.
+    Tls,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Key {
+    /// The position of the step of the work that has caused the observation.
+    pub(crate) step: usize,
+    pub(crate) place: Place,
+    /// The receiver, if the place has several.
+    pub(crate) receiver: String,
+}
+
+/// The lines of each observation, with their ids, times and signatures masked.
+#[derive(Default)]
+pub(crate) struct Transcript(pub(crate) BTreeMap<Key, Vec<String>>);
+
+impl Transcript {
+    pub(crate) fn lines(&mut self, step: usize, place: Place, receiver: &str) -> &mut Vec<String> {
+        self.0.entry(Key { step, place, receiver: receiver.to_owned() }).or_default()
+    }
+
+    /// Counts the steps that have a line with this text in a place.
+    pub(crate) fn count(&self, place: Place, text: &str) -> usize {
+        let observations = self.0.iter().filter(|(key, _)| key.place == place);
+        observations.filter(|(_, lines)| lines.iter().any(|line| line.contains(text))).count()
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let mut text = String::new();
+        for (Key { step, place, receiver }, lines) in &self.0 {
+            text += &format!("=== step {step}: {place:?} {receiver}\n{}\n", lines.join("\n"));
+        }
+        text
+    }
+}
