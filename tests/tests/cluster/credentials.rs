@@ -368,8 +368,8 @@ fn check_start_and_reload_find_the_same_problems() {
     assert!(text.contains("unless `ppswctl certificates list`"), "{text}");
     let log = node.path("process.log");
     let process = Guard::spawn(&mut node.ppswd("run"), &log);
-    let mut read = node.wait_log(0, "ready to serve");
-    assert!(fs::read_to_string(&log).unwrap().contains(&missing));
+    node.wait_log(0, "ready to serve");
+    let mut read = node.wait_log(0, &missing);
     wait_for("the node's own status", PATIENCE, || node.status().contains(&missing).then_some(()));
 
     // Harmful certificates are used, with a warning.
