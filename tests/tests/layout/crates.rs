@@ -69,7 +69,9 @@ fn tests_of_one_crate_reuse_the_libraries_of_the_workspace() {
     for folder in CRATES {
         let name = &dependency_tree(folder)[0];
         let alone = crates_for_tests(&["--package", name]);
-        let different: Vec<_> = alone.difference(&shared).collect();
+        let itself = format!("{name} ");
+        let different =
+            Vec::from_iter(alone.difference(&shared).filter(|it| !it.starts_with(&itself)));
         assert!(
             different.is_empty(),
             "`cargo test -p {name}` would compile these again: {different:#?}\nAdd the libraries and features that other crates \
