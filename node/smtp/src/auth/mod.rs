@@ -5,7 +5,6 @@
 //! users (section 3.3 of Finch's paper, see README.md).
 
 pub(super) mod guessing;
-pub(super) mod logins;
 mod md5_crypt;
 mod password;
 pub(super) mod scram;

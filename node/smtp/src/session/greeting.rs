@@ -20,11 +20,11 @@ use super::{Session, State, names};
 use crate::{
     auth::{
         Credentials, EXTERNAL, Exchange, Offers, Step,
-        logins::{Login, Proof},
         scram::{self, Challenged},
     },
     client_certificate::Usage,
     client_name::verified_name,
+    front_end::logins::{Login, Proof},
     tls::Acceptor,
     wire::Lost,
 };

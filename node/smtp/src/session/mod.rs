@@ -50,10 +50,9 @@ use zeroize::Zeroize;
 use self::receive::Receiving;
 use super::{
     auth::Exchange,
-    auth::logins::Login,
     events::Peer,
     filtering::SharedMilters,
-    front_end::{FrontEnd, OpenTransaction},
+    front_end::{FrontEnd, OpenTransaction, logins::Login},
     wire::{Lost, Transport, Wire},
 };
 

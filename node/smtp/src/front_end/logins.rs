@@ -9,7 +9,7 @@ use ppsw_base::MutexExt as _;
 use ppsw_policy::accounts::ApplicationPassword;
 use tokio_util::sync::CancellationToken;
 
-use crate::front_end::FrontEnd;
+use super::FrontEnd;
 
 /// The open logins of a node.
 #[derive(Default)]

@@ -1,5 +1,7 @@
 //! State that all sessions of a node share.
 
+pub(super) mod logins;
+
 use std::{
     sync::{
         Arc,
@@ -23,9 +25,10 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
+use self::logins::Logins;
 use super::{
     admission::Admission,
-    auth::{guessing::Guessing, logins::Logins},
+    auth::guessing::Guessing,
     counts::ReplyCounts,
     events::Events,
     intake::Intake,
