@@ -53,6 +53,8 @@ fn crates_use_only_earlier_ones_and_pure_ones_use_neither_raft_nor_grpc() {
 fn crates_for_tests(selection: &[&str]) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
         .args(["tree", "--frozen", "--prefix", "none", "--format", "{p} with {f}"])
+        // The tree does not tell a library for macros from the same library for programs.
+        .args(["--edges", "normal,dev,no-proc-macro"])
         .args(selection)
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))
         .output()
