@@ -339,6 +339,13 @@ impl Rule {
     /// each of its spellings is tried.
     fn apply(&self, address: &str, definitions: &Definitions) -> Option<Replaced> {
         let (local, domain) = AddrSpec::new(address).parts()?;
+        // Most addresses are in other domains, and then need no copy.
+        if let Pattern::Parts { domain: DomainPattern::Wild(pattern), .. } = &self.pattern
+            && domain.is_ascii()
+            && pattern.captures(domain).is_none()
+        {
+            return None;
+        }
         let origin = Origin::of_recipient(Role::At);
         let usual = AddrSpec::new(address).without_needless_quotes();
         let replaced = self.apply_to(Filled::of_address(&usual, origin).span(), definitions);

@@ -70,7 +70,7 @@ impl Filled {
 
     /// Creates a text that is an address as it is written in an envelope.
     pub(crate) fn of_address(address: &str, origin: Origin) -> Self {
-        let mut filled = Self::default();
+        let mut filled = Self { text: String::with_capacity(address.len()), slots: Vec::new() };
         filled.push_address(address, origin);
         filled
     }

@@ -203,7 +203,10 @@ impl Piece {
                 capture => out.push_span(capture),
             },
             Self::Table { table, key } => {
-                let TableName(table) = table.value_as(facts)?;
+                let table = match table.literal() {
+                    Some(name) => Cow::Borrowed(name),
+                    None => Cow::Owned(table.value_as::<TableName>(facts)?.0),
+                };
                 let key = key.filled(facts)?;
                 let found = facts.tables().lookup(&table, key.shown());
                 tell(facts)(&table, key.shown(), found.as_ref());

@@ -28,7 +28,7 @@ pub(super) enum Keys {
 impl Keys {
     /// Returns the form in which a key is stored and looked up. Borrowed if nothing changes.
     pub(super) fn form(self, key: &str) -> Cow<'_, str> {
-        if key.is_ascii() && !key.ends_with('.') {
+        if key.is_ascii() && !matches!(key.as_bytes(), [.., b'.']) {
             return folded(key);
         }
         match AddrSpec::new(key).parts() {
