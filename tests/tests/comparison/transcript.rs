@@ -10,11 +10,11 @@ use serde::Deserialize;
 pub(crate) enum Place {
     /// The commands of a client, and the node's replies.
     Replies,
-    /// Who has got a message or a report about it, and for whom it waits and why.
+    /// The recipients of a message and of its reports, and those for whom it waits, with the reasons.
     Fate,
     /// The commands and the content that a next hop or a program has got.
     Copy,
-    /// What a scanner has got of an accepted message.
+    /// The content that a scanner has got of an accepted message.
     Scan,
     /// The envelopes that a next hop has got without content: callouts, and those that it has refused.
     Envelopes,

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::{Generator, Step, mail::Sender};
 
-/// What can happen to a person's entries in the tables.
+/// A change of a person's entries in the tables.
 #[derive(Clone, Copy, Debug)]
 enum Change {
     Nothing,
@@ -29,7 +29,7 @@ const CHANGES: [Change; 8] = [
     Change::GiveAliasAway,
 ];
 
-/// What the operator does for a person, first and later. `WHO` is the login, and `ADDRESS` its address.
+/// The operator's first and later command for a person. `WHO` is the login, and `ADDRESS` its address.
 const COMMANDS: [[&str; 2]; 9] = [
     ["user rename WHO WHO-new", ""],
     ["user rename WHO WHO-new", "user rename WHO-new WHO"],

@@ -71,7 +71,7 @@ pub(crate) struct Mail {
     pub(crate) content: Vec<u8>,
     /// The structure of the content, for people.
     pub(super) shape: String,
-    /// What the operator does that concerns this message.
+    /// The operator's actions that concern this message.
     circumstances: String,
 }
 

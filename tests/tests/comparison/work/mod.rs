@@ -48,7 +48,7 @@ struct Generator<'a> {
     dice: Dice,
     addresses: Addresses,
     steps: Vec<Step>,
-    /// What the operator does that concerns the next messages.
+    /// The operator's actions that concern the next messages.
     circumstances: String,
 }
 

@@ -12,7 +12,7 @@ pub use send::Reporter;
 /// Numbers of TLS sessions with other domains.
 pub type TlsSessions = DailyCounts;
 
-/// What deliveries tell the counters of [`TlsSessions`].
+/// The methods with which deliveries count their sessions in [`TlsSessions`].
 pub(crate) trait CountSessions {
     /// Counts a session. `failure`: what was wrong with its TLS.
     fn count(
