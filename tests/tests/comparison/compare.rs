@@ -84,8 +84,10 @@ fn compare_site(site: &Site, seed: u64) -> usize {
         return 0;
     }
     // A node that gets no processor for half a second may split a transaction or a bounce.
-    let again = comparison.run();
-    let single: Vec<_> = found.extract_if(.., |one| !again.contains(one)).collect();
+    let mut again = comparison.run();
+    let mut single: Vec<_> = found.extract_if(.., |(_, one)| !recurs(one, &again)).collect();
+    again.retain(|(_, one)| !recurs(one, &found));
+    single.extend(again);
     for (heading, findings) in [("only once, and ignored", &single), ("not intended", &found)] {
         for side in &comparison.sides {
             let of_side = findings.iter().filter(|(name, _)| *name == side.name);
@@ -97,6 +99,13 @@ fn compare_site(site: &Site, seed: u64) -> usize {
         }
     }
     found.len()
+}
+
+/// Whether another run differs in the same step and place. Its text may be different, because a
+/// fault can show a value that is not masked and changes with each run.
+fn recurs(difference: &Difference, other_run: &[(&str, Difference)]) -> bool {
+    let key = &difference.key;
+    other_run.iter().any(|(_, other)| other.key.step == key.step && other.key.place == key.place)
 }
 
 fn describe(site: &Site, work: &[Step]) -> Vec<String> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::transcript::{Key, Place, Transcript};
 
-/// Neighbouring lines that only one side has.
+/// Neighbouring lines that only one side has, or all such lines of the fate of a message.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Difference {
     pub(crate) key: Key,
@@ -15,7 +15,8 @@ pub(crate) struct Difference {
 }
 
 /// Leaves out what merely follows from another difference: the rest of a message that only one side
-/// has accepted for a recipient, and the bytes of a copy or a handshake that only one side has sent.
+/// has accepted for a recipient, the bytes of a copy that only one side has sent, and a handshake that
+/// only one side has begun if the sides deliver different mail.
 pub(crate) fn between(old: &Transcript, new: &Transcript) -> Vec<Difference> {
     let mut disputed_steps = BTreeSet::new();
     let mut disputed_recipients = Vec::new();
@@ -27,8 +28,11 @@ pub(crate) fn between(old: &Transcript, new: &Transcript) -> Vec<Difference> {
                 .extend(commands.filter_map(|line| line.split_inclusive('>').next()));
         }
     }
+    let keys = BTreeSet::from_iter(old.0.keys().chain(new.0.keys()));
+    let mut fates = keys.iter().filter(|key| key.place == Place::Fate);
+    let fates_differ = fates.any(|key| old.0.get(key) != new.0.get(key));
     let mut differences = Vec::new();
-    for key in BTreeSet::from_iter(old.0.keys().chain(new.0.keys())) {
+    for key in keys {
         let [mut old, mut new] =
             [old, new].map(|side| side.0.get(key).cloned().unwrap_or_default());
         if key.place == Place::Envelopes {
@@ -36,16 +40,31 @@ pub(crate) fn between(old: &Transcript, new: &Transcript) -> Vec<Difference> {
                 lines.retain(|line| !disputed_recipients.iter().any(|rcpt| line.contains(rcpt)));
             }
         }
+        let is_one_sided = old.is_empty() || new.is_empty();
         let is_consequence = match key.place {
             Place::Replies => false,
-            Place::Copy | Place::Tls if old.is_empty() || new.is_empty() => true,
+            Place::Copy if is_one_sided => true,
+            Place::Tls if is_one_sided => fates_differ || !disputed_steps.is_empty(),
             _ => disputed_steps.contains(&key.step),
         };
-        if old != new && !is_consequence {
-            differences.extend(compare_lines(key, &old, &new));
+        if old == new || is_consequence {
+            continue;
+        }
+        let runs = compare_lines(key, &old, &new);
+        if key.place == Place::Fate {
+            // Only all lines together show whether a recipient has been lost.
+            differences.extend(runs.into_iter().reduce(joined));
+        } else {
+            differences.extend(runs);
         }
     }
     differences
+}
+
+fn joined(mut first: Difference, second: Difference) -> Difference {
+    first.old.extend(second.old);
+    first.new.extend(second.new);
+    first
 }
 
 /// Returns, for each reply in a dialogue, whether it was positive.
@@ -117,11 +136,26 @@ mod tests {
     }
 
     #[test]
-    fn each_run_of_changed_lines_is_a_difference() {
-        let old = transcript("RCPT|250 OK", "a|b|c");
-        let new = transcript("RCPT|250 Fine", "b|c|c");
-        let expected = [r#"RCPT ["250 OK"] ["250 Fine"]"#, r#" ["a"] []"#, r#" [] ["c"]"#];
+    fn each_run_of_changed_replies_is_a_difference() {
+        let old = transcript("MAIL|250 OK|RCPT|250 OK", "");
+        let new = transcript("MAIL|250 Good|RCPT|250 Fine", "");
+        let expected = [r#"MAIL ["250 OK"] ["250 Good"]"#, r#"RCPT ["250 OK"] ["250 Fine"]"#];
         assert_eq!(found(&old, &new), expected);
+    }
+
+    #[test]
+    fn the_fate_of_a_message_is_one_difference() {
+        let old = transcript("", "a|b|c");
+        let new = transcript("", "b|c|c");
+        assert_eq!(found(&old, &new), [r#" ["a"] ["c"]"#]);
+    }
+
+    #[test]
+    fn an_additional_request_is_a_difference() {
+        let old = transcript("", "delivered");
+        let mut new = transcript("", "delivered");
+        new.lines(2, Place::Tls, "far.example").push("GET /".to_owned());
+        assert_eq!(found(&old, &new), [r#" [] ["GET /"]"#]);
     }
 
     #[test]

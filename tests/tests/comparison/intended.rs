@@ -92,11 +92,16 @@ impl Intended {
         if replaced == difference.new.join("\n") && replaced != difference.old.join("\n") {
             return true;
         }
+        let loses_mail = place == Place::Fate && difference.new.len() < difference.old.len();
         let mut old = Vec::new();
         let mut new = Vec::new();
         for change in self.change.iter().filter(|entry| entry.places.contains(&place)) {
             let applies = is_own_policy || !change.own_policy;
-            if applies && causes.iter().any(|step| change.selects(step)) {
+            let allows_loss = change.new.is_empty();
+            if applies
+                && (allows_loss || !loses_mail)
+                && causes.iter().any(|step| change.selects(step))
+            {
                 old.extend(&change.old);
                 new.extend(&change.new);
             }
@@ -122,7 +127,7 @@ mod tests {
 
     const EXAMPLE: &str = r#"
         replacement = [{ changelog = "", place = "replies", old = "OK", new = "Fine" }]
-        change = [{ changelog = "", work = ["RCPT …+…"], places = ["replies"], old = ["250 …"], new = ["550 …"] }]
+        change = [{ changelog = "", work = ["RCPT …+…"], places = ["replies", "fate"], old = ["250 …"], new = ["550 …"] }]
     "#;
 
     fn covers(step: &str, place: Place, old: &str, new: &str) -> bool {
@@ -169,6 +174,12 @@ mod tests {
         assert!(covers("MAIL b\nRCPT a+x", Place::Replies, "250 OK", "550 No"));
         assert!(!covers("MAIL b+x\nRCPT a", Place::Replies, "250 OK", "550 No"));
         assert!(!covers("RCPT a+x", Place::Replies, "250 OK", "550 No\n421 Bye"));
+    }
+
+    #[test]
+    fn an_entry_that_names_a_new_fate_does_not_cover_a_loss() {
+        assert!(covers("RCPT a+x", Place::Fate, "250 OK", "550 No"));
+        assert!(!covers("RCPT a+x", Place::Fate, "250 OK", ""));
     }
 
     #[test]

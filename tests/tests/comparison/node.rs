@@ -92,6 +92,10 @@ impl Node {
             assert!(process.alive(), "the node has ended: {}", fs::read_to_string(&log).unwrap());
             (http_status(([127, 0, 0, 1], 2580).into(), "/readyz") == Some(200)).then_some(())
         });
+        // A new node may be ready before it has enabled its features, and `status` does not show that.
+        watch_for("the node to enable its features", PATIENCE, || {
+            fs::read_to_string(&log).unwrap().contains("feature_level=").then_some(())
+        });
         Self { ppswctl: release.programs.join("ppswctl"), dir: dir.to_owned(), _process: process }
     }
 

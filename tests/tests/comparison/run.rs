@@ -180,7 +180,7 @@ impl Run<'_> {
     }
 
     fn sign(&mut self, domain: &str) {
-        self.command(&format!("dkim add {domain} --selector test --key-file ../dkim.pem"));
+        self.node.json(&format!("dkim add {domain} --selector test --key-file ../dkim.pem"));
         wait_for("the DKIM key to sign", PATIENCE, || {
             self.node.json("dkim list").to_string().contains("\"signing\"").then_some(())
         });
