@@ -6,7 +6,7 @@ use ppsw_tests::{cluster::PATIENCE, process::Guard, wait_for};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{is_skipped, tool};
+use super::tool;
 use crate::{good, root, said, text};
 
 const ADDRESS: &str = "127.20.8.1";
@@ -121,9 +121,6 @@ fn example(heading: &str) -> String {
 #[test]
 #[ignore = "needs Helm, etcd and the API server of Kubernetes"]
 fn kubernetes_accepts_installations_and_upgrades() {
-    if is_skipped() {
-        return;
-    }
     let server = ApiServer::start();
     server.run(&format!("kubectl apply -f {}", server.file(&example("Create the volumes"))));
 

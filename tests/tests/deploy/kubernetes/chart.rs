@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{is_skipped, tool};
+use super::tool;
 use crate::{good, root, run, said, text};
 
 #[test]
@@ -24,9 +24,6 @@ fn pods_have_no_temporary_volumes() {
 #[test]
 #[ignore = "needs Helm"]
 fn manifests_are_generated_from_the_chart() {
-    if is_skipped() {
-        return;
-    }
     good(&tool("helm"), &["lint", "--strict", "deploy/helm"]);
     let dir = tempfile::tempdir().unwrap();
     let fresh = dir.path().to_str().unwrap();
@@ -38,9 +35,6 @@ fn manifests_are_generated_from_the_chart() {
 #[test]
 #[ignore = "needs Helm"]
 fn values_are_checked_and_new_settings_replace_the_pods() {
-    if is_skipped() {
-        return;
-    }
     let file = tempfile::NamedTempFile::new().unwrap();
     let render = |values: &str| {
         fs::write(&file, values).unwrap();
