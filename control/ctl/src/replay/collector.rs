@@ -212,6 +212,13 @@ impl<'a> Collector<'a> {
         open
     }
 
+    /// Takes back the recipient that was added to a message last, because it was refused after all.
+    pub(super) fn withdraw(&mut self, key: &str, recipient: &str) {
+        if let Some(envelope) = self.open.get_mut(key).and_then(|open| open.envelope.as_mut()) {
+            envelope.recipients.pop_if(|last| last == recipient);
+        }
+    }
+
     /// Counts the line that says that a message has left the queue.
     pub(super) fn complete(&mut self, key: &str) {
         let open = self.message(key);

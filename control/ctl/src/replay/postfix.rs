@@ -193,6 +193,9 @@ impl Postfix {
                 for action in &mut session.noted {
                     action.recipient.take_if(|noted| Some(noted.as_str()) == command.recipient);
                 }
+                if let Some(recipient) = command.recipient {
+                    collector.withdraw(&key, recipient);
+                }
                 return refusal(command, service, session, collector);
             }
         }

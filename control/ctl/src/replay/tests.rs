@@ -242,6 +242,25 @@ async fn local_aliases_are_followed_in_all_forms_of_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn refused_recipient_is_no_part_of_a_discarded_message() {
+    let client = "RCPT from unknown[192.0.2.7]";
+    let discard = "<pest@home.example>: Sender address triggers DISCARD action";
+    let first = "from=<pest@home.example> to=<anna@x.example> proto=ESMTP helo=<[192.0.2.7]>";
+    let second = first.replace("anna@x", "eve@far");
+    let lines = [
+        format!("NOQUEUE: discard: {client}: {discard}; {first}"),
+        "AAAAA1: client=unknown[192.0.2.7]".to_owned(),
+        format!("AAAAA1: discard: {client}: {discard}; {second}"),
+        format!("AAAAA1: reject: {client}: 554 5.7.1 Relay access denied; {second}"),
+    ];
+    let log = String::from_iter(lines.map(|text| syslog("smtpd", &text) + "\n"));
+    let no_relay = ("discard senders", "deny domains=\"far.example\"; discard senders");
+    let report = json!(replayed(&log, no_relay).summary());
+    assert_eq!(report["changes"], json!([]), "{report:#}");
+    assert_eq!(report["recipients"], 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn one_instance_can_be_selected() {
     let first = log_of(&FORWARDED, syslog);
     let log = first.replace("postfix/", "postfix-out/").replace("b@home", "c@home") + &first;
