@@ -188,7 +188,11 @@ fn check_and_push_warn_of_a_mistyped_network() {
 
 #[test]
 fn status_warns_while_a_table_opens_the_relay() {
-    let site = Site::start();
+    let mut site = Site::start();
+    // After the slow check of its first policy, a busy node may pause for minutes.
+    site.cluster.terminate(1);
+    site.cluster.restart(1);
+    site.cluster.wait_ready(1);
     let policy = format!(
         r#"personality "open" name="{NAME}" ports=26
         acl "open" {{ rcpt {{ accept lookup="{{table:partners:{{sender_domain}}}}" }} }}"#
