@@ -242,20 +242,20 @@ async fn local_aliases_are_followed_in_all_forms_of_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn refused_recipient_is_no_part_of_a_discarded_message() {
+async fn refused_recipient_is_no_part_of_a_held_message() {
     let client = "RCPT from unknown[192.0.2.7]";
-    let discard = "<pest@home.example>: Sender address triggers DISCARD action";
-    let first = "from=<pest@home.example> to=<anna@x.example> proto=ESMTP helo=<[192.0.2.7]>";
-    let second = first.replace("anna@x", "eve@far");
+    let hold = "<odd@home.example>: Sender address triggers HOLD action";
+    let unknown = "550 5.1.1 <nobody@x.example>: Recipient address rejected: User unknown";
+    let first = "from=<odd@home.example> to=<anna@x.example> proto=ESMTP helo=<[192.0.2.7]>";
+    let second = first.replace("anna@", "nobody@");
     let lines = [
-        format!("NOQUEUE: discard: {client}: {discard}; {first}"),
+        format!("NOQUEUE: hold: {client}: {hold}; {first}"),
         "AAAAA1: client=unknown[192.0.2.7]".to_owned(),
-        format!("AAAAA1: discard: {client}: {discard}; {second}"),
-        format!("AAAAA1: reject: {client}: 554 5.7.1 Relay access denied; {second}"),
+        format!("AAAAA1: hold: {client}: {hold}; {second}"),
+        format!("AAAAA1: reject: {client}: {unknown}; {second}"),
     ];
     let log = String::from_iter(lines.map(|text| syslog("smtpd", &text) + "\n"));
-    let no_relay = ("discard senders", "deny domains=\"far.example\"; discard senders");
-    let report = json!(replayed(&log, no_relay).summary());
+    let report = json!(replayed(&log, ANY_CONTENT).summary());
     assert_eq!(report["changes"], json!([]), "{report:#}");
     assert_eq!(report["recipients"], 2);
 }

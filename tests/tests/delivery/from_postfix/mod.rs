@@ -44,7 +44,11 @@ fn imported_policies_decide_as_postfix_does() {
     let world = World::start(&zone);
     let mut differences = 0;
     for folder in folders {
-        let envelopes = envelopes::generate(&folder, &zone, count, number("PPSW_POSTFIX_SEED", 1));
+        let seed = number("PPSW_POSTFIX_SEED", 1);
+        let mut envelopes = envelopes::generate(&folder, &zone, count, seed);
+        if folder.ends_with("gateway") {
+            envelopes.extend(["loop@home.example", "suspect@home.example"].map(partly_unknown));
+        }
         differences += compare(&folder, &envelopes, &node, &world);
     }
     assert_eq!(differences, 0, "envelopes end differently");
@@ -66,6 +70,18 @@ fn importer_knows_every_parameter_of_postfix() {
 }
 
 /// Prints the envelopes that end differently with a configuration, and returns their number.
+/// The replay needs a discarded and a held message with an ordinary recipient, which some seeds lack.
+fn partly_unknown(sender: &str) -> Envelope {
+    Envelope {
+        client: [127, 40, 0, 9].into(),
+        submission: false,
+        helo: "pc.firm.example".to_owned(),
+        sender: sender.to_owned(),
+        recipients: vec!["anna@firm.example".to_owned(), "nobody@firm.example".to_owned()],
+        field: "Subject: one recipient is unknown".to_owned(),
+    }
+}
+
 fn compare(folder: &Path, envelopes: &[Envelope], node: &Node, world: &World) -> usize {
     let name = folder.file_name().unwrap().to_str().unwrap();
     let postfix = Postfix::start(folder);
