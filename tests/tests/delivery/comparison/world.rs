@@ -128,7 +128,8 @@ fn mailbox(argument: &str, keyword: &str) -> String {
 }
 
 /// Returns the header and the body, without what the guide lists as known differences: the text of a
-/// bounce, trace fields, the order of the fields, and the way in which a long line is folded.
+/// bounce, trace fields, the order of the fields, the repetition of those that `PREPEND` adds, and the
+/// way in which a long line is folded.
 fn comparable(content: &[String]) -> String {
     let end = content.iter().position(String::is_empty).unwrap_or(content.len());
     let (header, body) = content.split_at(end);
@@ -139,6 +140,7 @@ fn comparable(content: &[String]) -> String {
     let mut fields: Vec<_> = fields.map(|lines| lines.join("\n")).collect();
     fields.retain(|field| !TRACE_FIELDS.iter().any(|name| field.starts_with(name)));
     fields.sort();
+    fields.dedup_by(|one, other| one == other && one.starts_with("X-"));
     let (long, short): (Vec<_>, Vec<_>) = body.iter().partition(|line| line.contains("0123456789"));
     let is_folded = long.iter().all(|line| line.len() <= 998);
     let digits: usize = long.iter().map(|line| line.trim().len()).sum();

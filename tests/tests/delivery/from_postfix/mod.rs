@@ -96,7 +96,10 @@ fn compare(folder: &Path, envelopes: &[Envelope], node: &Node, world: &World) ->
     }
     let mut differences = 0;
     for ((envelope, expected), found) in envelopes.iter().zip(&expected).zip(&found) {
-        if expected.0 != found.0 {
+        // The guide lists this among the known differences.
+        let is_from_owner = expected.0.deliveries.iter().any(|line| line.contains(" <owner-"));
+        let is_known = envelope.sender.is_empty() && is_from_owner;
+        if expected.0.classes != found.0.classes || (expected.0 != found.0 && !is_known) {
             println!("{name}: {envelope:?}\n   Postfix: {expected:?}\n  ppswitch: {found:?}");
             differences += 1;
         }
