@@ -43,6 +43,7 @@ const FORMER_MODULES: [(&str, &str); 12] = [
 
 /// Reads the value of `PPSWD_LOG`. A level for a former module also applies to its crate.
 fn filter(levels: &str) -> Option<EnvFilter> {
+    let mut inherited = Vec::new();
     let mut directives = Vec::new();
     for directive in levels.split(',') {
         let end = directive.find(['=', '[']).unwrap_or(directive.len());
@@ -50,14 +51,17 @@ fn filter(levels: &str) -> Option<EnvFilter> {
         for (module, name) in FORMER_MODULES {
             if let Some(below) = directive.strip_prefix(module) {
                 directives.push(format!("{name}{below}"));
-            } else if target.starts_with("ppsw_node") && module.starts_with(target) {
-                // The last directive for a target counts, and this one is the least specific.
-                directives.insert(0, format!("{name}{level}"));
+            } else if !name.starts_with(target) && module.starts_with(target) {
+                inherited.push((target.len(), format!("{name}{level}")));
             }
         }
         directives.push(directive.to_owned());
     }
-    EnvFilter::try_new(directives.join(",")).ok()
+    // The last directive for a crate counts, so those for the shortest prefixes come first.
+    inherited.sort_by_key(|(length, _)| *length);
+    let inherited = inherited.into_iter().map(|(_, directive)| directive);
+    let all = Vec::from_iter(inherited.chain(directives));
+    EnvFilter::try_new(all.join(",")).ok()
 }
 
 /// Starts logging.
@@ -196,6 +200,14 @@ mod tests {
         assert_eq!(shows_debug("info,ppsw_node::smtp::proxy=debug"), [false, false]);
         assert_eq!(shows_debug("ppsw_node::smtp=info,ppsw_node=debug"), [true, false]);
         assert_eq!(shows_debug("ppsw_smtp=info,ppsw_node=debug"), [true, false]);
+    }
+
+    #[test]
+    fn last_level_for_the_longest_prefix_of_a_former_module_counts() {
+        assert_eq!(shows_debug("ppsw_node=off,ppsw_node=debug"), [true, true]);
+        assert_eq!(shows_debug("ppsw_node=debug,ppsw_node=off"), [false, false]);
+        assert_eq!(shows_debug("ppsw_node::d=debug,ppsw_node=off"), [true, false]);
+        assert_eq!(shows_debug("ppsw_n=debug"), [true, true]);
     }
 
     #[test]
