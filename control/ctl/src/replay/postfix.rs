@@ -47,6 +47,8 @@ struct Session {
     user: Option<String>,
     /// Actions that came before the message had an id.
     noted: Vec<Action>,
+    /// The recipient that the previous line has added to a message with an id.
+    just_added: Option<String>,
 }
 
 /// An action that holds or discards a message.
@@ -142,6 +144,7 @@ impl Postfix {
         let session = self.sessions.get_with([line.host, line.process].join(" "), Arc::default);
         let session = &mut *session.locked();
         let key = [line.host, id].join(" ");
+        let just_added = session.just_added.take();
         if let Some(text) = text.strip_prefix("client=") {
             let (client, rest) = client(text)?;
             session.user = value(rest, "sasl_username=").map(str::to_owned);
@@ -187,14 +190,20 @@ impl Postfix {
                 session.noted.push(action);
                 collector.used();
             }
-            Some(action) => action.apply(collector.message(&key)),
+            Some(action) => {
+                session.just_added.clone_from(&action.recipient);
+                action.apply(collector.message(&key));
+            }
             None => {
                 // The action stays in force for the message, but this is none of its recipients.
                 for action in &mut session.noted {
                     action.recipient.take_if(|noted| Some(noted.as_str()) == command.recipient);
                 }
-                if let Some(recipient) = command.recipient {
-                    collector.withdraw(&key, recipient);
+                if let Some(recipient) = just_added
+                    && command.verb == "RCPT"
+                    && command.recipient == Some(&recipient)
+                {
+                    collector.withdraw(&key, &recipient);
                 }
                 return refusal(command, service, session, collector);
             }

@@ -251,13 +251,15 @@ async fn refused_recipient_is_no_part_of_a_held_message() {
     let lines = [
         format!("NOQUEUE: hold: {client}: {hold}; {first}"),
         "AAAAA1: client=unknown[192.0.2.7]".to_owned(),
+        // The first recipient stays, although Postfix has refused its repetition.
+        format!("AAAAA1: reject: {client}: 450 4.7.1 Greylisted; {first}"),
         format!("AAAAA1: hold: {client}: {hold}; {second}"),
         format!("AAAAA1: reject: {client}: {unknown}; {second}"),
     ];
     let log = String::from_iter(lines.map(|text| syslog("smtpd", &text) + "\n"));
     let report = json!(replayed(&log, ANY_CONTENT).summary());
     assert_eq!(report["changes"], json!([]), "{report:#}");
-    assert_eq!(report["recipients"], 2);
+    assert_eq!(report["lines"]["incomplete"], 0, "{report:#}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
