@@ -179,7 +179,7 @@ impl Run<'_> {
         self.node.end_grace();
     }
 
-    fn sign(&mut self, domain: &str) {
+    fn sign(&self, domain: &str) {
         self.node.json(&format!("dkim add {domain} --selector test --key-file ../dkim.pem"));
         wait_for("the DKIM key to sign", PATIENCE, || {
             self.node.json("dkim list").to_string().contains("\"signing\"").then_some(())
