@@ -69,7 +69,6 @@ fn importer_knows_every_parameter_of_postfix() {
     assert_eq!(&all - &names(defaults), BTreeSet::new());
 }
 
-/// Prints the envelopes that end differently with a configuration, and returns their number.
 /// The replay needs a discarded and a held message with an ordinary recipient, which some seeds lack.
 fn partly_unknown(sender: &str) -> Envelope {
     Envelope {
@@ -82,6 +81,7 @@ fn partly_unknown(sender: &str) -> Envelope {
     }
 }
 
+/// Prints the envelopes that end differently with a configuration, and returns their number.
 fn compare(folder: &Path, envelopes: &[Envelope], node: &Node, world: &World) -> usize {
     let name = folder.file_name().unwrap().to_str().unwrap();
     let postfix = Postfix::start(folder);
