@@ -188,12 +188,10 @@ mod tests {
     }
 
     #[test]
-    fn every_entry_quotes_the_unreleased_section_of_the_changelog() {
+    fn every_entry_quotes_the_newest_section_of_the_changelog() {
         let changelog = std::fs::read_to_string(repository().join("CHANGELOG.md")).unwrap();
-        let mut sections = changelog.split("\n## ");
-        let unreleased =
-            sections.find(|section| section.lines().next().unwrap().ends_with("(unreleased)"));
-        let unreleased = in_one_line(unreleased.unwrap_or_default());
+        // deploy/release gives this section a date, but the comparison is still with the release before.
+        let newest = in_one_line(changelog.split("\n## ").nth(1).unwrap());
         let intended = Intended::load();
         let replacements = intended.replacement.iter().map(|entry| &entry.changelog);
         let changes = intended.change.iter().map(|entry| &entry.changelog);
@@ -205,8 +203,8 @@ mod tests {
                 "expected at least {QUOTATION_WORDS_MIN} words, found {quotation:?}; quote more"
             );
             assert!(
-                unreleased.contains(&in_one_line(quotation)),
-                "the unreleased section of CHANGELOG.md lacks {quotation:?}; correct the quotation \
+                newest.contains(&in_one_line(quotation)),
+                "the newest section of CHANGELOG.md lacks {quotation:?}; correct the quotation \
                  in intended.toml, or remove the entry if the change has been released"
             );
         }
