@@ -86,8 +86,8 @@ impl Aliases {
         let mut aliases = Self::default();
         let mut errors = Vec::new();
         for (line, text) in text.lines().enumerate().map(|(index, text)| (index + 1, text)) {
-            if let Err(what) = aliases.line(line, text) {
-                errors.push(LineError { line, what });
+            if let Err(error) = aliases.parse_line(line, text) {
+                errors.push(error);
                 if errors.len() == CONFIGURATION_ERRORS_MAX {
                     break;
                 }
@@ -106,8 +106,8 @@ impl Aliases {
         Size { aliases: self.entries.len(), addresses }
     }
 
-    /// Formats the aliases as a table `domains/DOMAIN/aliases` (docs/reference/tables.md). They are sorted,
-    /// so that equivalent files give the same text.
+    /// Formats the aliases as a table `domains/DOMAIN/aliases` (docs/reference/tables.md). They are
+    /// sorted, so that equivalent files give the same text.
     pub fn to_table(&self) -> String {
         let mut text = String::new();
         for (alias, entry) in &self.entries {
@@ -117,29 +117,34 @@ impl Aliases {
         text
     }
 
-    fn line(&mut self, line: usize, text: &str) -> Result<(), String> {
+    fn parse_line(&mut self, line: usize, text: &str) -> Result<(), LineError> {
         let text = line::content(text, Kind::Aliases).unwrap_or_else(|_| text.trim());
         if text.is_empty() {
             return Ok(());
         }
         if let Some(odd) = files::control(text) {
-            return Err(files::control_character(odd));
+            return Err(LineError { line, what: files::control_character(odd) });
         }
         let Some((alias, list)) = text.split_once(':') else {
-            return Err(format!("expected `alias: address` on one line, found {}", shown(text)));
+            let what = format!("expected `alias: address` on one line, found {}", shown(text));
+            return Err(LineError { line, what });
         };
-        let alias = local_part(alias.trim())?;
+
+        let alias = local_part(alias.trim()).map_err(|what| LineError { line, what })?;
         let mut addresses = Vec::new();
         for item in list.split(',') {
-            addresses.push(address(item.trim())?);
+            addresses.push(address(item.trim()).map_err(|what| LineError { line, what })?);
         }
         self.add(alias, addresses, line)
     }
 
-    fn add(&mut self, alias: String, addresses: Vec<String>, line: usize) -> Result<(), String> {
+    /// Adds an alias, or more addresses to one that an earlier line has defined.
+    fn add(&mut self, alias: String, addresses: Vec<String>, line: usize) -> Result<(), LineError> {
         if self.entries.len() >= DOMAIN_ALIASES_MAX {
-            return Err(format!("a domain has at most {} aliases", DOMAIN_ALIASES_MAX));
+            let what = format!("a domain has at most {DOMAIN_ALIASES_MAX} aliases");
+            return Err(LineError { line, what });
         }
+
         let entry = match self.entries.entry(alias) {
             Entry::Occupied(known) => {
                 let first = known.get().line;
@@ -157,10 +162,11 @@ impl Aliases {
             }
             entry.bytes += address.len() + ", ".len();
             if entry.bytes > DOMAIN_ALIAS_BYTES_MAX {
-                return Err(format!(
+                let what = format!(
                     "an alias has at most {} bytes of addresses; use a mailing list",
                     DOMAIN_ALIAS_BYTES_MAX
-                ));
+                );
+                return Err(LineError { line, what });
             }
             entry.addresses.push(address);
         }
@@ -209,23 +215,26 @@ pub fn shown(text: &str) -> String {
 /// # Errors
 /// The reason why it is invalid.
 pub fn local_part(text: &str) -> Result<String, String> {
-    let odd = |why: &str| Err(format!("{} cannot be an alias: {why}", shown(text)));
     if text.is_empty() {
         return Err("expected an alias before the colon".to_owned());
     }
-    if text.contains('@') {
-        return odd("omit the @ and the domain");
-    }
-    if text.starts_with('*') {
-        return odd("wildcards are not supported; give each address its own line");
-    }
-    match mailbox_fault(&format!("{text}@alias.invalid")) {
-        _ if text.contains('"') || files::typographic_quote(text).is_some() => {
-            odd("quotation marks are not allowed")
-        }
-        Some(fault) => odd(&fault),
+    match alias_fault(text) {
+        Some(fault) => Err(format!("{} cannot be an alias: {fault}", shown(text))),
         None => Ok(folded(text).into_owned()),
     }
+}
+
+fn alias_fault(text: &str) -> Option<String> {
+    let fault = if text.contains('@') {
+        "omit the @ and the domain"
+    } else if text.starts_with('*') {
+        "wildcards are not supported; give each address its own line"
+    } else if text.contains('"') || files::typographic_quote(text).is_some() {
+        "quotation marks are not allowed"
+    } else {
+        return mailbox_fault(&format!("{text}@alias.invalid"));
+    };
+    Some(fault.to_owned())
 }
 
 /// Checks an address that a manager wrote, and returns it with the canonical form of its domain.
@@ -233,29 +242,31 @@ pub fn local_part(text: &str) -> Result<String, String> {
 /// # Errors
 /// The reason why it is invalid.
 pub fn address(text: &str) -> Result<String, String> {
-    let odd = |why: &str| Err(format!("{} cannot be an address: {why}", shown(text)));
     if text.is_empty() {
         return Err("expected an address after the colon and after each comma".to_owned());
     }
-    // Other mail systems would run, write or read these.
-    if text.starts_with(['|', '/', ':', '.']) {
-        return odd("only addresses are allowed");
-    }
-    if text.starts_with('#') {
-        return odd("put a space before the # of a comment");
-    }
-    if text.contains('"') {
-        return odd("quotation marks are not allowed");
-    }
-    if !text.contains('@') {
-        return odd("add the @ and the domain");
-    }
-    match mailbox_fault(text).or_else(|| Item::Address(text).fault(false)) {
-        Some(fault) => odd(&fault),
+    match address_fault(text) {
+        Some(fault) => Err(format!("{} cannot be an address: {fault}", shown(text))),
         // Convert the domain to ASCII, because some hosts accept nothing else.
         None if !text.is_ascii() => Ok(canonical_address(text).into_owned()),
         None => Ok(text.to_owned()),
     }
+}
+
+fn address_fault(text: &str) -> Option<String> {
+    let fault = if text.starts_with(['|', '/', ':', '.']) {
+        // Other mail systems would run, write or read these.
+        "only addresses are allowed"
+    } else if text.starts_with('#') {
+        "put a space before the # of a comment"
+    } else if text.contains('"') {
+        "quotation marks are not allowed"
+    } else if !text.contains('@') {
+        "add the @ and the domain"
+    } else {
+        return mailbox_fault(text).or_else(|| Item::Address(text).fault(false));
+    };
+    Some(fault.to_owned())
 }
 
 #[cfg(test)]

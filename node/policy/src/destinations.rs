@@ -5,8 +5,10 @@ use std::{borrow::Cow, sync::LazyLock};
 
 use crate::{
     rate::Rate,
-    route::destination::{Destination, Protocol},
+    route::destination::{Destination, Host, Protocol},
 };
+
+const SMTP_PORT: u16 = 25;
 
 /// The connections that the large providers tolerate. They publish no rates, which depend on the
 /// sender's reputation, so these are learned. docs/reference/routing.md lists them too.
@@ -34,10 +36,11 @@ pub(crate) static DEFAULTS: LazyLock<[DestinationRule; PROVIDERS.len()]> = LazyL
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DestinationLimits(pub(crate) Vec<DestinationRule>);
 
+/// The limits of one statement or built-in provider, and the deliveries to which they apply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DestinationRule {
     pub(crate) name: String,
-    /// In lower case. Without any, each next hop has the limits to itself.
+    /// Patterns of host names, in lower case. Without any, each next hop is limited separately.
     pub(crate) hosts: Vec<String>,
     /// Without any, the rule applies to all transports.
     pub(crate) transports: Vec<String>,
@@ -58,29 +61,31 @@ impl DestinationLimits {
         let Some(host) = to.best_host() else {
             return (format!("transport {}", to.transport).into(), None);
         };
-        let host_name = || match host.port {
-            25 => Cow::Borrowed(&*host.name),
-            port => format!("{}:{port}", host.name).into(),
-        };
-        let applies = |rule: &&DestinationRule| rule.applies(&host.name, &to.transport);
-        if let Some(rule) = self.0.iter().find(applies) {
-            let name = match rule.hosts.is_empty() {
-                true => format!("{} ({})", host_name(), rule.name).into(),
-                false => Cow::Borrowed(&*rule.name),
+        if let Some(rule) = self.0.iter().find(|rule| rule.applies(&host.name, &to.transport)) {
+            let name = if rule.hosts.is_empty() {
+                format!("{} ({})", host_and_port(host), rule.name).into()
+            } else {
+                Cow::Borrowed(&*rule.name)
             };
             return (name, Some(rule));
         }
-        let is_replaced =
-            |default: &&DestinationRule| self.0.iter().any(|it| it.name == default.name);
-        let rule = DEFAULTS.iter().filter(|rule| !is_replaced(rule)).find(applies);
-        let name = rule.map_or_else(host_name, |rule| Cow::Borrowed(&*rule.name));
-        // LMTP carries no outgoing mail.
-        let is_apart = is_own && to.protocol == Protocol::Smtp;
-        (if is_apart { [&name, " (own domains)"].concat().into() } else { name }, rule)
+
+        let mut defaults = DEFAULTS.iter().filter(|default| !self.defines(&default.name));
+        let rule = defaults.find(|rule| rule.applies(&host.name, &to.transport));
+        let mut name = rule.map_or_else(|| host_and_port(host), |rule| Cow::Borrowed(&*rule.name));
+        // LMTP carries no outgoing mail, so it needs no second queue.
+        if is_own && to.protocol == Protocol::Smtp {
+            name = [&name, " (own domains)"].concat().into();
+        }
+        (name, rule)
     }
 
-    /// Whether what a host of a destination replies says something about its whole queue. Anybody
-    /// can list a provider's host first, and their own behind it.
+    fn defines(&self, name: &str) -> bool {
+        self.0.iter().any(|rule| rule.name == name)
+    }
+
+    /// Whether a reply from `host` may affect the whole queue of a destination. Not all of its hosts
+    /// qualify, because anybody can list a provider's host as their first MX and their own behind it.
     #[must_use]
     pub fn speaks_for_queue(&self, to: &Destination, host: &str) -> bool {
         let rule = self.of(to, false).1.filter(|rule| !rule.hosts.is_empty());
@@ -92,14 +97,26 @@ impl DestinationLimits {
 impl DestinationRule {
     fn applies(&self, host: &str, transport: &str) -> bool {
         let host = host.trim_end_matches('.').as_bytes();
-        let matches = |pattern: &String| match pattern.strip_prefix('*') {
-            Some(end) => {
-                host[host.len().saturating_sub(end.len())..].eq_ignore_ascii_case(end.as_bytes())
-            }
-            None => host.eq_ignore_ascii_case(pattern.as_bytes()),
-        };
-        (self.hosts.is_empty() || self.hosts.iter().any(matches))
+        (self.hosts.is_empty() || self.hosts.iter().any(|pattern| matches_host(pattern, host)))
             && (self.transports.is_empty() || self.transports.iter().any(|name| name == transport))
+    }
+}
+
+/// Matches a host name against a pattern that may begin with `*`, ignoring case.
+fn matches_host(pattern: &str, host: &[u8]) -> bool {
+    match pattern.strip_prefix('*') {
+        Some(end) => {
+            host[host.len().saturating_sub(end.len())..].eq_ignore_ascii_case(end.as_bytes())
+        }
+        None => host.eq_ignore_ascii_case(pattern.as_bytes()),
+    }
+}
+
+/// Returns the name of a host, with its port unless that is the default.
+fn host_and_port(host: &Host) -> Cow<'_, str> {
+    match host.port {
+        SMTP_PORT => Cow::Borrowed(&host.name),
+        port => format!("{}:{port}", host.name).into(),
     }
 }
 

@@ -12,7 +12,7 @@ use kdl::{KdlDocument, KdlEntry, KdlNode, KdlValue};
 pub use world::{dns, eval_context};
 
 /// Files of the example that are used unchanged.
-const KEPT: [(&str, &str); 14] = [
+const UNCHANGED_FILES: [(&str, &str); 14] = [
     ("tables/badtlds", include_str!("../../../deploy/cambridge/tables/badtlds")),
     ("tables/domainlist", include_str!("../../../deploy/cambridge/tables/domainlist")),
     ("tables/longshort", include_str!("../../../deploy/cambridge/tables/longshort")),
@@ -81,28 +81,31 @@ pub fn content(
     filters: &[(&str, &str)],
 ) -> io::Result<Vec<(&'static str, String)>> {
     let mut files: Vec<(&str, String)> =
-        KEPT.iter().map(|(name, content)| (*name, (*content).to_owned())).collect();
-    let users = |value: &dyn Fn(&str, &str) -> String| {
-        let mut text = String::new();
-        for (user, hash) in accounts {
-            // Writing to a `String` cannot fail.
-            let _ = writeln!(text, "{user} {}", value(user, hash));
-        }
-        text
-    };
+        UNCHANGED_FILES.iter().map(|(name, content)| (*name, (*content).to_owned())).collect();
     files.push(("policy.kdl", policy(sink.port(), filters)?));
     files.push(("tables/addrparams", addrparams(nodes)));
     files.push(("tables/bad_nets", without_loopback(BAD_NETS)));
     files.push(("tables/cudn_nets", "# Who may relay.\n127.0.0.0/9\n".to_owned()));
     files.push(("tables/special_routes", to_sink(SPECIAL_ROUTES, sink)));
-    files.push(("users/cyrus", users(&|_, _| lmtp.to_string())));
-    files.push(("users/cam_aliases", users(&|user, _| format!("{user}@hermes.cam.ac.uk"))));
-    files.push(("users/passwd", users(&|_, hash| hash.to_owned())));
+    files.push(("users/cyrus", user_table(accounts, |_, _| lmtp.to_string())));
+    let aliases = user_table(accounts, |user, _| format!("{user}@hermes.cam.ac.uk"));
+    files.push(("users/cam_aliases", aliases));
+    files.push(("users/passwd", user_table(accounts, |_, hash| hash.to_owned())));
     files.push(("users/helpdesk", HELP_DESK.to_owned()));
     files.push(("users/cancelled", "# Users whose accounts are cancelled.\n".to_owned()));
     let comments = SETTINGS.split_inclusive('\n').filter(|line| line.starts_with('#'));
     files.push(("users/settings", comments.collect()));
     Ok(files)
+}
+
+/// Returns a table with a line for each account. `value` gets the user and their hash.
+fn user_table(accounts: &[(String, String)], value: impl Fn(&str, &str) -> String) -> String {
+    let mut text = String::new();
+    for (user, hash) in accounts {
+        // Writing to a `String` cannot fail.
+        let _ = writeln!(text, "{user} {}", value(user, hash));
+    }
+    text
 }
 
 /// The addresses of each node, and those that a load balancer would own.
@@ -137,47 +140,56 @@ fn to_sink(routes: &str, sink: SocketAddr) -> String {
 fn policy(smtp_port: u16, filters: &[(&str, &str)]) -> io::Result<String> {
     let mut document = KdlDocument::parse_v2(POLICY).map_err(io::Error::other)?;
     if let Some(block) = document.get_mut("filters") {
-        let define = |&(kind, server): &(&str, &str)| {
-            format!("    {kind} {kind:?} server={server:?} timeout={FILTER_TIMEOUT:?}\n")
-        };
-        let text: String = filters.iter().map(define).collect();
+        let mut text = String::new();
+        for (kind, server) in filters {
+            let _ =
+                writeln!(text, "    {kind} {kind:?} server={server:?} timeout={FILTER_TIMEOUT:?}");
+        }
         if !filters.is_empty() {
             let inner = KdlDocument::parse_v2(&format!("\n{text}")).map_err(io::Error::other)?;
             block.set_children(inner);
         }
     }
-    each_node(&mut document, &mut |node| {
-        let (name, first) = (node.name().value().to_owned(), node.entry(0).is_some());
-        if name == "smtp_accept_max_per_relay_host" && first {
-            node.entries_mut().iter_mut().for_each(|entry| {
-                replace(entry, KdlValue::Integer(CONNECTIONS_PER_RELAY_HOST));
-            });
-        }
-        if LOAD_LIMITS.contains(&name.as_str()) && first {
-            // All nodes, their clients and maybe a compiler share one machine.
-            node.entries_mut().iter_mut().for_each(|entry| {
-                replace(entry, KdlValue::Integer(LOAD_RESERVE));
-            });
-        }
-        for entry in node.entries_mut() {
-            match (name.as_str(), entry.name().map(|name| name.value())) {
-                ("smtp", Some("port")) => replace(entry, KdlValue::Integer(smtp_port.into())),
-                (_, Some("passes")) => {
-                    let names = running(entry.value().as_string().unwrap_or_default(), filters);
-                    if !names.is_empty() {
-                        replace(entry, KdlValue::String(names));
-                    }
+    each_node(&mut document, &mut |node| adapt_node(node, smtp_port, filters));
+    Ok(without_missing_filters(document.to_string(), filters))
+}
+
+/// Replaces the values in one statement that depend on the site.
+fn adapt_node(node: &mut KdlNode, smtp_port: u16, filters: &[(&str, &str)]) {
+    let name = node.name().value().to_owned();
+    let has_value = node.entry(0).is_some();
+    if name == "smtp_accept_max_per_relay_host" && has_value {
+        node.entries_mut().iter_mut().for_each(|entry| {
+            replace(entry, KdlValue::Integer(CONNECTIONS_PER_RELAY_HOST));
+        });
+    }
+    if LOAD_LIMITS.contains(&name.as_str()) && has_value {
+        // All nodes, their clients and maybe a compiler share one machine.
+        node.entries_mut().iter_mut().for_each(|entry| {
+            replace(entry, KdlValue::Integer(LOAD_RESERVE));
+        });
+    }
+    for entry in node.entries_mut() {
+        match (name.as_str(), entry.name().map(|name| name.value())) {
+            ("smtp", Some("port")) => replace(entry, KdlValue::Integer(smtp_port.into())),
+            (_, Some("passes")) => {
+                let names = running(entry.value().as_string().unwrap_or_default(), filters);
+                if !names.is_empty() {
+                    replace(entry, KdlValue::String(names));
                 }
-                (_, Some("dnslists")) => {
-                    let lists = entry.value().as_string().map(dns_lists).unwrap_or_default();
-                    replace(entry, KdlValue::String(lists));
-                }
-                _ => {}
             }
+            (_, Some("dnslists")) => {
+                let lists = entry.value().as_string().map(dns_lists).unwrap_or_default();
+                replace(entry, KdlValue::String(lists));
+            }
+            _ => {}
         }
-    });
-    // `/-` turns off what needs a filter that does not run, so that people still see how to use it.
-    let mut text = document.to_string();
+    }
+}
+
+/// Comments out the statements that need a filter which does not run. They stay visible behind
+/// KDL's `/-`, so that people still see how to use them.
+fn without_missing_filters(mut text: String, filters: &[(&str, &str)]) -> String {
     let has_scores = filters.iter().any(|(kind, _)| SCORING.contains(kind));
     for (is_possible, start) in [
         (!filters.is_empty(), "filters {"),
@@ -193,15 +205,19 @@ fn policy(smtp_port: u16, filters: &[(&str, &str)]) -> io::Result<String> {
             .replace("require passes=\"virus\"", "/- require passes=\"virus\"")
             .replace("endpass=#true passes=", "/- endpass=#true /- passes=");
     }
-    Ok(text)
+    text
 }
 
 /// Returns the running filters that stand for the example's filters `virus` and `spam`.
 fn running(names: &str, filters: &[(&str, &str)]) -> String {
-    let stands_for = |kind: &&str| if SCORING.contains(kind) { "spam" } else { "virus" };
-    let kinds = filters.iter().map(|(kind, _)| *kind);
-    let kinds = kinds.filter(|kind| names.split(' ').any(|name| name == stands_for(kind)));
-    kinds.collect::<Vec<_>>().join(" ")
+    let mut kinds = Vec::new();
+    for (kind, _) in filters {
+        let example_name = if SCORING.contains(kind) { "spam" } else { "virus" };
+        if names.split(' ').any(|name| name == example_name) {
+            kinds.push(*kind);
+        }
+    }
+    kinds.join(" ")
 }
 
 /// Replaces a DNS list. Lists of names keep their subject.

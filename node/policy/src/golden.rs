@@ -29,25 +29,33 @@ const DECISIONS: &str = include_str!("golden/decisions.txt");
 const CAMBRIDGE: &str = include_str!("golden/cambridge.txt");
 const WORLD: &str = include_str!("golden/world.zone");
 
+fn without_final_dot(name: &str) -> &str {
+    name.strip_suffix('.').expect("an absolute name")
+}
+
+fn without_brackets(address: &str) -> &str {
+    address.trim_matches(['<', '>'])
+}
+
 /// Loads the DNS records of `world.zone`, which the cases in `cambridge.txt` need.
 fn world() -> FixedDns {
-    let bare = |name: &str| name.strip_suffix('.').expect("an absolute name").to_owned();
     let mut dns = FixedDns::default();
     for line in WORLD.lines().filter(|line| !line.is_empty()) {
         let (name, rest) = line.split_once(' ').unwrap();
         let (kind, data) = rest.trim_start().split_once(' ').unwrap_or_default();
-        let (name, data) = (name.trim_end_matches('.'), data.trim_start());
+        let name = name.trim_end_matches('.');
+        let data = data.trim_start();
         dns = match kind {
-            _ if name == ";" && kind == "SERVFAIL" => dns.broken(&bare(data)),
+            _ if name == ";" && kind == "SERVFAIL" => dns.broken(without_final_dot(data)),
             _ if name == ";" => dns,
             "MX" => {
                 let (preference, host) = data.split_once(' ').unwrap();
-                dns.with_mx(name, preference.parse().unwrap(), &bare(host))
+                dns.with_mx(name, preference.parse().unwrap(), without_final_dot(host))
             }
             "A" | "AAAA" => dns.with_address(name, data.parse().unwrap()),
             "PTR" => {
                 let name = Name::from_ascii(format!("{name}.")).unwrap();
-                dns.with_pointer(name.parse_arpa_name().unwrap().addr(), &bare(data))
+                dns.with_pointer(name.parse_arpa_name().unwrap().addr(), without_final_dot(data))
             }
             "TXT" => dns.with_text(name, data.trim_matches('"')),
             _ => panic!("world.zone: {line}"),
@@ -57,15 +65,16 @@ fn world() -> FixedDns {
 }
 
 fn connection(client: &str, server: &str, helo: &str, user: &str) -> Connection {
-    let address = |text: &str, port| SocketAddr::new(text.parse().unwrap(), port);
     let (host, service) = match server.split_once('/') {
         Some((host, "587")) => (host, Service::Submission),
         _ => (server, Service::Smtp),
     };
+    let client = SocketAddr::new(client.parse().unwrap(), 40_000);
+    let server = SocketAddr::new(host.parse().unwrap(), 25);
     Connection {
         helo: Some(helo.to_owned()),
-        authenticated: (user != "-").then(|| user.to_owned()),
-        ..Connection::new(address(client, 40_000), address(host, 25), service)
+        authenticated: if user == "-" { None } else { Some(user.to_owned()) },
+        ..Connection::new(client, server, service)
     }
 }
 
@@ -199,23 +208,24 @@ fn spoken(explanation: &Explanation) -> String {
     text
 }
 
-pub(crate) fn shown(targets: &[Target]) -> String {
-    let one = |target: &Target| {
-        let result = match &target.result {
-            RouteResult::Deliver(to) => {
-                let hosts = to.hosts.iter().map(|host| format!("{}:{}", host.name, host.port));
-                let program = to.program.iter().map(|program| program.words.join(" "));
-                let to_what = hosts.chain(program).collect::<Vec<_>>().join(" ");
-                format!("{} {to_what}", to.router).trim_end().to_owned()
-            }
-            RouteResult::Fail(why) => format!("** {why}"),
-            RouteResult::Defer(why) => format!("== {why}"),
-            RouteResult::Expand(into) => format!("expands to {}", into.join(" ")),
-        };
-        let from = target.errors_to.as_ref().map_or(String::new(), |from| format!(" F={from}"));
-        format!("{} {result}{from}", target.address)
+fn shown_target(target: &Target) -> String {
+    let result = match &target.result {
+        RouteResult::Deliver(to) => {
+            let hosts = to.hosts.iter().map(|host| format!("{}:{}", host.name, host.port));
+            let program = to.program.iter().map(|program| program.words.join(" "));
+            let to_what = hosts.chain(program).collect::<Vec<_>>().join(" ");
+            format!("{} {to_what}", to.router).trim_end().to_owned()
+        }
+        RouteResult::Fail(why) => format!("** {why}"),
+        RouteResult::Defer(why) => format!("== {why}"),
+        RouteResult::Expand(into) => format!("expands to {}", into.join(" ")),
     };
-    targets.iter().map(one).collect::<Vec<_>>().join("; ")
+    let from = target.errors_to.as_ref().map_or(String::new(), |from| format!(" F={from}"));
+    format!("{} {result}{from}", target.address)
+}
+
+pub(crate) fn shown(targets: &[Target]) -> String {
+    targets.iter().map(shown_target).collect::<Vec<_>>().join("; ")
 }
 
 #[tokio::test]
@@ -238,7 +248,8 @@ fn cambridge() -> Arc<Configuration> {
 /// Runs all cases of a file. Returns the file with actual results, and how often each rule and
 /// condition was used.
 async fn follow(configuration: &Configuration, dns: &FixedDns, cases: &str) -> (String, Coverage) {
-    let (mut actual, mut coverage) = (String::new(), Coverage::default());
+    let mut actual = String::new();
+    let mut coverage = Coverage::default();
     for line in cases.lines() {
         if line.is_empty() || line.starts_with('#') {
             let _ = writeln!(actual, "{line}");
@@ -256,14 +267,13 @@ async fn follow(configuration: &Configuration, dns: &FixedDns, cases: &str) -> (
         let [client, server, helo, user, sender, recipients] = *words.as_slice() else {
             panic!("expected six words: {line}");
         };
-        let bare = |text| str::trim_matches(text, ['<', '>']);
-        let recipients: Vec<&str> = recipients.split(',').map(bare).collect();
+        let recipients: Vec<&str> = recipients.split(',').map(without_brackets).collect();
         let mut connection = connection(client, server, helo, user);
         let eval_context = EvaluationContext { dns: Arc::new(dns.clone()), ..eval_context(queue) };
         let (reply, decision, explanations) = explained_reply(
             configuration,
             &mut connection,
-            bare(sender),
+            without_brackets(sender),
             &recipients,
             checks,
             &eval_context,
@@ -275,7 +285,7 @@ async fn follow(configuration: &Configuration, dns: &FixedDns, cases: &str) -> (
             let recipient = recipients.last().unwrap();
             let personality = configuration.personality_of(connection.ends()).acl;
             let context = MessageContext {
-                sender: bare(sender),
+                sender: without_brackets(sender),
                 personality: &personality,
                 ..<_>::default()
             };
@@ -306,7 +316,8 @@ fn compare(file: &str, expected: &str, actual: &str) {
 #[tokio::test]
 async fn submission_settings_depend_on_the_personality() {
     let configuration = loaded();
-    let (sender, recipient) = ("spqr1@hermes.cam.ac.uk", "x@example.org");
+    let sender = "spqr1@hermes.cam.ac.uk";
+    let recipient = "x@example.org";
     for (server, user, submission) in [
         ("127.10.1.2", "-", Some(Submission { sender_retain: true, domain: None })),
         (
@@ -334,7 +345,8 @@ async fn submission_settings_depend_on_the_personality() {
 async fn busy_node_defers_the_whole_session() {
     let configuration = loaded();
     let mut connection = connection("127.200.0.1", "127.10.1.1", "client.host.example", "-");
-    let (sender, recipient) = ("x@example.org", "spqr1@hermes.cam.ac.uk");
+    let sender = "x@example.org";
+    let recipient = "spqr1@hermes.cam.ac.uk";
     let (text, _) =
         reply(&configuration, &mut connection, sender, recipient, &eval_context(301)).await;
     assert_eq!(text, "451 Sorry, too busy. Try again later.");

@@ -125,7 +125,8 @@ impl<'a> Hash<'a> {
         let hash = match scheme.as_str() {
             name if CRYPTS.contains(&name) => return crypt(rest),
             "MD5" if rest.starts_with('$') => return crypt(rest),
-            "PLAIN" | "CLEAR" | "CLEARTEXT" => (!rest.is_empty()).then_some(Self::Plain(rest)),
+            "PLAIN" | "CLEAR" | "CLEARTEXT" if rest.is_empty() => None,
+            "PLAIN" | "CLEAR" | "CLEARTEXT" => Some(Self::Plain(rest)),
             "SCRAM-SHA-256" => scram(rest),
             "PBKDF2" => pbkdf2(rest),
             name => return digest(name, rest),
@@ -137,30 +138,31 @@ impl<'a> Hash<'a> {
 /// Returns a fault for each user whose hash fits no password, unless that is meant as a lock.
 #[must_use]
 pub fn faults(tables: &Tables) -> Vec<TableError> {
-    let fault = |(user, hash, line): (&str, &str, usize)| match Hash::parse(hash) {
+    let all = tables.entries(TABLE).filter_map(|(user, hash, line)| entry_fault(user, hash, line));
+    let mut faults: Vec<TableError> = all.take(CONFIGURATION_ERRORS_MAX).collect();
+    faults.sort_by_key(|fault| fault.line);
+    faults
+}
+
+fn entry_fault(user: &str, hash: &str, line: usize) -> Option<TableError> {
+    match Hash::parse(hash) {
         Err(error @ (BadHash::Unknown | BadHash::Damaged)) if !hash.is_empty() => {
             let what = format!("{user:?} can never log in: {error}");
             Some(TableError { file: TABLE.to_owned(), line, what })
         }
         _ => None,
-    };
-    let mut faults: Vec<TableError> =
-        tables.entries(TABLE).filter_map(fault).take(CONFIGURATION_ERRORS_MAX).collect();
-    faults.sort_by_key(|fault| fault.line);
-    faults
+    }
 }
 
-/// Reads a hash of the form `$TYPE$…`.
+/// Reads a hash of the form `$TYPE$…`. Each type fixes the number of its fields and the length of
+/// its checksum.
 fn crypt(text: &str) -> Result<Hash<'_>, BadHash> {
     if text.starts_with(['*', '!']) {
         return Err(BadHash::Locked);
     }
     let fields: Vec<&str> = text.strip_prefix('$').ok_or(BadHash::Unknown)?.split('$').collect();
     let Some((kind, fields)) = fields.split_first() else { return Err(BadHash::Unknown) };
-    let is_encoded = |text: &str, length: usize| {
-        let is_digit = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/');
-        text.len() == length && text.bytes().all(is_digit)
-    };
+
     let sha_length = if *kind == "5" { 43 } else { 86 };
     match (*kind, fields) {
         ("1", &[salt, checksum]) if salt.len() <= 8 && is_encoded(checksum, 22) => {
@@ -190,25 +192,43 @@ fn crypt(text: &str) -> Result<Hash<'_>, BadHash> {
     }
 }
 
+/// Whether a text consists of exactly `length` digits of crypt's base64.
+fn is_encoded(text: &str, length: usize) -> bool {
+    text.len() == length
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/'))
+}
+
 fn number(text: &str, prefix: &str) -> Option<u32> {
     text.strip_prefix(prefix)?.parse().ok()
 }
 
-/// The lengths are the least that the PHC string format allows.
 fn is_argon2(costs: &str, salt: &str, key: &str) -> bool {
-    let has_cost = |name| costs.split(',').any(|cost| number(cost, name).is_some_and(|n| n > 0));
-    let has_bytes = |text, least| STANDARD_NO_PAD.decode(text).is_ok_and(|it| it.len() >= least);
-    ["m=", "t=", "p="].into_iter().all(has_cost) && has_bytes(salt, 8) && has_bytes(key, 10)
+    // These are the least that the PHC string format allows.
+    const SALT_BYTES_MIN: usize = 8;
+    const KEY_BYTES_MIN: usize = 10;
+
+    ["m=", "t=", "p="].into_iter().all(|name| has_cost(costs, name))
+        && STANDARD_NO_PAD.decode(salt).is_ok_and(|salt| salt.len() >= SALT_BYTES_MIN)
+        && STANDARD_NO_PAD.decode(key).is_ok_and(|key| key.len() >= KEY_BYTES_MIN)
+}
+
+fn has_cost(costs: &str, name: &str) -> bool {
+    costs.split(',').any(|cost| number(cost, name).is_some_and(|n| n > 0))
 }
 
 /// Reads `ITERATIONS,SALT,STORED KEY,SERVER KEY`.
 fn scram(text: &str) -> Option<Hash<'_>> {
     let mut fields = text.split(',');
     let iterations = iterations(fields.next()?)?.get();
-    let mut bytes = || STANDARD.decode(fields.next()?).ok();
-    let (salt, stored_key, server_key) = (bytes()?, bytes()?, bytes()?);
-    let is_good = [stored_key.len(), server_key.len()] == [Algorithm::Sha256.bytes(); 2];
-    is_good.then_some(Hash::Scram { iterations, salt, stored_key, server_key })
+    let salt = STANDARD.decode(fields.next()?).ok()?;
+    let stored_key = STANDARD.decode(fields.next()?).ok()?;
+    let server_key = STANDARD.decode(fields.next()?).ok()?;
+
+    let key_length = Algorithm::Sha256.bytes();
+    if stored_key.len() != key_length || server_key.len() != key_length {
+        return None;
+    }
+    Some(Hash::Scram { iterations, salt, stored_key, server_key })
 }
 
 /// Reads `$1$SALT$ITERATIONS$KEY`.
@@ -235,9 +255,12 @@ fn digest<'a>(scheme: &str, text: &str) -> Result<Hash<'a>, BadHash> {
         "" | "B64" | "BASE64" => STANDARD.decode(text).ok(),
         _ => return Err(BadHash::Unknown),
     };
-    let fits =
-        |bytes: &Vec<u8>| if is_salted { bytes.len() > length } else { bytes.len() == length };
-    let mut digest = bytes.filter(fits).ok_or(BadHash::Damaged)?;
+
+    let mut digest = bytes.ok_or(BadHash::Damaged)?;
+    let has_length = if is_salted { digest.len() > length } else { digest.len() == length };
+    if !has_length {
+        return Err(BadHash::Damaged);
+    }
     let salt = digest.split_off(length);
     Ok(Hash::Digest { algorithm, digest, salt })
 }

@@ -53,7 +53,7 @@ pub struct Answer {
 
 /// Whether an event keeps to its rate. Only an event within the rate is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub(crate) enum RateOutcome {
     Within,
     Over,
     /// The rest of the limit may be on a node that does not answer, or was lost in a restart.
@@ -81,10 +81,10 @@ impl Rate {
         Self::new(times.parse().ok()?, time(period)?)
     }
 
-    /// Returns `None` if there is no time for each event.
+    /// Returns `None` if `times` is 0, or leaves less than a nanosecond for each event.
     pub fn new(times: u32, time: Duration) -> Option<Self> {
         let rate = Self { times: NonZeroU32::new(times)?, time };
-        (rate.each() > Duration::ZERO).then_some(rate)
+        if rate.each().is_zero() { None } else { Some(rate) }
     }
 
     fn each(&self) -> Duration {
@@ -113,7 +113,7 @@ impl Rates {
     /// Counts one event of `key` and returns true if it exceeds the rate, or may do so. Events
     /// beyond the rate do not count.
     pub async fn is_over(&self, rate: Rate, key: &str) -> bool {
-        self.charge(Charge::new(rate, key)).await != Outcome::Within
+        self.charge(Charge::new(rate, key)).await != RateOutcome::Within
     }
 
     /// Takes back an event, because its mail was not accepted.
@@ -122,20 +122,20 @@ impl Rates {
     }
 
     /// Counts an event if it is within the rate.
-    pub(crate) async fn charge(&self, Charge { rate, id }: Charge) -> Outcome {
+    pub(crate) async fn charge(&self, Charge { rate, id }: Charge) -> RateOutcome {
         let deadline = SystemClock.instant() + WAIT_MAX;
         loop {
             if let Some(outcome) = self.with(|table, now| table.charge(rate, id, now)) {
                 return outcome;
             }
             if SystemClock.instant() >= deadline {
-                return Outcome::Unknown;
+                return RateOutcome::Unknown;
             }
             tokio::time::sleep(ANSWER_PAUSE).await;
         }
     }
 
-    /// Counts an event that happens although its outcome is [`Outcome::Unknown`], so that this node
+    /// Counts an event that happens although its outcome is [`RateOutcome::Unknown`], so that this node
     /// at least keeps to the rate by itself.
     pub(crate) fn overdraw(&self, Charge { id, .. }: Charge) {
         self.with(|table, _| table.overdraw(id));
@@ -183,6 +183,7 @@ impl Rates {
         self.with(|table, now| saved.into_iter().for_each(|saved| table.restore(saved, now)));
     }
 
+    /// Runs `act` under the lock, and wakes [`Self::wanted`] if that has left requests to send.
     fn with<T>(&self, act: impl FnOnce(&mut Table, Instant) -> T) -> T {
         let mut table = self.table.locked();
         let now = SystemClock.instant();

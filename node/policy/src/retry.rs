@@ -69,10 +69,10 @@ pub enum Cause {
     RequireTls,
     /// The message is larger than the limit that the host announces.
     Size,
-    /// The host replied with 4xx. `full`: the mailbox is full.
+    /// The host replied with 4xx. `full` is set if the mailbox is full.
     Reply { to: Stage, code: u16, full: bool },
-    /// The host asked us to slow down. `to` is `None` before `MAIL`. `is_of_rate`: it objects to the
-    /// rate, and is not merely busy.
+    /// The host asked us to slow down. `to` is `None` before `MAIL`. `is_of_rate` is set if the
+    /// host objects to our rate, and is not merely busy.
     Throttled { to: Option<Stage>, code: u16, is_of_rate: bool },
     /// Anything else.
     #[default]
@@ -193,7 +193,6 @@ impl ErrorPattern {
     }
 
     pub(crate) fn matches(&self, error: &DeliveryError) -> bool {
-        let from = |mx: &Option<bool>| mx.is_none() || *mx == error.mx;
         match (self, error.cause) {
             (Self::Any, _)
             | (Self::LostConnection, Cause::LostConnection)
@@ -201,7 +200,9 @@ impl ErrorPattern {
             | (Self::Quota, Cause::Reply { full: true, .. }) => true,
             (Self::Refused(mx), Cause::Refused)
             | (Self::TimeoutConnect(mx), Cause::TimeoutConnect)
-            | (Self::Timeout(mx), Cause::Timeout | Cause::TimeoutConnect) => from(mx),
+            | (Self::Timeout(mx), Cause::Timeout | Cause::TimeoutConnect) => {
+                mx.is_none() || *mx == error.mx
+            }
             (
                 Self::Reply(stage, digits),
                 Cause::Reply { to, code, .. } | Cause::Throttled { to: Some(to), code, .. },
@@ -228,9 +229,16 @@ pub struct BadRetryRule {
     what: String,
 }
 
+impl BadRetryRule {
+    fn new(step: &str, what: impl Into<String>) -> Self {
+        const SHOWN_CHARS_MAX: usize = 80;
+        Self { step: step.chars().take(SHOWN_CHARS_MAX).collect(), what: what.into() }
+    }
+}
+
 impl RetryRule {
     /// Returns the time until the next attempt, after one has failed at this `age` of the message.
-    /// `None`: give up. The last wait ends with the rule, so that the message is given up on time.
+    /// `None` means giving up. The last wait ends with the rule, so that this happens on time.
     #[must_use]
     pub fn next(&self, age: Duration) -> Option<Duration> {
         let end = self.expires_after();
@@ -279,21 +287,17 @@ impl FromStr for RetryRule {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut steps: Vec<Step> = Vec::new();
         for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {
-            let bad = |what: &str| BadRetryRule {
-                step: part.chars().take(80).collect(),
-                what: what.to_owned(),
-            };
-            let step = parse_step(part).map_err(|what| bad(&what))?;
+            let step = parse_step(part)?;
             if steps.last().is_some_and(|before| before.until >= step.until) {
-                return Err(bad("must end later than the step before it"));
+                return Err(BadRetryRule::new(part, "must end later than the step before it"));
             }
             if steps.len() == RETRY_STEPS_MAX {
-                return Err(bad("too many steps"));
+                return Err(BadRetryRule::new(part, "too many steps"));
             }
             steps.push(step);
         }
         if steps.is_empty() {
-            return Err(BadRetryRule { step: String::new(), what: "no steps".to_owned() });
+            return Err(BadRetryRule::new("", "no steps"));
         }
         Ok(Self { steps })
     }
@@ -303,7 +307,8 @@ impl fmt::Display for RetryRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (number, step) in self.steps.iter().enumerate() {
             let separator = if number == 0 { "" } else { "; " };
-            let (until, interval) = (exim_time(step.until), exim_time(step.interval));
+            let until = exim_time(step.until);
+            let interval = exim_time(step.interval);
             if step.factor > 1.0 {
                 write!(f, "{separator}G,{until},{interval},{}", step.factor)?;
             } else {
@@ -314,28 +319,34 @@ impl fmt::Display for RetryRule {
     }
 }
 
-fn parse_step(text: &str) -> Result<Step, String> {
-    let fields: Vec<&str> = text.split(',').map(str::trim).collect();
+/// Parses `F,UNTIL,INTERVAL` (fixed intervals) or `G,UNTIL,INTERVAL,FACTOR` (growing ones).
+fn parse_step(step: &str) -> Result<Step, BadRetryRule> {
+    let fields: Vec<&str> = step.split(',').map(str::trim).collect();
     let (letter, until, interval, factor) = match fields.as_slice() {
         [letter @ ("F" | "f"), until, interval] => (letter, until, interval, None),
         [letter @ ("G" | "g"), until, interval, factor] => (letter, until, interval, Some(factor)),
-        _ => return Err("wrong number of fields".to_owned()),
+        _ => return Err(BadRetryRule::new(step, "wrong number of fields")),
     };
-    let until = parse_exim_time(until).ok_or_else(|| format!("{until:?} is not a valid time"))?;
-    let interval =
-        parse_exim_time(interval).ok_or_else(|| format!("{interval:?} is not a valid time"))?;
+
+    let until = parse_time(step, until)?;
+    let interval = parse_time(step, interval)?;
     if !(RETRY_INTERVAL_MIN..=RETRY_INTERVAL_MAX).contains(&interval) {
-        return Err("the interval must be between 1s and 1d".to_owned());
+        return Err(BadRetryRule::new(step, "the interval must be between 1s and 1d"));
     }
-    let factor = match factor {
-        None => 1.0,
-        Some(text) => text
-            .parse()
-            .ok()
-            .filter(|f: &f64| (1.0..=100.0).contains(f))
-            .ok_or_else(|| format!("factor {text:?} of {letter} is not between 1 and 100"))?,
-    };
-    Ok(Step { until, interval, factor })
+
+    let Some(text) = factor else { return Ok(Step { until, interval, factor: 1.0 }) };
+    match text.parse::<f64>() {
+        Ok(factor) if (1.0..=100.0).contains(&factor) => Ok(Step { until, interval, factor }),
+        _ => {
+            let what = format!("factor {text:?} of {letter} is not between 1 and 100");
+            Err(BadRetryRule::new(step, what))
+        }
+    }
+}
+
+fn parse_time(step: &str, time: &str) -> Result<Duration, BadRetryRule> {
+    parse_exim_time(time)
+        .ok_or_else(|| BadRetryRule::new(step, format!("{time:?} is not a valid time")))
 }
 
 #[cfg(test)]

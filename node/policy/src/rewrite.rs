@@ -84,7 +84,7 @@ struct Rule {
     set: RuleSet,
     place: Place,
     pattern: Pattern,
-    /// `None`: a match does not change the address.
+    /// The replacement for a pattern, or `None` if a match leaves the address as it is.
     to: Option<Template<OneAddress>>,
     flags: Flags,
 }
@@ -106,8 +106,11 @@ enum DomainPattern {
 struct Flags {
     /// One bit for each position of an address.
     places: u8,
+    /// `q`: try no further rule after this one has matched.
     quit: bool,
+    /// `R`: apply the rule again to its own result.
     repeat: bool,
+    /// `w`: see [`Rewriting::whole`].
     whole: bool,
 }
 
@@ -160,7 +163,7 @@ impl fmt::Display for AddressPlace {
 }
 
 impl Rewrites {
-    /// Applies the block without a name to an address. `None`: it does not change.
+    /// Applies the block without a name to an address. Returns `None` if it does not change.
     pub(crate) fn apply(
         &self,
         definitions: &Definitions,
@@ -195,6 +198,7 @@ impl Rewrites {
         misfit.map_or(Ok(rewriting), Err)
     }
 
+    /// Applies the rules of a block in order. `misfit` receives the first value that does not fit.
     fn apply_all(
         &self,
         set: &RuleSet,
@@ -217,12 +221,14 @@ impl Rewrites {
             let srs_domain = definitions.options.srs_domain.as_deref();
             reverses_srs = ReturnPaths::tag_kind(address, srs_domain) == Some(TagKind::Srs);
         }
+
         for (number, rule) in rules.iter().enumerate() {
             if rule.flags.places & place.bit() == 0 || rule.set != *set {
                 continue;
             }
             let mut matched = false;
-            for _ in 0..if rule.flags.repeat { REWRITE_REPEATS_MAX } else { 1 } {
+            let rounds = if rule.flags.repeat { REWRITE_REPEATS_MAX } else { 1 };
+            for _ in 0..rounds {
                 let Some(new) = rule.apply(&current, definitions) else { break };
                 matched = true;
                 let new = match new {
@@ -232,7 +238,8 @@ impl Rewrites {
                         None
                     }
                 };
-                let Some(new) = new.filter(|new| is_good(new, address) && **new != *current) else {
+                let Some(new) = new.filter(|new| may_replace(new, address) && **new != *current)
+                else {
                     break;
                 };
                 current = Cow::Owned(new);
@@ -243,10 +250,13 @@ impl Rewrites {
                 break;
             }
         }
+
         let rule = last?;
         let new = current.into_owned();
-        let old = (new != address).then(|| address.to_owned())?;
-        Some(Rewriting { place, old, new, rule, whole, reverses_srs })
+        if new == address {
+            return None;
+        }
+        Some(Rewriting { place, old: address.to_owned(), new, rule, whole, reverses_srs })
     }
 
     /// Whether any rule of a block applies to headers.
@@ -255,33 +265,41 @@ impl Rewrites {
             || self.rules.iter().any(|rule| rule.flags.places & HEADER != 0 && rule.set == *set)
     }
 
-    /// Applies the rule `qualify` of a block to a header. `None`: nothing changes.
+    /// Applies the rule `qualify` of a block to a header. Returns `None` if nothing changes.
     pub(crate) fn qualified(&self, set: &RuleSet, header: &[u8]) -> Option<Vec<u8>> {
         let (_, domain) = self.qualify.iter().find(|(own, _)| own == set)?;
         completed(header, || qualified_header(header, domain, Recipients::MayHaveUnquotedNames))
     }
 
     /// Looks up the addresses without a domain in those maps of a block that apply to the whole
-    /// header. `None`: nothing changes.
+    /// header. Returns `None` if nothing changes.
     pub(crate) fn mapped_names(
         &self,
         set: &RuleSet,
         definitions: &Definitions,
         header: &[u8],
     ) -> Option<Vec<u8>> {
-        let applies = |rule: &&Rule| rule.set == *set && rule.flags.places & HEADER == HEADER;
-        let mapped = |name: &str| {
-            let name = Filled::of_address(name, Origin::OTHER);
-            let found = Match::new(definitions, name.span());
-            self.rules.iter().filter(applies).find_map(|rule| match &rule.pattern {
-                Pattern::Replacer(map @ Replacer::Map(_)) => {
-                    let new = map.apply(&found)?.ok()?.text(&definitions.options.qualify_domain);
-                    is_good(&new, name.shown()).then_some(new)
-                }
-                _ => None,
-            })
-        };
-        completed(header, || replace_bare_names(header, mapped))
+        completed(header, || {
+            replace_bare_names(header, |name| self.mapped_name(set, definitions, name))
+        })
+    }
+
+    /// Returns the address that the first of those maps has for a name.
+    fn mapped_name(&self, set: &RuleSet, definitions: &Definitions, name: &str) -> Option<String> {
+        let name = Filled::of_address(name, Origin::OTHER);
+        let found = Match::new(definitions, name.span());
+        for rule in &self.rules {
+            if rule.set != *set || rule.flags.places & HEADER != HEADER {
+                continue;
+            }
+            let Pattern::Replacer(map @ Replacer::Map(_)) = &rule.pattern else { continue };
+            let Some(Ok(new)) = map.apply(&found) else { continue };
+            let new = new.text(&definitions.options.qualify_domain);
+            if may_replace(&new, name.shown()) {
+                return Some(new);
+            }
+        }
+        None
     }
 
     /// Rewrites the addresses in a header block, which must not include the body. Returns the new
@@ -322,13 +340,16 @@ impl Rewrites {
 
 /// Returns the header that `complete` makes, if it differs and both are within the limit.
 fn completed(header: &[u8], complete: impl FnOnce() -> Vec<u8>) -> Option<Vec<u8>> {
-    let new = (header.len() <= QUALIFIED_BYTES_MAX).then(complete)?;
-    (new.len() <= QUALIFIED_BYTES_MAX && new != header).then_some(new)
+    if header.len() > QUALIFIED_BYTES_MAX {
+        return None;
+    }
+    let new = complete();
+    if new.len() <= QUALIFIED_BYTES_MAX && new != header { Some(new) } else { None }
 }
 
 /// Whether `new` may replace `old`: it must be a valid address, and must not require SMTPUTF8 if
 /// `old` does not.
-fn is_good(new: &str, old: &str) -> bool {
+fn may_replace(new: &str, old: &str) -> bool {
     // A header may have a malformed local part, whose meaning is not known. Quotes would make one up.
     let quotes_malformed = new.starts_with('"')
         && mailbox_fault(&format!("{}@x", AddrSpec::new(old).local())).is_some();

@@ -23,7 +23,9 @@ pub fn policy_text(entry: &str) -> Result<String, String> {
     if !["enforce", "testing", "none"].contains(&mode) {
         return Err(format!("expected the mode enforce, testing or none, but found {mode:?}"));
     }
-    let (mut hosts, mut max_age) = (Vec::new(), MAX_AGE);
+
+    let mut hosts = Vec::new();
+    let mut max_age = MAX_AGE;
     for word in words {
         let host = word.trim_end_matches('.');
         if let Some(seconds) = word.strip_prefix("max_age=") {

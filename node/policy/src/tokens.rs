@@ -4,6 +4,7 @@ use std::sync::{Arc, RwLock};
 
 use aws_lc_rs::hmac::{self, HMAC_SHA256, Key};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
+use data_encoding::BASE32_NOPAD;
 use ppsw_base::RwLockExt as _;
 
 /// Derives our keys from secrets that serve other purposes, too.
@@ -16,66 +17,64 @@ pub struct TokenKeys(Arc<RwLock<Vec<Key>>>);
 impl TokenKeys {
     /// Replaces the keys by those of the cluster's secrets. The last one signs, all are accepted.
     pub fn set<'a>(&self, secrets: impl Iterator<Item = &'a [u8]>) {
-        let derived = |secret| {
-            let tag = hmac::sign(&Key::new(HMAC_SHA256, secret), CONTEXT);
-            Key::new(HMAC_SHA256, tag.as_ref())
-        };
-        *self.0.write_locked() = secrets.map(derived).collect();
+        *self.0.write_locked() = secrets.map(derive_key).collect();
     }
 
-    /// Signs a text for a purpose. `None`: this node does not know the keys yet.
+    /// Signs a text for a purpose. Returns `None` if this node does not know the keys yet.
     pub fn sign(&self, purpose: &str, text: &str) -> Option<String> {
         let keys = self.0.read_locked();
         let tag = hmac::sign(keys.last()?, &signed(purpose, text));
         Some(format!("{}.{}", BASE64.encode(text), BASE64.encode(tag)))
     }
 
-    /// Returns the text that was signed for this purpose. `None`: the signature is not ours.
+    /// Returns the text that was signed for this purpose, or `None` if the signature is not ours.
     pub fn verify(&self, purpose: &str, token: &str) -> Option<String> {
         let (text, tag) = token.split_once('.')?;
         let text = String::from_utf8(BASE64.decode(text).ok()?).ok()?;
-        let (tag, signed) = (BASE64.decode(tag).ok()?, signed(purpose, &text));
+        let tag = BASE64.decode(tag).ok()?;
+        let signed = signed(purpose, &text);
+
         let keys = self.0.read_locked();
-        keys.iter().any(|key| hmac::verify(key, &signed, &tag).is_ok()).then_some(text)
+        let is_ours = keys.iter().any(|key| hmac::verify(key, &signed, &tag).is_ok());
+        if is_ours { Some(text) } else { None }
     }
 
-    /// Returns a truncated MAC that fits into a mail address, whose case may change. `None`: this node does not know the
-    /// keys yet.
+    /// Returns a MAC that is short enough for a mail address, and survives changes of case. Returns
+    /// `None` if this node does not know the keys yet.
     pub fn truncated_mac(&self, purpose: &str, text: &str) -> Option<String> {
         let keys = self.0.read_locked();
         Some(truncated(keys.last()?, purpose, text))
     }
 
     /// Whether a truncated MAC is ours.
-    pub fn verify_truncated(&self, purpose: &str, text: &str, shown: &str) -> bool {
+    pub fn verify_truncated(&self, purpose: &str, text: &str, mac: &str) -> bool {
         let keys = self.0.read_locked();
-        let shown = shown.to_ascii_lowercase();
-        // Each key gives another text, so the time of the comparison helps nobody who lacks the key.
-        keys.iter().any(|key| {
-            let made = truncated(key, purpose, text);
-            made.len() == shown.len()
-                && made.bytes().zip(shown.bytes()).fold(0, |all, (a, b)| all | (a ^ b)) == 0
-        })
+        let mac = mac.to_ascii_lowercase();
+        keys.iter().any(|key| constant_time_eq(&truncated(key, purpose, text), &mac))
     }
 }
 
-/// Digits of truncated MACs (RFC 4648 §6, in lower case).
-const DIGITS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
+/// The length of a truncated MAC: 80 bits, which are 16 digits of base32.
+const TRUNCATED_BYTES: usize = 10;
 
-/// Characters of a truncated MAC: 80 bits.
-const TRUNCATED_CHARS: usize = 16;
-
-fn truncated(key: &Key, purpose: &str, text: &str) -> String {
-    let tag = hmac::sign(key, &signed(purpose, text));
-    let bits = tag
-        .as_ref()
-        .iter()
-        .flat_map(|byte| (0..8).rev().map(move |bit| usize::from(byte >> bit & 1)));
-    let bits: Vec<usize> = bits.take(TRUNCATED_CHARS * 5).collect();
-    let digit = |bits: &[usize]| bits.iter().fold(0, |number, bit| number * 2 + bit);
-    bits.chunks(5).map(|bits| char::from(DIGITS[digit(bits)])).collect()
+fn derive_key(secret: &[u8]) -> Key {
+    let tag = hmac::sign(&Key::new(HMAC_SHA256, secret), CONTEXT);
+    Key::new(HMAC_SHA256, tag.as_ref())
 }
 
+/// Returns the start of the MAC in lower-case base32 (RFC 4648 §6).
+fn truncated(key: &Key, purpose: &str, text: &str) -> String {
+    let tag = hmac::sign(key, &signed(purpose, text));
+    BASE32_NOPAD.encode(&tag.as_ref()[..TRUNCATED_BYTES]).to_ascii_lowercase()
+}
+
+/// Compares two texts in a time that does not reveal where they differ.
+fn constant_time_eq(one: &str, other: &str) -> bool {
+    one.len() == other.len()
+        && one.bytes().zip(other.bytes()).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0
+}
+
+/// Returns the bytes to sign. They include the purpose, so that a token is useless for any other.
 fn signed(purpose: &str, text: &str) -> Vec<u8> {
     [purpose.as_bytes(), b"\0", text.as_bytes()].concat()
 }
@@ -83,6 +82,9 @@ fn signed(purpose: &str, text: &str) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const DIGITS: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
+    const TRUNCATED_CHARS: usize = 16;
 
     #[test]
     fn truncated_mac_fits_into_an_address() {

@@ -4,43 +4,52 @@ use ppsw_proto::control::{self as pb, route_target};
 
 use crate::{
     AskedCondition, Decision, Explanation, TriedRule,
-    route::{Destination, RouteResult, Target, TraceStep},
+    route::{Destination, RouteResult, Target, TraceStep, TriedRouter},
 };
 
 /// Converts the result of [`crate::route::explain`].
 #[must_use]
-pub fn route(targets: Vec<Target>, stops: Vec<TraceStep>) -> pb::RouteReply {
-    let stop = |stop: TraceStep| pb::RouteStop {
-        address: stop.address,
-        parent: stop.parent.and_then(|parent| u32::try_from(parent + 1).ok()).unwrap_or_default(),
-        routers: stop
-            .routers
-            .into_iter()
-            .map(|tried| pb::TriedRouter {
-                name: tried.name,
-                line: tried.place.line,
-                outcome: tried.outcome,
-                lookups: tried.lookups,
-                decides: tried.decides,
-            })
-            .collect(),
+pub fn route(targets: Vec<Target>, steps: Vec<TraceStep>) -> pb::RouteReply {
+    pb::RouteReply {
+        stops: steps.into_iter().map(trace_step).collect(),
+        targets: targets.into_iter().map(target).collect(),
+    }
+}
+
+fn trace_step(step: TraceStep) -> pb::RouteStop {
+    // The message counts steps from 1, so that 0 can mean that there is no parent.
+    let parent = step.parent.and_then(|index| u32::try_from(index + 1).ok());
+    pb::RouteStop {
+        address: step.address,
+        parent: parent.unwrap_or_default(),
+        routers: step.routers.into_iter().map(router).collect(),
+    }
+}
+
+fn router(tried: TriedRouter) -> pb::TriedRouter {
+    pb::TriedRouter {
+        name: tried.name,
+        line: tried.place.line,
+        outcome: tried.outcome,
+        lookups: tried.lookups,
+        decides: tried.decides,
+    }
+}
+
+fn target(target: Target) -> pb::RouteTarget {
+    let fate = match target.result {
+        RouteResult::Deliver(to) => route_target::Fate::Deliver(destination(*to)),
+        RouteResult::Fail(why) => route_target::Fate::Fail(why),
+        RouteResult::Defer(why) => route_target::Fate::Defer(why),
+        // This does not occur, because `explain` follows addresses to their end.
+        RouteResult::Expand(into) => route_target::Fate::Defer(into.join(", ")),
     };
-    let target = |target: Target| pb::RouteTarget {
+    pb::RouteTarget {
         address: target.address,
         copy: target.copy.unwrap_or_default(),
         parents: target.parents,
         errors_to: target.errors_to,
-        fate: Some(match target.result {
-            RouteResult::Deliver(to) => route_target::Fate::Deliver(destination(*to)),
-            RouteResult::Fail(why) => route_target::Fate::Fail(why),
-            RouteResult::Defer(why) => route_target::Fate::Defer(why),
-            // Does not occur, because `explain` follows addresses to their end.
-            RouteResult::Expand(into) => route_target::Fate::Defer(into.join(", ")),
-        }),
-    };
-    pb::RouteReply {
-        stops: stops.into_iter().map(stop).collect(),
-        targets: targets.into_iter().map(target).collect(),
+        fate: Some(fate),
     }
 }
 
@@ -53,8 +62,12 @@ fn destination(to: Destination) -> pb::RouteDestination {
         tls: None,
     });
     let command = to.program.map_or_else(Vec::new, |program| program.words);
-    let (router, transport) = (to.router, to.transport);
-    pb::RouteDestination { router, transport, hosts: hosts.collect(), command }
+    pb::RouteDestination {
+        router: to.router,
+        transport: to.transport,
+        hosts: hosts.collect(),
+        command,
+    }
 }
 
 /// Converts the result of [`crate::Configuration::explain`].

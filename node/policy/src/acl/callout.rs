@@ -118,6 +118,6 @@ fn parse_timeout(text: &str) -> Option<Duration> {
 /// Names of the options of callouts.
 #[cfg(test)]
 pub(crate) fn callout_words() -> impl Iterator<Item = &'static str> {
-    let name = |word: &'static str| word.split('=').next().unwrap_or(word);
-    CALLOUT_WORDS.into_iter().map(name).filter(|word| parse_exim_time(word).is_none())
+    let names = CALLOUT_WORDS.into_iter().map(|word| word.split('=').next().unwrap_or(word));
+    names.filter(|name| parse_exim_time(name).is_none())
 }

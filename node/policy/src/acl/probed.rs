@@ -94,7 +94,8 @@ impl<'a> ProbedRule<'a> {
         let Source::Table(Key::Address(role), search) = &self.rule.check.as_ref()?.source else {
             return None;
         };
-        search.tables.iter().any(|table| self.may_add_recipients(table)).then_some((*role, search))
+        let may_add = search.tables.iter().any(|table| self.may_add_recipients(table));
+        if may_add { Some((*role, search)) } else { None }
     }
 
     fn may_add_recipients(&self, table: &str) -> bool {
@@ -183,11 +184,16 @@ fn spellings(key: &Example) -> Vec<Filled> {
     for filler in [DOMAIN.to_owned(), format!("x@{DOMAIN}"), format!("REDIRECT x@{DOMAIN}")] {
         let mut spelling = Filled::default();
         for (_, text, is_chosen) in key.runs() {
-            spelling.push(&text.replacen(DOMAIN, &filler, 1), is_chosen.then_some(Origin::OTHER));
+            spelling.push(&text.replacen(DOMAIN, &filler, 1), origin_of(is_chosen));
         }
         spellings.push(spelling);
     }
     spellings
+}
+
+/// In a probe, only a text that the client chooses counts as a value.
+const fn origin_of(is_chosen: bool) -> Option<Origin> {
+    if is_chosen { Some(Origin::OTHER) } else { None }
 }
 
 fn choice_of_entry(entry: &PatternRule<'_>, key: Span<'_>) -> Option<Choice> {
@@ -229,7 +235,7 @@ impl Facts for ProbeFacts<'_> {
         let is_chosen = placeholder.facts().iter().any(Fact::is_chosen);
         match self.probe.part(placeholder) {
             Some(part) => out.push_span(part),
-            None => out.push(&self.placeholder(placeholder), is_chosen.then_some(Origin::OTHER)),
+            None => out.push(&self.placeholder(placeholder), origin_of(is_chosen)),
         }
     }
 

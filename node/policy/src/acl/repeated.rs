@@ -5,22 +5,22 @@ use std::{collections::HashMap, sync::Mutex, time::Duration};
 
 use ppsw_base::MutexExt as _;
 
-use crate::rate::{Outcome, Rate};
+use crate::rate::{Rate, RateOutcome};
 
 /// The effects of the earlier runs for the same message.
 #[derive(Debug, Default)]
 pub struct EarlierRuns {
-    rate_outcomes: Mutex<HashMap<(Rate, String), Outcome>>,
+    rate_outcomes: Mutex<HashMap<(Rate, String), RateOutcome>>,
     delay: Mutex<Duration>,
 }
 
 impl EarlierRuns {
     /// Returns whether a rate was exceeded, if the message has been counted for it.
-    pub(crate) fn rate_outcome(&self, rate: Rate, key: &str) -> Option<Outcome> {
+    pub(crate) fn rate_outcome(&self, rate: Rate, key: &str) -> Option<RateOutcome> {
         self.rate_outcomes.locked().get(&(rate, key.to_owned())).copied()
     }
 
-    pub(crate) fn note_rate(&self, rate: Rate, key: String, outcome: Outcome) {
+    pub(crate) fn note_rate(&self, rate: Rate, key: String, outcome: RateOutcome) {
         self.rate_outcomes.locked().insert((rate, key), outcome);
     }
 

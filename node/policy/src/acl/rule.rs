@@ -326,7 +326,7 @@ fn idle_condition(rule: &Rule) -> Option<&Test> {
     let has_modifier = before.iter().any(|step| !matches!(step, Step::Test(_)));
     // Other conditions may count something, or ask a filter.
     let is_idle = last.is_plain || matches!(last.condition, Condition::Content(_));
-    (rule.verb == Verb::Warn && has_modifier && is_idle).then_some(last)
+    if rule.verb == Verb::Warn && has_modifier && is_idle { Some(last) } else { None }
 }
 
 fn compile_rule(node: &KdlNode, stage: Option<Stage>, compiler: &mut Compiler<'_>) -> Option<Rule> {

@@ -1,5 +1,4 @@
-//! Counts of what a client does, over the last hour, day and month. Pure: the caller says what time
-//! it is.
+//! Counts what a client does over the last hour, day and month. The caller supplies the time.
 
 use ppsw_base::UnixMs;
 
@@ -16,14 +15,14 @@ pub enum ClientEvent {
     UnknownUser,
 }
 
-/// Number of kinds of acts.
+/// Number of kinds of events.
 pub const CLIENT_EVENTS: usize = 5;
 
-/// Numbers of acts, in the order of [`ClientEvent`].
+/// Numbers of events, in the order of [`ClientEvent`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts(pub [u32; CLIENT_EVENTS]);
 
-/// A time over which acts are counted.
+/// A time over which events are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Period {
     Hour,
@@ -34,18 +33,18 @@ pub enum Period {
 
 const PERIODS: usize = 3;
 
-/// The acts of the last hour, day and month.
+/// The events of the last hour, day and month.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct History([Window; PERIODS]);
 
 /// Numbers that describe a [`History`], to keep it in a file.
 const HISTORY_NUMBERS: usize = PERIODS * (1 + 2 * CLIENT_EVENTS);
 
-/// Two intervals of one period, of which the second has not ended. The last period overlaps with
-/// both, so its sum is an estimate: what happened in the first one counts in part.
+/// A sliding window, kept as the counts of the current interval and of the one before. Its sum is an
+/// estimate: the earlier interval counts in proportion to its overlap with the window.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Window {
-    /// Number of the second interval since 1970.
+    /// The number of the current interval since 1970.
     number: u32,
     before: Counts,
     now: Counts,
@@ -61,16 +60,16 @@ impl ClientEvent {
 
 impl Counts {
     #[must_use]
-    pub fn get(&self, act: ClientEvent) -> u32 {
-        self.0[act as usize]
+    pub fn get(&self, event: ClientEvent) -> u32 {
+        self.0[event as usize]
     }
 
-    /// Number of acts that speak against the client. Refusals do not, because rules may refuse for
+    /// Number of events that speak against the client. Refusals do not, because rules may refuse for
     /// the client's reputation, which could then never recover.
     #[must_use]
     pub fn bad(&self) -> u32 {
         let bad = [ClientEvent::Spam, ClientEvent::Infected, ClientEvent::UnknownUser]
-            .map(|act| self.get(act));
+            .map(|event| self.get(event));
         bad.into_iter().fold(0, u32::saturating_add)
     }
 
@@ -115,7 +114,7 @@ impl History {
     }
 
     /// Merges the history that another node has of the same client. Both have counted mostly the
-    /// same acts, so the larger number counts, not the sum.
+    /// same events, so the larger number counts, not the sum.
     pub(super) fn merge(&mut self, other: Self) {
         for (window, mut other) in self.0.iter_mut().zip(other.0) {
             window.advance(other.number);
@@ -125,17 +124,19 @@ impl History {
         }
     }
 
-    /// Takes back acts that were added a moment ago.
+    /// Takes back events that were added a moment ago.
     pub(super) fn subtract(&mut self, counts: Counts) {
         self.0.iter_mut().for_each(|window| window.now.combine(counts, u32::saturating_sub));
     }
 
-    /// Returns the acts of the last hour, day or month.
+    /// Returns the events of the last hour, day or month.
     #[must_use]
     pub fn counts(&self, period: Period, now: UnixMs) -> Counts {
         let mut window = self.0[period as usize];
         window.advance(period.number(now));
-        let (length, elapsed) = (period.ms(), now.0 % period.ms());
+        let length = period.ms();
+        let elapsed = now.0 % length;
+
         let mut sum = window.now;
         sum.add(Counts(window.before.0.map(|number| {
             let part = (u64::from(number) * (length - elapsed) + length / 2) / length;
@@ -144,15 +145,19 @@ impl History {
         sum
     }
 
+    /// Returns the history as a flat list, for files and for other nodes.
     #[must_use]
     pub fn to_numbers(&self) -> Vec<u32> {
-        let window = |w: &Window| {
-            [w.number].into_iter().chain(w.before.0).chain(w.now.0).collect::<Vec<_>>()
-        };
-        self.0.iter().flat_map(window).collect()
+        let mut numbers = Vec::with_capacity(HISTORY_NUMBERS);
+        for window in &self.0 {
+            numbers.push(window.number);
+            numbers.extend(window.before.0);
+            numbers.extend(window.now.0);
+        }
+        numbers
     }
 
-    /// `None` if [`Self::to_numbers`] did not return these.
+    /// Reverses [`Self::to_numbers`]. Returns `None` if the list has the wrong length.
     #[must_use]
     pub fn from_numbers(numbers: &[u32]) -> Option<Self> {
         if numbers.len() != HISTORY_NUMBERS {
@@ -179,7 +184,8 @@ impl Window {
             1 => self.before = self.now,
             _ => self.before = Counts::default(),
         }
-        (self.number, self.now) = (number, Counts::default());
+        self.number = number;
+        self.now = Counts::default();
     }
 }
 

@@ -18,6 +18,9 @@ const RETRY_TIME_MAX: Duration = Duration::from_secs(5 * 86_400);
 /// How long a delivery that has waited once does not wait again.
 const PASSED_TIME: Duration = Duration::from_secs(35 * 86_400);
 
+/// How often the time of a passing delivery is renewed. Each renewal is sent to the other nodes.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(86_400);
+
 /// Deliveries that other nodes have not heard of yet. A node tells them every few seconds; beyond this,
 /// a client may have to wait again at another node.
 const UPDATES_MAX: usize = 20_000;
@@ -38,11 +41,12 @@ pub struct Try {
 #[derive(Debug, Default)]
 pub(super) struct Greylist {
     pub(super) tries: HashMap<TryId, Try>,
-    update: Vec<(TryId, Try)>,
+    pending: Vec<(TryId, Try)>,
     swept: UnixMs,
 }
 
-/// Large senders try again from another address. If the client has a name, the end of it counts.
+/// Identifies a delivery. Large senders try again from another address, so the client is known by
+/// the last two labels of its name, or else by its network.
 pub(super) fn id(client: IpAddr, name: Option<&str>, sender: &str, recipient: &str) -> TryId {
     let organisation = name.and_then(|name| {
         let name = name.trim_end_matches('.');
@@ -54,7 +58,7 @@ pub(super) fn id(client: IpAddr, name: Option<&str>, sender: &str, recipient: &s
     let mut hash = Sha256::new();
     for part in [client, sender, recipient] {
         hash.update(part.to_ascii_lowercase());
-        // No address contains it.
+        // NUL separates the parts, because no address contains it.
         hash.update([0]);
     }
     let mut id = TryId::default();
@@ -63,7 +67,7 @@ pub(super) fn id(client: IpAddr, name: Option<&str>, sender: &str, recipient: &s
 }
 
 impl Try {
-    fn is_over(self, now: UnixMs) -> bool {
+    fn has_expired(self, now: UnixMs) -> bool {
         match self.passed {
             Some(passed) => now >= passed.plus(PASSED_TIME),
             None => now >= self.first.plus(RETRY_TIME_MAX),
@@ -74,67 +78,71 @@ impl Try {
 impl Greylist {
     /// Returns how long a delivery has to wait, if it does. It has to wait for `time` in all.
     pub(super) fn wait(&mut self, id: TryId, time: Duration, now: UnixMs) -> Option<Duration> {
-        let known = self.tries.get(&id).copied().filter(|known| !known.is_over(now));
+        let known = self.tries.get(&id).copied().filter(|known| !known.has_expired(now));
         let Some(mut known) = known else {
             if !self.has_room(now) {
                 return None;
             }
-            self.tell(id, Try { first: now, passed: None });
+            self.record(id, Try { first: now, passed: None });
             return Some(time);
         };
         let end = known.first.plus(time);
         if known.passed.is_none() && now < end {
             return Some(Duration::from_millis(end.0 - now.0));
         }
-        // Nobody needs the exact time.
-        if known.passed.is_none_or(|passed| now >= passed.plus(PASSED_TIME / 35)) {
+        if known.passed.is_none_or(|passed| now >= passed.plus(RENEWAL_INTERVAL)) {
             known.passed = Some(now);
-            self.tell(id, known);
+            self.record(id, known);
         }
         None
     }
 
     /// Returns how long a delivery would have to wait, and remembers nothing.
     pub(super) fn would_wait(&self, id: TryId, time: Duration, now: UnixMs) -> Option<Duration> {
-        let known = self.tries.get(&id).filter(|known| !known.is_over(now));
+        let known = self.tries.get(&id).filter(|known| !known.has_expired(now));
         let Some(known) = known else { return Some(time) };
         let end = known.first.plus(time);
-        (known.passed.is_none() && now < end).then(|| Duration::from_millis(end.0 - now.0))
+        if known.passed.is_some() || now >= end {
+            return None;
+        }
+        Some(Duration::from_millis(end.0 - now.0))
     }
 
-    fn tell(&mut self, id: TryId, known: Try) {
+    /// Stores a delivery, and queues it for the other nodes.
+    fn record(&mut self, id: TryId, known: Try) {
         self.tries.insert(id, known);
-        if self.update.len() < UPDATES_MAX {
-            self.update.push((id, known));
+        if self.pending.len() < UPDATES_MAX {
+            self.pending.push((id, known));
         }
     }
 
     /// Takes what another node has seen.
-    pub(super) fn learn(&mut self, id: TryId, heard: Try, now: UnixMs) {
+    pub(super) fn learn(&mut self, id: TryId, reported: Try, now: UnixMs) {
         // The clock of the other node may be ahead.
-        let (first, passed) = (heard.first.min(now), heard.passed.map(|passed| passed.min(now)));
-        let heard = Try { first, passed };
-        if heard.is_over(now) || !self.tries.contains_key(&id) && !self.has_room(now) {
+        let first = reported.first.min(now);
+        let passed = reported.passed.map(|passed| passed.min(now));
+        let reported = Try { first, passed };
+        if reported.has_expired(now) || !self.tries.contains_key(&id) && !self.has_room(now) {
             return;
         }
-        let known = self.tries.entry(id).or_insert(heard);
-        if known.is_over(now) {
-            *known = heard;
+        let known = self.tries.entry(id).or_insert(reported);
+        if known.has_expired(now) {
+            *known = reported;
         }
-        known.first = known.first.min(heard.first);
-        known.passed = known.passed.max(heard.passed);
+        known.first = known.first.min(reported.first);
+        known.passed = known.passed.max(reported.passed);
     }
 
     fn has_room(&mut self, now: UnixMs) -> bool {
-        sweep_before_growth(&mut self.tries, |_, known| !known.is_over(now));
+        sweep_before_growth(&mut self.tries, |_, known| !known.has_expired(now));
         if self.tries.len() >= TRIES_MAX && now >= self.swept.plus(SWEEP_PAUSE) {
             self.swept = now;
-            self.tries.retain(|_, known| !known.is_over(now));
+            self.tries.retain(|_, known| !known.has_expired(now));
         }
         self.tries.len() < TRIES_MAX
     }
 
     pub(super) fn take_pending(&mut self) -> Vec<(TryId, Try)> {
-        std::mem::take(&mut self.update)
+        std::mem::take(&mut self.pending)
     }
 }

@@ -33,13 +33,13 @@ use resets::Resets;
 /// The state about clients. Each node has one, which clones share.
 #[derive(Clone, Debug, Default)]
 pub struct Clients {
-    known: Arc<Mutex<Known>>,
+    state: Arc<Mutex<ClientState>>,
     /// True in dry runs, which must not count.
     only_reads: bool,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct ClientState {
     reputations: Reputations,
     greylist: Greylist,
     resets: Resets,
@@ -86,7 +86,7 @@ impl Clients {
     /// Returns the same knowledge for dry runs, which add nothing to it.
     #[must_use]
     pub fn reader(&self) -> Self {
-        Self { known: Arc::clone(&self.known), only_reads: true }
+        Self { state: Arc::clone(&self.state), only_reads: true }
     }
 
     /// Counts something that a client did. `domain` is that of the sender.
@@ -94,11 +94,11 @@ impl Clients {
         if self.only_reads {
             return;
         }
-        self.with(|known| {
+        self.with(|state| {
             let subjects =
                 [Some(ReputationKey::network(client)), ReputationKey::domain(client, domain)];
             for subject in subjects.into_iter().flatten() {
-                known.reputations.count(subject, act.count(), now);
+                state.reputations.count(subject, act.count(), now);
             }
         });
     }
@@ -106,14 +106,14 @@ impl Clients {
     /// Returns the reputation of a client that sends in the name of this domain, with the reason. If
     /// the client's network has not sent enough for the domain, all of its mail counts.
     pub fn reputation(&self, client: IpAddr, domain: &str, now: UnixMs) -> (Reputation, String) {
-        self.with(|known| {
+        self.with(|state| {
             let subjects =
                 [ReputationKey::domain(client, domain), Some(ReputationKey::network(client))];
             for subject in subjects.into_iter().flatten() {
-                let Some(history) = known.reputations.records.get(&subject) else { continue };
+                let Some(history) = state.reputations.records.get(&subject) else { continue };
                 let reputation = Reputation::of(history, now);
                 if reputation != Reputation::Unknown {
-                    return (reputation, why(&subject, history, reputation, now));
+                    return (reputation, explain_reputation(&subject, history, reputation, now));
                 }
             }
             let network = reputation::network_of(client);
@@ -135,34 +135,37 @@ impl Clients {
         now: UnixMs,
     ) -> Option<Duration> {
         let id = greylist::id(client.0, client.1, sender, recipient);
-        self.with(|known| match self.only_reads {
-            true => known.greylist.would_wait(id, time, now),
-            false => known.greylist.wait(id, time, now),
+        self.with(|state| {
+            if self.only_reads {
+                state.greylist.would_wait(id, time, now)
+            } else {
+                state.greylist.wait(id, time, now)
+            }
         })
     }
 
     /// Returns what other nodes have not heard yet.
     #[must_use]
     pub fn take_pending(&self) -> StateUpdate {
-        self.with(|known| StateUpdate {
-            acts: known.reputations.take_pending(),
-            tries: known.greylist.take_pending(),
-            forgotten: std::mem::take(&mut known.forgotten),
+        self.with(|state| StateUpdate {
+            acts: state.reputations.take_pending(),
+            tries: state.greylist.take_pending(),
+            forgotten: std::mem::take(&mut state.forgotten),
         })
     }
 
-    /// Takes the news of another node.
+    /// Takes the update of another node.
     pub fn learn(&self, update: StateUpdate, now: UnixMs) {
-        self.with(|known| {
+        self.with(|state| {
             for reset in update.forgotten {
-                known.resets.add(reset, now);
-                known.reputations.forget(reset.network);
+                state.resets.add(reset, now);
+                state.reputations.forget(reset.network);
             }
             for (subject, counts) in update.acts {
-                known.reputations.learn(subject, counts, now);
+                state.reputations.learn(subject, counts, now);
             }
-            for (id, heard) in update.tries {
-                known.greylist.learn(id, heard, now);
+            for (id, reported) in update.tries {
+                state.greylist.learn(id, reported, now);
             }
         });
     }
@@ -172,11 +175,11 @@ impl Clients {
     pub fn forget(&self, network: IpNet, now: UnixMs) -> IpNet {
         let shared = reputation::network_of(network.addr());
         let network = if shared.contains(&network) { shared } else { network.trunc() };
-        self.with(|known| {
-            known.reputations.forget(network);
+        self.with(|state| {
+            state.reputations.forget(network);
             let reset = Reset { at: now, network };
-            if known.resets.add(reset, now) {
-                known.forgotten.push(reset);
+            if state.resets.add(reset, now) {
+                state.forgotten.push(reset);
             }
         });
         network
@@ -192,15 +195,15 @@ impl Clients {
         limit: usize,
         now: UnixMs,
     ) -> (Vec<ClientRecord>, usize) {
-        let mut found: Vec<ClientRecord> = self.with(|known| {
-            let records = known.reputations.records.iter();
+        let mut found: Vec<ClientRecord> = self.with(|state| {
+            let records = state.reputations.records.iter();
             let records = records.filter(|(subject, _)| wanted.matches(subject));
-            let record = |(subject, history): (&ReputationKey, &History)| ClientRecord {
+            let records = records.map(|(subject, history)| ClientRecord {
                 subject: subject.clone(),
                 counts: history.counts(period, now),
                 reputation: Reputation::of(history, now),
-            };
-            records.map(record).filter(|record| record.counts != Counts::default()).collect()
+            });
+            records.filter(|record| record.counts != Counts::default()).collect()
         });
         let number = found.len();
         found.sort_by_cached_key(|record| {
@@ -215,17 +218,17 @@ impl Clients {
     /// Returns everything that is known.
     #[must_use]
     pub fn records(&self) -> Records {
-        self.with(|known| known.records())
+        self.with(|state| state.records())
     }
 
-    /// Returns the records for another node. They lack the acts that the next news will report,
+    /// Returns the records for another node. They lack the events that the next update will report,
     /// which it would count twice.
     #[must_use]
     pub fn snapshot(&self) -> Records {
-        self.with(|known| {
-            let mut records = known.records();
+        self.with(|state| {
+            let mut records = state.records();
             for (subject, history) in &mut records.histories {
-                *history = known.reputations.told(subject, *history);
+                *history = state.reputations.without_pending(subject, *history);
             }
             records
         })
@@ -234,36 +237,36 @@ impl Clients {
     /// Merges records of another node, or from before a restart. If only one side knows of a reset,
     /// the other side's histories of that network are dropped.
     pub fn restore(&self, records: Records, now: UnixMs) {
-        self.with(|known| {
-            known.resets.expire(now);
+        self.with(|state| {
+            state.resets.expire(now);
             for reset in &records.resets {
-                if known.resets.add(*reset, now) {
-                    known.reputations.forget(reset.network);
+                if state.resets.add(*reset, now) {
+                    state.reputations.forget(reset.network);
                 }
             }
-            let mut missed = known.resets.all();
+            let mut missed = state.resets.all();
             missed.retain(|reset| !records.resets.contains(reset));
             for (subject, history) in records.histories {
                 if !missed.iter().any(|reset| reset.network.contains(&subject.network)) {
-                    known.reputations.record(subject, now).merge(history);
+                    state.reputations.record(subject, now).merge(history);
                 }
             }
-            for (id, heard) in records.tries {
-                known.greylist.learn(id, heard, now);
+            for (id, reported) in records.tries {
+                state.greylist.learn(id, reported, now);
             }
         });
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut Known) -> T) -> T {
-        act(&mut self.known.locked())
+    fn with<T>(&self, act: impl FnOnce(&mut ClientState) -> T) -> T {
+        act(&mut self.state.locked())
     }
 }
 
-impl Known {
+impl ClientState {
     fn records(&self) -> Records {
         Records {
             histories: self.reputations.records.iter().map(|(s, h)| (s.clone(), *h)).collect(),
-            tries: self.greylist.tries.iter().map(|(id, known)| (*id, *known)).collect(),
+            tries: self.greylist.tries.iter().map(|(id, state)| (*id, *state)).collect(),
             resets: self.resets.all(),
         }
     }
@@ -275,18 +278,24 @@ impl Wanted {
         if network.is_none() && domain.is_none() {
             return subject.domain.is_none();
         }
-        let is_near = |network: &IpNet| {
-            network.contains(&subject.network) || subject.network.contains(network)
-        };
-        network.as_ref().is_none_or(is_near)
+        network.as_ref().is_none_or(|network| overlap(network, &subject.network))
             && domain.as_ref().is_none_or(|domain| {
                 subject.domain.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(domain))
             })
     }
 }
 
+fn overlap(one: &IpNet, other: &IpNet) -> bool {
+    one.contains(other) || other.contains(one)
+}
+
 /// Explains a reputation by the numbers of the last month.
-fn why(subject: &ReputationKey, history: &History, reputation: Reputation, now: UnixMs) -> String {
+fn explain_reputation(
+    subject: &ReputationKey,
+    history: &History,
+    reputation: Reputation,
+    now: UnixMs,
+) -> String {
     let counts = history.counts(Period::Month, now);
     let bad = counts.bad();
     let domain = match subject.domain.as_deref() {

@@ -1,4 +1,5 @@
-//! The acts of client networks and of the sender domains that they use.
+//! Judges clients by their recent mail. Events are counted for each client network, and for each
+//! sender domain that it uses.
 
 use std::{collections::HashMap, net::IpAddr};
 
@@ -11,8 +12,8 @@ use crate::sweep::sweep_before_growth;
 /// Records that are kept, in about 30 MB. If there are more, the busier half stays.
 pub(super) const RECORDS_MAX: usize = 100_000;
 
-/// Records that changed and that other nodes have not heard of yet. A node tells them every few
-/// seconds, so beyond this, only those that are known already matter.
+/// Maximum number of changed records that wait to be sent to the other nodes, which happens every
+/// few seconds. Changes to further records are counted only on this node.
 const UPDATES_MAX: usize = 10_000;
 
 /// Longest domain with a record. Real ones are much shorter.
@@ -22,7 +23,7 @@ const DOMAIN_BYTES_MAX: usize = 100;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReputationKey {
     pub network: IpNet,
-    /// `None`: all domains. Empty: bounces, which have no sender.
+    /// The sender's domain, which is empty for bounces, or `None` for all mail of the network.
     pub domain: Option<String>,
 }
 
@@ -36,7 +37,7 @@ pub enum Reputation {
     Unknown,
 }
 
-/// How many acts decide about a reputation. The latest period with enough of them counts, so that a
+/// How many events decide about a reputation. The latest period with enough of them counts, so that a
 /// client that was broken into is recognised within the hour, and can recover.
 const ENOUGH: [(Period, u32); 3] = [(Period::Hour, 20), (Period::Day, 10), (Period::Month, 5)];
 
@@ -63,7 +64,8 @@ impl Reputation {
     pub(super) fn of(history: &History, now: UnixMs) -> Self {
         for (period, enough) in ENOUGH {
             let counts = history.counts(period, now);
-            let (good, bad) = (counts.get(super::ClientEvent::Accepted), counts.bad());
+            let good = counts.get(super::ClientEvent::Accepted);
+            let bad = counts.bad();
             if good.saturating_add(bad) >= enough {
                 return if bad > good { Self::Bad } else { Self::Good };
             }
@@ -77,12 +79,12 @@ impl ReputationKey {
         Self { network: network_of(client), domain: None }
     }
 
-    /// `None`: the domain is too long.
+    /// Returns the key for a sender domain in a client's network, unless the domain is too long.
     pub(super) fn domain(client: IpAddr, domain: &str) -> Option<Self> {
-        (domain.len() <= DOMAIN_BYTES_MAX).then(|| Self {
-            network: network_of(client),
-            domain: Some(domain.to_ascii_lowercase()),
-        })
+        if domain.len() > DOMAIN_BYTES_MAX {
+            return None;
+        }
+        Some(Self { network: network_of(client), domain: Some(domain.to_ascii_lowercase()) })
     }
 }
 
@@ -94,8 +96,12 @@ pub(super) fn network_of(client: IpAddr) -> IpNet {
     IpNet::new(client, bits).unwrap_or_else(|_| IpNet::from(client)).trunc()
 }
 
+fn events_of_month(history: &History, now: UnixMs) -> u32 {
+    history.counts(Period::Month, now).sum()
+}
+
 impl Reputations {
-    /// Counts acts that this node has seen.
+    /// Counts events that this node has seen.
     pub(super) fn count(&mut self, subject: ReputationKey, counts: Counts, now: UnixMs) {
         if let Some(pending) = self.update.get_mut(&subject) {
             pending.add(counts);
@@ -105,7 +111,7 @@ impl Reputations {
         self.learn(subject, counts, now);
     }
 
-    /// Counts acts that another node has seen.
+    /// Counts events that another node has seen.
     pub(super) fn learn(&mut self, subject: ReputationKey, counts: Counts, now: UnixMs) {
         self.record(subject, now).add(counts, now);
     }
@@ -115,24 +121,22 @@ impl Reputations {
         if self.records.len() >= RECORDS_MAX && !self.records.contains_key(&subject) {
             self.make_room(now);
         }
-        sweep_before_growth(&mut self.records, |_, history| {
-            history.counts(Period::Month, now).sum() > 0
-        });
+        sweep_before_growth(&mut self.records, |_, history| events_of_month(history, now) > 0);
         self.records.entry(subject).or_default()
     }
 
-    /// Returns a history without the acts that the next news will report.
-    pub(super) fn told(&self, subject: &ReputationKey, mut history: History) -> History {
+    /// Returns a history without the events that the next update will report.
+    pub(super) fn without_pending(&self, subject: &ReputationKey, mut history: History) -> History {
         history.subtract(self.update.get(subject).copied().unwrap_or_default());
         history
     }
 
+    /// Drops the less busy half of the records.
     fn make_room(&mut self, now: UnixMs) {
-        let busy = |history: &History| history.counts(Period::Month, now).sum();
-        let mut sums: Vec<u32> = self.records.values().map(busy).collect();
-        let (_, middle, _) = sums.select_nth_unstable(RECORDS_MAX / 2);
-        let middle = *middle;
-        self.records.retain(|_, history| busy(history) > middle);
+        let mut sums: Vec<u32> =
+            self.records.values().map(|history| events_of_month(history, now)).collect();
+        let (_, &mut median, _) = sums.select_nth_unstable(RECORDS_MAX / 2);
+        self.records.retain(|_, history| events_of_month(history, now) > median);
     }
 
     pub(super) fn take_pending(&mut self) -> Vec<(ReputationKey, Counts)> {

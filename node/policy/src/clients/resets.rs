@@ -9,7 +9,7 @@ use ppsw_base::UnixMs;
 /// Resets that are kept. Operators type them, so there are few.
 const RESETS_MAX: usize = 256;
 
-/// No history has counts that are older.
+/// How long a reset is remembered. No history has counts that are older.
 const RESET_TIME: Duration = Duration::from_secs(60 * 86_400);
 
 /// An operator has erased the reputation of all clients in a network.

@@ -60,7 +60,7 @@ async fn final_addresses(
     context: &MessageContext<'_>,
     to: &str,
 ) -> Vec<String> {
-    let targets = route::route(site.routes(), &Good, context, to).await;
+    let targets = route::route(site.routes(), &Permissive, context, to).await;
     targets.into_iter().map(|target| target.address).collect()
 }
 
@@ -86,7 +86,7 @@ async fn mail_follows_the_forwarding_of_users_who_exist() {
     let notice = MessageContext { kind: Some(SenderKind::Notice), ..notice };
     assert_eq!(final_addresses(&site, &notice, "anna@a.example").await, ["anna@a.example"]);
     let mailboxes =
-        route::route_to_mailboxes(site.routes(), &Good, &context, "ben@a.example").await;
+        route::route_to_mailboxes(site.routes(), &Permissive, &context, "ben@a.example").await;
     assert_eq!(mailboxes.len(), 1, "a forwarding does not let anna send as ben");
     let anna = site.account("anna").unwrap();
     assert!(
@@ -335,7 +335,7 @@ async fn created_domains_count_only_within_the_pattern() {
         [("Lab.a.example", true), ("new.a.example", false), ("x.example", false)]
     {
         let (address, context) = (format!("nobody@{domain}"), MessageContext::default());
-        let verified = route::verify(site.routes(), &Good, &context, &address).await;
+        let verified = route::verify(site.routes(), &Permissive, &context, &address).await;
         assert_eq!(matches!(verified, Verified::No(_)), is_local, "{domain}");
         assert_eq!(site.is_creatable(domain), domain.starts_with("new"), "{domain}");
     }

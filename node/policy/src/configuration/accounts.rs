@@ -3,11 +3,11 @@
 use futures::FutureExt as _;
 use ppsw_mail::AddrSpec;
 
-use super::{Configuration, simulated::Good};
+use super::{Configuration, simulated::Permissive};
 use crate::{
     accounts::{Account, ApplicationPassword, CONSOLE, HELP_DESK, Record, UserPage, secret_hash},
     language::{
-        list::{Matcher, Subject},
+        list::{List, Matcher, Subject},
         personality::{LOCAL, Role},
     },
     route::{self, MessageContext, Protocol, Verified, router::Action},
@@ -33,8 +33,10 @@ impl Configuration {
         names.sort_by_key(|name| *name != account.address);
         for address in names {
             let context = MessageContext::default();
-            let verified = route::verify(self.routes(), &Good, &context, &address).await;
-            addresses.extend((!matches!(verified, Verified::No(_))).then_some(address));
+            let verified = route::verify(self.routes(), &Permissive, &context, &address).await;
+            if !matches!(verified, Verified::No(_)) {
+                addresses.push(address);
+            }
         }
         addresses
     }
@@ -42,7 +44,7 @@ impl Configuration {
     /// Whether mail for an address would come back to an account.
     pub async fn leads_to(&self, address: &str, account: &Account) -> bool {
         let context = MessageContext::default();
-        route::forwarding::leads_to(self.routes(), &Good, &context, address, account).await
+        route::forwarding::leads_to(self.routes(), &Permissive, &context, address, account).await
     }
 
     /// Whether an address is that of an account, or an alias that it shares with others.
@@ -52,7 +54,7 @@ impl Configuration {
         }
         let context = MessageContext::default();
         // The simulated DNS answers at once.
-        let routed = route::route_to_mailboxes(self.routes(), &Good, &context, address);
+        let routed = route::route_to_mailboxes(self.routes(), &Permissive, &context, address);
         let targets = routed.now_or_never().unwrap_or_default();
         let originals = targets.iter().filter(|target| target.copy.is_none());
         let mut paths = originals.flat_map(|it| it.parents.iter().chain([&it.address]));
@@ -71,21 +73,21 @@ impl Configuration {
 
     /// Returns the application passwords that are valid for a login name, if it has an address.
     fn valid_passwords(&self, user: &str) -> Vec<ApplicationPassword> {
-        let may_have_any = self.offers(UserPage::Passwords) && self.definitions.has_records();
-        let account = may_have_any.then(|| self.account(user)).flatten();
-        let Some((mut record, account)) =
-            account.and_then(|it| Some((it.record(self.tables())?, it)))
-        else {
+        if !self.offers(UserPage::Passwords) || !self.definitions.has_records() {
             return Vec::new();
-        };
+        }
+        let Some(account) = self.account(user) else { return Vec::new() };
+        let Some(mut record) = account.record(self.tables()) else { return Vec::new() };
         self.remove_ended_passwords(&account, &mut record);
+
         let is_disabled = self.password_entries(&account).iter().any(|hash| hash.starts_with('!'));
         let has_entry = self.has_password(&account);
-        let is_valid = |it: &ApplicationPassword| !is_disabled && (has_entry || !it.needs_entry);
-        record.application_passwords.into_iter().filter(is_valid).collect()
+        let mut passwords = record.application_passwords;
+        passwords.retain(|password| !is_disabled && (has_entry || !password.needs_entry));
+        passwords
     }
 
-    /// Takes the application passwords out of a record that have ended with a lost main password.
+    /// Removes the application passwords that became invalid when the main password was lost.
     pub fn remove_ended_passwords(&self, account: &Account, record: &mut Record) {
         let routes = self.routes();
         let passwords = &mut record.application_passwords;
@@ -101,7 +103,7 @@ impl Configuration {
         let hash = secret_hash(secret);
         let found = self.valid_passwords(user).into_iter().find(|it| it.hash == hash)?;
         let addresses = self.addresses_of(&self.account(user)?).await;
-        (!addresses.is_empty()).then_some(found)
+        if addresses.is_empty() { None } else { Some(found) }
     }
 
     /// Whether an application password has neither been revoked nor become invalid.
@@ -122,8 +124,11 @@ impl Configuration {
     pub fn inside_acls(&self) -> Vec<String> {
         let all = self.definitions.all_personalities();
         let inside = all.filter(|it| self.options().is_for_own_hosts(it)).map(|it| &*it.acl);
-        let local = self.definitions.is_for_programs(LOCAL).then_some(LOCAL);
-        let mut names: Vec<String> = inside.chain(local).map(str::to_owned).collect();
+        let mut names: Vec<String> = inside.map(str::to_owned).collect();
+        if self.definitions.is_for_programs(LOCAL) {
+            names.push(LOCAL.to_owned());
+        }
+
         // The log has only the name of the ACL, which may serve strangers too.
         names.retain(|name| {
             let mut same = self.definitions.all_personalities().filter(|it| it.acl == *name);
@@ -145,6 +150,7 @@ impl Configuration {
         self.is_appointed(user, CONSOLE)
     }
 
+    /// Whether a table of staff names a user, and does not mean an earlier owner of their name.
     fn is_appointed(&self, user: &str, table: &str) -> bool {
         let names = self.account(user).map(|account| self.login_names(&account));
         let mut names = names.iter().flatten().map(String::as_str).chain([user]);
@@ -178,15 +184,24 @@ impl Configuration {
     /// Whether a list would take a domain once the help desk has created it, and does not have it yet.
     #[must_use]
     pub fn is_creatable(&self, domain: &str) -> bool {
-        let takes = |matcher: &Matcher| matches!(matcher, Matcher::Created(it) if it.matches_domain(domain));
-        let lists = self.definitions.lists.iter();
-        let mut lists =
-            lists.filter(|list| list.items.iter().any(|it| takes(&it.matcher))).peekable();
+        let mut lists = self
+            .definitions
+            .lists
+            .iter()
+            .filter(|list| admits_once_created(list, domain))
+            .peekable();
         let mut personalities = self.definitions.all_personalities();
         lists.peek().is_some()
             && personalities.all(|personality| !personality.name.eq_ignore_ascii_case(domain))
             && lists.all(|list| !self.definitions.holds(list, Subject::Domain(domain)))
     }
+}
+
+fn admits_once_created(list: &List, domain: &str) -> bool {
+    list.items.iter().any(|item| match &item.matcher {
+        Matcher::Created(pattern) => pattern.matches_domain(domain),
+        _ => false,
+    })
 }
 
 #[cfg(test)]

@@ -98,8 +98,8 @@ impl Configuration {
         found
     }
 
-    /// Checks an action in a table with this purpose.
-    /// `has_groups`: a pattern fills in parts of it, so only its keyword is known now.
+    /// Checks an action in a table with this purpose. If `has_groups` is set, a pattern fills in
+    /// parts of the action, so only its keyword is known now.
     fn action_fault(&self, value: &str, purpose: Purpose, has_groups: bool) -> Option<String> {
         let effect = match purpose {
             Purpose::Body => match HeaderAction::parse_for_body(value) {
@@ -119,11 +119,11 @@ impl Configuration {
                 }
                 Ok(Action::Permit) => return bare_code_warning(value),
                 Ok(Action::Restrictions(list)) => {
-                    let is_known =
-                        |name: &str| has_groups && name.contains('$') || self.is_class(name);
-                    Err(BadAction::Unknown(
-                        item_names(list).find(|name| !is_known(name))?.to_owned(),
-                    ))
+                    let unknown = item_names(list).find(|name| {
+                        let is_filled_in_later = has_groups && name.contains('$');
+                        !is_filled_in_later && !self.is_class(name)
+                    })?;
+                    Err(BadAction::Unknown(unknown.to_owned()))
                 }
                 other => Err(other.err()?),
             },
@@ -155,19 +155,16 @@ impl Configuration {
             let refuses =
                 matches!(rule.verb, Verb::Deny | Verb::Defer | Verb::Drop | Verb::Discard);
             for (table, is_negated) in looked_up(rule) {
-                let word = |value| str::split_whitespace(value).next().unwrap_or_default();
-                let is_telling = |word: &str| {
-                    TELLING_WORDS.contains(&word) || word == "OK" && refuses && !is_negated
-                };
-                let mut entries = self.tables().values(table);
-                let Some((key, value, _)) = entries.find(|(_, value, _)| is_telling(word(value)))
-                else {
-                    continue;
-                };
+                let telling_entry = self.tables().values(table).find(|(_, value, _)| {
+                    let word = first_word(value);
+                    TELLING_WORDS.contains(&word) || (word == "OK" && refuses && !is_negated)
+                });
+                let Some((key, value, _)) = telling_entry else { continue };
+
                 let what = format!(
                     "table {table:?} contains actions, such as {} for {key}, but lookup treats all \
                      its entries alike",
-                    word(value)
+                    first_word(value)
                 );
                 let help = format!(
                     "write check client-access={table:?}, or helo-access, sender-access or \
@@ -175,12 +172,22 @@ impl Configuration {
                 );
                 let line = rule.place.line as usize;
                 let report = format!("{POLICY}:{line}: {what}; {help}");
-                let (file, line, help) = (Some(POLICY.to_owned()), Some(line), Some(help));
-                problems.push(Problem { file, line, column: None, what, help, report });
+                problems.push(Problem {
+                    file: Some(POLICY.to_owned()),
+                    line: Some(line),
+                    column: None,
+                    what,
+                    help: Some(help),
+                    report,
+                });
             }
         }
         problems
     }
+}
+
+fn first_word(value: &str) -> &str {
+    value.split_whitespace().next().unwrap_or_default()
 }
 
 /// Returns the tables in the `lookup` conditions of a rule, and whether each condition is negated.

@@ -1,11 +1,12 @@
-//! Finds recipients that a rule or a `fail` router closes, but that a router also takes with a suffix or prefix.
+//! Finds recipients that a rule or a `fail` router closes, but that a router still takes with a
+//! suffix or prefix. For example, a rule may refuse `anna` while `anna+x` reaches her mailbox.
 
 use futures::FutureExt as _;
 use ppsw_mail::AddrSpec;
 
 use super::{
     Configuration,
-    simulated::{Good, SENDER},
+    simulated::{Permissive, SENDER},
 };
 use crate::{
     acl::barriers::{self, Barrier, Selector},
@@ -142,7 +143,8 @@ impl Configuration {
         None
     }
 
-    /// `is_access`: an access table closes the address.
+    /// Words the warning that `address` is closed but `other` is not. `is_access` says whether an
+    /// access table closes it.
     fn describe_bypass(
         &self,
         is_access: bool,
@@ -178,10 +180,11 @@ impl Configuration {
     fn result_of(&self, router: &Router, address: &str, acl: &str) -> Option<Vec<Target>> {
         let context = MessageContext { sender: SENDER, personality: acl, ..<_>::default() };
         // The simulated DNS answers at once.
-        let routed = route::explain(self.routes(), &Good, &context, address, false);
+        let routed = route::explain(self.routes(), &Permissive, &context, address, false);
         let (targets, steps) = routed.now_or_never()?;
         let mut tried = steps.iter().flat_map(|step| &step.routers);
-        tried.any(|it| it.decides && it.name == router.name).then_some(targets)
+        let has_decided = tried.any(|it| it.decides && it.name == router.name);
+        if has_decided { Some(targets) } else { None }
     }
 
     /// Returns the local parts and addresses that a barrier names.

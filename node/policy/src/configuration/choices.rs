@@ -1,5 +1,8 @@
 //! Finds the domains, hosts and programs that a stranger can choose after the rules have accepted a
 //! recipient: through routers, rewriting, the captures of tables, and copies.
+//!
+//! The search first finds envelopes that the rules accept from a stranger (an [`Entrance`]). It then
+//! tries variations of them (probes) on each statement, and simulates a session for each finding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +11,7 @@ use ppsw_mail::AddrSpec;
 
 use super::{
     Configuration,
-    simulated::{CIPHER, Good, NAME, everybody_is_good},
+    simulated::{CIPHER, NAME, Permissive, permissive_context},
     verifier::RouteVerifier,
 };
 use crate::{
@@ -96,14 +99,14 @@ struct Entrance<'a> {
     /// The rules may admit a stranger, but no simulation has met their conditions. All our domains then
     /// count as accepted.
     is_assumed: bool,
-    /// The domains to which local parts are passed on from there, each with a recipient that leads to it.
-    /// [`CARRIED`] stands for the local part.
+    /// The domains to which accepted local parts are passed on, each with a recipient that leads
+    /// there. [`CARRIED`] stands for the local part.
     inner: BTreeMap<String, String>,
 }
 
 impl Configuration {
-    /// Warns of the choices that [`Self::open_relays`] does not report, because they are those of a host or a
-    /// program, or because no simulation has confirmed them.
+    /// Warns of the choices that [`Self::open_relays`] does not report, because they are those of a
+    /// host or a program, or because no simulation has confirmed them.
     pub async fn choice_warnings(&self) -> Vec<TableError> {
         let mut choices = Vec::new();
         for personality in &self.personality_names() {
@@ -129,8 +132,9 @@ impl Configuration {
                 tried.push((router.place.clone(), entrance.choices(&mut prober, &probed)));
             }
         }
+
         let mut found = Vec::new();
-        let eval_context = everybody_is_good(entrance.connection.client.ip());
+        let eval_context = permissive_context(entrance.connection.client.ip());
         let verifier = self.simulated_verifier();
         let context = eval_context.context(&verifier, None);
         for rule in self.rules_of(personality) {
@@ -142,6 +146,7 @@ impl Configuration {
                 found.push(StrangersChoice { entry, ..entrance.found(&rule.place, choice) });
             }
         }
+
         for (place, choices) in tried {
             found.extend(self.reachable_choice(&entrance, &place, choices).await);
         }
@@ -170,6 +175,7 @@ impl Configuration {
             .iter()
             .flat_map(|it| plain.iter().take(2).flat_map(|probe| probe.variations(it)));
         special.extend(varied.take(ENVELOPES_MAX));
+
         for probes in [&plain, &special] {
             for connection in self.strangers_connections(personality) {
                 let mut entrance = Entrance::new(personality, connection);
@@ -187,6 +193,7 @@ impl Configuration {
                 }
             }
         }
+
         let connection =
             self.strangers_connections(personality).into_iter().find(|it| self.may_enter(it))?;
         let mut entrance = Entrance {
@@ -201,7 +208,7 @@ impl Configuration {
     /// Whether the rules may accept some recipient from two unrelated networks.
     fn may_enter(&self, connection: &Connection) -> bool {
         let client = connection.client.ip();
-        let eval_context = everybody_is_good(client);
+        let eval_context = permissive_context(client);
         let verifier = self.simulated_verifier();
         let context = eval_context.context(&verifier, None);
         let mut unrelated = connection.clone();
@@ -225,8 +232,8 @@ impl Configuration {
         connections
     }
 
-    /// Whether the rules accept an envelope, from two unrelated networks, if its addresses exist. A probe
-    /// cannot know the names of real users.
+    /// Whether the rules accept an envelope from two unrelated networks. Its addresses are assumed
+    /// to exist, because a probe cannot know the names of real users.
     async fn rules_accept(&self, entrance: &Entrance<'_>, sender: &str, recipient: &str) -> bool {
         let action = Action::Accept { transport: None };
         let routers = vec![Router::new(String::new(), Place::default(), action)];
@@ -234,7 +241,7 @@ impl Configuration {
         let routes = Routes { routing: &routing, ..self.routes() };
         let verifier = RouteVerifier { routes, ..self.simulated_verifier() };
         let first = entrance.connection.client.ip();
-        let eval_context = everybody_is_good(first);
+        let eval_context = permissive_context(first);
         let context = Context { is_simulation: true, ..eval_context.context(&verifier, None) };
         for client in [first, address_outside_network_of(first)] {
             let mut connection = entrance.connection.clone();
@@ -244,7 +251,9 @@ impl Configuration {
                 if stage == Stage::Mail {
                     sender.clone_into(&mut transaction.sender);
                 }
-                transaction.recipient = (stage == Stage::Rcpt).then(|| recipient.to_owned());
+                if stage == Stage::Rcpt {
+                    transaction.recipient = Some(recipient.to_owned());
+                }
                 let run = evaluate::run(self.acls(), stage, &mut connection, &transaction, context);
                 if run.await.verdict != Verdict::Accept {
                     return false;
@@ -254,7 +263,7 @@ impl Configuration {
         true
     }
 
-    /// Finds the domains to which rewriting and routers pass on the local part of an accepted recipient.
+    /// Finds the domains to which rewriting and routers pass on an accepted local part.
     async fn inner_domains(&self, entrance: &Entrance<'_>) -> BTreeMap<String, String> {
         let personality = entrance.personality;
         let mut probes = Vec::new();
@@ -268,11 +277,13 @@ impl Configuration {
         }
         let mut seen = BTreeSet::new();
         probes.retain(|probe| seen.insert(probe.recipient.shown().to_owned()));
+
         let mut inner = BTreeMap::new();
         for probe in probes.iter().take(SESSIONS_MAX) {
             let context = context_of(personality, probe.sender.shown());
             let recipient = probe.recipient.shown();
-            let (_, steps) = route::explain(self.routes(), &Good, &context, recipient, false).await;
+            let (_, steps) =
+                route::explain(self.routes(), &Permissive, &context, recipient, false).await;
             for address in steps.iter().skip(1).map(|step| AddrSpec::new(&step.address)) {
                 if address.local().contains(CARRIED) {
                     inner
@@ -320,7 +331,7 @@ impl Configuration {
         best
     }
 
-    /// Whether a whole session accepts an envelope, and a transport gets an address in the chosen domain.
+    /// Whether a session accepts an envelope, and a transport gets an address in the chosen domain.
     async fn relays(
         &self,
         entrance: &Entrance<'_>,
@@ -332,7 +343,7 @@ impl Configuration {
             return false;
         }
         let context = context_of(entrance.personality, sender);
-        let (targets, _) = route::explain(self.routes(), &Good, &context, to, false).await;
+        let (targets, _) = route::explain(self.routes(), &Permissive, &context, to, false).await;
         targets.iter().any(|target| leaves_for(target, &choice.name))
             && self.admits(entrance.connection.clone(), NAME, sender, to).await
     }

@@ -9,7 +9,7 @@ use crate::{
     },
     language::{
         compiler::{Compiler, LISTS, NameSpan},
-        dead_keys::Uses,
+        dead_keys::TableUses,
         diagnostic::{Errors, PolicyError},
         escapes,
         list::{Kind, List},
@@ -41,9 +41,9 @@ pub(super) struct Compiled {
     pub(super) retry: RetryRules,
     /// Faults that fail `policy check`, but do not prevent the policy from being used.
     pub(super) doubts: Vec<PolicyError>,
-    /// Those that `policy check` only mentions.
+    /// Faults that `policy check` mentions without failing.
     pub(super) warnings: Vec<TableError>,
-    pub(super) table_uses: Uses,
+    pub(super) table_uses: TableUses,
     pub(super) uses_dns_text: bool,
 }
 
@@ -101,20 +101,22 @@ pub(crate) fn document(source: &str, errors: &mut Errors) -> Option<KdlDocument>
     parsed.ok()
 }
 
-fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
-    let local = KdlDocument::parse_v2(LOCAL).unwrap_or_default();
-    let mut lists: Vec<(Kind, &KdlNode)> = Vec::new();
-    let mut acls: Vec<&KdlNode> = Vec::new();
-    let mut rest: Vec<&KdlNode> = Vec::new();
-    for node in document.nodes() {
-        let list = LISTS.iter().find(|(word, _)| *word == node.name().value());
-        match (list, node.name().value()) {
-            (Some((_, kind)), _) => lists.push((*kind, node)),
-            (None, "acl") => acls.push(node),
-            (None, _) => rest.push(node),
-        }
-    }
-    // Collect the names first, because an ACL may be used before its definition.
+/// The statements that are compiled after the options, sorted by their kind.
+#[derive(Default)]
+struct Blocks<'a> {
+    routers: Option<&'a KdlNode>,
+    transports: Option<&'a KdlNode>,
+    filters: Option<&'a KdlNode>,
+    rewrites: Option<&'a KdlNode>,
+    retry: Option<&'a KdlNode>,
+    named_rewrites: Vec<&'a KdlNode>,
+    destinations: Vec<&'a KdlNode>,
+    server: Vec<&'a KdlNode>,
+}
+
+/// Registers the names of the ACLs, which may be used before their definitions. Returns whether
+/// the policy defines `local`.
+fn declare_acls(acls: &[&KdlNode], compiler: &mut Compiler<'_>) -> bool {
     for (index, node) in acls.iter().enumerate() {
         if let Some(name) = compiler.name(node)
             && compiler.acl_names.insert(name.to_owned(), index).is_some()
@@ -126,28 +128,32 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
     if !defines_local {
         compiler.acl_names.insert("local".to_owned(), acls.len());
     }
-    let lists = compiler.named_lists(&lists);
-    let (mut options, mut option_lists) = (Options::default(), OptionLists::default());
-    let (mut routers, mut transports, mut rewrites, mut retry) = (None, None, None, None);
-    let mut filters = None;
-    let mut named_rewrites = Vec::new();
-    let mut destinations = Vec::new();
-    let mut of_server = Vec::new();
-    for node in rest {
+    defines_local
+}
+
+/// Compiles the options and texts among `nodes`, and returns the other statements.
+fn compile_options<'a>(
+    nodes: Vec<&'a KdlNode>,
+    options: &mut Options,
+    option_lists: &mut OptionLists,
+    compiler: &mut Compiler<'_>,
+) -> Blocks<'a> {
+    let mut blocks = Blocks::default();
+    for node in nodes {
         match node.name().value() {
-            "routers" => once(&mut routers, node, &mut compiler.errors),
-            "transports" => once(&mut transports, node, &mut compiler.errors),
-            "filters" => once(&mut filters, node, &mut compiler.errors),
-            "rewrite" if !node.entries().is_empty() => named_rewrites.push(node),
-            "rewrite" => once(&mut rewrites, node, &mut compiler.errors),
-            "retry" => once(&mut retry, node, &mut compiler.errors),
-            "destination" => destinations.push(node),
-            name if server::STATEMENTS.contains(&name) => of_server.push(node),
+            "routers" => once(&mut blocks.routers, node, &mut compiler.errors),
+            "transports" => once(&mut blocks.transports, node, &mut compiler.errors),
+            "filters" => once(&mut blocks.filters, node, &mut compiler.errors),
+            "rewrite" if !node.entries().is_empty() => blocks.named_rewrites.push(node),
+            "rewrite" => once(&mut blocks.rewrites, node, &mut compiler.errors),
+            "retry" => once(&mut blocks.retry, node, &mut compiler.errors),
+            "destination" => blocks.destinations.push(node),
+            name if server::STATEMENTS.contains(&name) => blocks.server.push(node),
             name if texts::STATEMENTS.contains(&name) => {
                 options.texts.compile(node, &mut compiler.errors)
             }
             name if options::NAMES.contains(&name) => {
-                options::compile(&Setting::node(node), &mut options, &mut option_lists, compiler);
+                options::compile(&Setting::node(node), options, option_lists, compiler);
             }
             name => {
                 let known = options::NAMES.into_iter().chain(LISTS.map(|(word, _)| word));
@@ -165,25 +171,52 @@ fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
             }
         }
     }
+    blocks
+}
+
+/// Compiles all statements, each kind after those to which it can refer.
+fn statements(document: &KdlDocument, compiler: &mut Compiler<'_>) -> Compiled {
+    let local = KdlDocument::parse_v2(LOCAL).unwrap_or_default();
+    let mut lists: Vec<(Kind, &KdlNode)> = Vec::new();
+    let mut acls: Vec<&KdlNode> = Vec::new();
+    let mut rest: Vec<&KdlNode> = Vec::new();
+    for node in document.nodes() {
+        let name = node.name().value();
+        match LISTS.iter().find(|(word, _)| *word == name) {
+            Some((_, kind)) => lists.push((*kind, node)),
+            None if name == "acl" => acls.push(node),
+            None => rest.push(node),
+        }
+    }
+
+    let defines_local = declare_acls(&acls, compiler);
+    let lists = compiler.named_lists(&lists);
+    let mut options = Options::default();
+    let mut option_lists = OptionLists::default();
+    let blocks = compile_options(rest, &mut options, &mut option_lists, compiler);
     compiler.text_names = options.texts.names();
     compiler.recipient_delimiter.clone_from(&options.recipient_delimiter);
-    let server = Server::compile(&of_server, &lists, options.message_size_limit, compiler);
-    compiler.filters = filter::compile(filters, compiler);
+
+    let server = Server::compile(&blocks.server, &lists, options.message_size_limit, compiler);
+    compiler.filters = filter::compile(blocks.filters, compiler);
     let rewrites = for_routing(&mut options, &lists, compiler, |compiler| {
-        rewrite::compile(rewrites, &named_rewrites, compiler)
+        rewrite::compile(blocks.rewrites, &blocks.named_rewrites, compiler)
     });
     let mut acls: Vec<Acl> = acls.iter().map(|node| rule::compile_acl(node, compiler)).collect();
-    let retry = rules::compile(retry, compiler);
-    options.destinations = super::destinations::compile(&destinations, transports, compiler);
+    let retry = rules::compile(blocks.retry, compiler);
+    options.destinations =
+        super::destinations::compile(&blocks.destinations, blocks.transports, compiler);
     let routing = for_routing(&mut options, &lists, compiler, |compiler| {
-        route::compile::compile(routers, transports, compiler)
+        route::compile::compile(blocks.routers, blocks.transports, compiler)
     });
+
     if !defines_local {
         // Compile this last: from here on, positions refer to the built-in text.
         compiler.errors.enter_built_in(LOCAL);
         acls.extend(local.nodes().iter().map(|node| rule::compile_acl(node, compiler)));
     }
     cycles::refuse_cycles(&acls, &mut compiler.errors);
+
     Compiled {
         options,
         option_lists,
@@ -215,6 +248,7 @@ fn for_routing<T>(
     compiled
 }
 
+/// Stores a block that may appear only once, and reports a repetition.
 fn once<'a>(slot: &mut Option<&'a KdlNode>, node: &'a KdlNode, errors: &mut Errors) {
     if slot.replace(node).is_some() {
         let what = format!("{:?} appears twice; merge the two", node.name().value());

@@ -29,7 +29,7 @@ pub(crate) struct Models {
 }
 
 impl Models {
-    fn of(tables: &Tables) -> Self {
+    fn from_tables(tables: &Tables) -> Self {
         let mut forms = BTreeMap::new();
         let mut digest = digest::Context::new(&digest::SHA256);
         for (_, hash, _) in tables.entries(TABLE) {
@@ -42,16 +42,19 @@ impl Models {
         Self { forms: forms.into_values().collect(), digest: digest.finish().as_ref().to_vec() }
     }
 
-    /// Chooses each form as often as real users have it. A small change of the table changes the
-    /// choice for few names.
+    /// Maps the uniformly distributed number `lot` to a hash, so that each form is as frequent as
+    /// among real users. A small change of the table changes the choice for few names.
     fn choose(&self, lot: u16) -> Option<&str> {
         let users: u64 = self.forms.iter().map(|(_, users)| users).sum();
-        let (place, mut passed) = ((users * u64::from(lot)) >> u16::BITS, 0);
-        let form = self.forms.iter().find(|(_, users)| {
-            passed += users;
-            place < passed
-        });
-        form.map(|(hash, _)| hash.as_str())
+        let position = (users * u64::from(lot)) >> u16::BITS;
+        let mut passed = 0;
+        for (hash, count) in &self.forms {
+            passed += count;
+            if position < passed {
+                return Some(hash);
+            }
+        }
+        None
     }
 }
 
@@ -61,13 +64,16 @@ impl Configuration {
     #[must_use]
     pub fn scram_decoy(&self, user: &str) -> Decoy {
         let definitions = &self.definitions;
-        let models = definitions.scram_models.get_or_init(|| Models::of(&definitions.tables));
+        let models =
+            definitions.scram_models.get_or_init(|| Models::from_tables(&definitions.tables));
         let secret = definitions.return_paths.get().and_then(|paths| paths.derive("SCRAM decoys"));
         let key = hmac::Key::new(hmac::HMAC_SHA512, secret.as_ref().unwrap_or(&models.digest));
+
         // A real user has the same salt under their name and their address.
         let address = ppsw_mail::AddrSpec::new(user);
         let is_ours = self.routes().is_user_domain(&address.canonical_domain());
         let user = if is_ours { address.local() } else { user };
+
         let tag = hmac::sign(&key, definitions.tables.key(TABLE, user).as_bytes());
         let Some((lot, seed)) = tag.as_ref().split_first_chunk() else { return Decoy::default() };
         let model = models.choose(u16::from_be_bytes(*lot)).unwrap_or_default();

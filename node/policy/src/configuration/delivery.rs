@@ -6,7 +6,7 @@ use ppsw_base::SenderKind;
 
 use super::{
     Configuration,
-    simulated::{Good, SENDER},
+    simulated::{Permissive, SENDER},
 };
 use crate::{
     accounts::Account,
@@ -62,7 +62,8 @@ impl Configuration {
     /// because they have confirmed it.
     pub async fn leads_only_to_users(&self, address: &str) -> bool {
         let context = self.message_from_internet();
-        let targets = route::route_to_mailboxes(self.routes(), &Good, &context, address).await;
+        let targets =
+            route::route_to_mailboxes(self.routes(), &Permissive, &context, address).await;
         targets.iter().filter(|target| target.copy.is_none()).all(|target| {
             matches!(&target.result, RouteResult::Deliver(to) if to.protocol != Protocol::List)
                 && self.owner_of(&target.address).is_some()
@@ -82,9 +83,9 @@ impl Configuration {
         let rewritten = self.rewrite(&address, AddressPlace::EnvelopeRecipient);
         let recipient = rewritten.as_ref().map_or(&address, |it| &it.new);
         let context = self.message_from_internet();
-        let ordinary = route::route(self.routes(), &Good, &context, recipient).await;
+        let ordinary = route::route(self.routes(), &Permissive, &context, recipient).await;
         let context = MessageContext { is_spam: true, ..context };
-        let mut spam = route::route(self.routes(), &Good, &context, recipient).await;
+        let mut spam = route::route(self.routes(), &Permissive, &context, recipient).await;
         // A router may divert spam from an outside address, which then does not get it.
         let ends = ordinary.iter().map(|target| &target.address);
         let outside: BTreeSet<_> = ends.filter(|end| self.owner_of(end).is_none()).collect();
@@ -98,15 +99,22 @@ impl Configuration {
         }
     }
 
+    fn is_owned_by(&self, address: &str, account: &Account) -> bool {
+        self.owner_of(address).as_ref() == Some(account)
+    }
+
+    /// Summarizes the targets of an address as its owner may see them.
     fn destinations_among(&self, account: &Account, targets: &[Target]) -> Destinations {
-        let is_own = |address: &str| self.owner_of(address).as_ref() == Some(account);
         let mut found = Destinations::default();
         for target in targets.iter().filter(|target| target.copy.is_none()) {
-            let foreign = target.parents.iter().skip(1).find(|parent| !is_own(parent));
+            let foreign =
+                target.parents.iter().skip(1).find(|parent| !self.is_owned_by(parent, account));
             let shown = foreign.unwrap_or(&target.address).clone();
             match &target.result {
                 RouteResult::Deliver(to) if to.protocol == Protocol::Discard => {}
-                RouteResult::Deliver(_) if is_own(&target.address) => found.has_mailbox = true,
+                RouteResult::Deliver(_) if self.is_owned_by(&target.address, account) => {
+                    found.has_mailbox = true
+                }
                 RouteResult::Deliver(_) | RouteResult::Expand(_) => {
                     found.forwarded.insert(shown);
                 }

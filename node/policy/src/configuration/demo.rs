@@ -9,7 +9,7 @@ use ipnet::IpNet;
 
 use super::{
     Configuration,
-    simulated::{NAME, everybody_is_good},
+    simulated::{NAME, permissive_context},
 };
 use crate::{
     acl::{
@@ -54,7 +54,7 @@ impl Configuration {
 
     /// Whether the rules accept a recipient if all DNS lookups and callouts succeed.
     pub async fn would_accept(&self, mut from: Connection, sender: &str, recipient: &str) -> bool {
-        let eval_context = everybody_is_good(from.client.ip());
+        let eval_context = permissive_context(from.client.ip());
         from.client_name = Some(NAME.to_owned());
         Session::new(self, &eval_context, from).admits(NAME, sender, recipient).await
     }

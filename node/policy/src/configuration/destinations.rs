@@ -1,4 +1,4 @@
-//! Compiles `destination` statements.
+//! Compiles `destination` statements, which limit the connections and the rate to groups of hosts.
 
 use kdl::KdlNode;
 use ppsw_mail::message::date::parse_exim_time;
@@ -12,7 +12,7 @@ use crate::{
     rate::Rate,
 };
 
-/// Each transaction searches the statements.
+/// The number of statements is limited, because each transaction searches all of them.
 const RULES_MAX: usize = 200;
 const CONNECTIONS_MAX: u64 = 10_000;
 const OPTIONS: [&str; 4] = ["hosts", "transports", "connections", "rate"];
@@ -42,6 +42,13 @@ pub(super) fn compile(
     DestinationLimits(rules)
 }
 
+/// Whether a word is a host name, optionally after `*`.
+fn is_host_pattern(word: &str) -> bool {
+    let name = word.strip_prefix('*').unwrap_or(word);
+    name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte))
+}
+
+/// Compiles one statement. `defined` has the names of all transports.
 fn rule(node: &KdlNode, defined: &[&str], compiler: &mut Compiler<'_>) -> Option<DestinationRule> {
     let name = compiler.name(node)?.to_owned();
     let errors = &mut compiler.errors;
@@ -59,10 +66,7 @@ fn rule(node: &KdlNode, defined: &[&str], compiler: &mut Compiler<'_>) -> Option
         match setting.name {
             "hosts" => {
                 rule.hosts = words(&text(entry, "host names", errors)?.to_ascii_lowercase());
-                let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte);
-                let is_valid =
-                    |host: &String| host.strip_prefix('*').unwrap_or(host).bytes().all(is_plain);
-                if rule.hosts.is_empty() || !rule.hosts.iter().all(is_valid) {
+                if rule.hosts.is_empty() || !rule.hosts.iter().all(|host| is_host_pattern(host)) {
                     errors.at(
                         entry.span(),
                         "expected names of mail servers, such as \"mx.example.org *.example.net\"",

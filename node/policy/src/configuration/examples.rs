@@ -50,11 +50,7 @@ impl Configuration {
             }
             _ => {
                 let entries = matcher.tables().iter().flat_map(|name| self.tables().entries(name));
-                let completed = |key: &str| match key.strip_prefix('.') {
-                    Some(parent) => format!("any.{parent}"),
-                    None => key.replace('*', "any"),
-                };
-                entries.take(EXAMPLES_OF_TABLE_MAX).map(|(key, ..)| completed(key)).collect()
+                entries.take(EXAMPLES_OF_TABLE_MAX).map(|(key, ..)| name_matching(key)).collect()
             }
         }
     }
@@ -76,6 +72,14 @@ impl Configuration {
             clients.extend(addresses.take(EXAMPLES_OF_TABLE_MAX));
         }
         clients
+    }
+}
+
+/// Returns a name that a key matches, by filling in its wildcards.
+fn name_matching(key: &str) -> String {
+    match key.strip_prefix('.') {
+        Some(parent) => format!("any.{parent}"),
+        None => key.replace('*', "any"),
     }
 }
 

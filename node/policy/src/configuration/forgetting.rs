@@ -1,4 +1,5 @@
-//! Decides when the history of an address is no longer needed. Pure.
+//! Decides when the history of an address can be deleted: its last owner has left long ago, and
+//! nothing refers to the address or its former owners any more.
 
 use std::collections::{HashMap, HashSet};
 
@@ -8,7 +9,7 @@ use crate::accounts::{
     history::{History, NOBODY},
 };
 
-/// The past is forgotten when no log or hold is that old.
+/// How long the history is kept: 400 days, which is longer than any log or held message.
 pub(super) const REMEMBERED_MS: u64 = 400 * 86_400_000;
 
 /// Whether everybody who has held an address left it long ago.
@@ -34,7 +35,7 @@ impl<'a> References<'a> {
         let mut deputies = HashSet::new();
         for (_, value) in Account::stored(tables) {
             if let Some(forwarding) = Record::read(value).forwarding {
-                deputies.extend(routes.way_of(&forwarding.address));
+                deputies.extend(routes.addresses_on_path(&forwarding.address));
             }
         }
         let mut address_counts = HashMap::new();
@@ -47,14 +48,16 @@ impl<'a> References<'a> {
         Self { configuration, grants: Grants::new(tables, routes), deputies, address_counts }
     }
 
+    /// Whether anything still depends on the history of an address.
     pub(super) fn need(&self, address: &str, history: &History) -> bool {
         let mut people = history.periods.iter().filter(|period| period.id != NOBODY);
         self.deputies.contains(address)
-            || !self.grants.of(address).is_empty()
+            || !self.grants.held_by(address).is_empty()
             || self.configuration.routes().own_mailbox(address).is_some()
             || people.any(|period| self.is_known_elsewhere(&period.id))
     }
 
+    /// Whether a person has held another address too, or has stored choices.
     fn is_known_elsewhere(&self, id: &str) -> bool {
         self.address_counts.get(id).is_some_and(|count| *count > 1)
             || Account::of_record(id).has_record(self.configuration.tables())

@@ -15,11 +15,11 @@ use proptest::{
     test_runner::{RngAlgorithm, TestRng},
 };
 
-use super::{Configuration, Connection, Session, everybody_is_good};
+use super::{Configuration, Connection, Session, permissive_context};
 use crate::{
     Service,
     acl::condition,
-    configuration::simulated::Good,
+    configuration::simulated::Permissive,
     dns::FixedDns,
     files::POLICY,
     language::template,
@@ -354,7 +354,7 @@ impl Generator {
         is_sly: bool,
     ) -> Option<Vec<String>> {
         let client: IpAddr = self.pick(&["81.2.69.7", "2a02:db8::7"]).parse().unwrap();
-        let mut context = everybody_is_good(self.pick(&[client, [10, 1, 1, 1].into()]));
+        let mut context = permissive_context(self.pick(&[client, [10, 1, 1, 1].into()]));
         let dns = FixedDns::default()
             .with_address("partner.example.list.example", [127, 0, 0, 2].into())
             .with_address("pc.evil.example", client);
@@ -428,7 +428,8 @@ impl Generator {
 async fn chosen_target(configuration: &Configuration, sender: &str, to: &str) -> Option<Target> {
     let kind = Some(SenderKind::Stranger);
     let context = MessageContext { sender, personality: "mx", kind, ..MessageContext::default() };
-    let (targets, _) = route::explain(configuration.routes(), &Good, &context, to, false).await;
+    let (targets, _) =
+        route::explain(configuration.routes(), &Permissive, &context, to, false).await;
     targets.into_iter().find(|target| {
         let RouteResult::Deliver(to) = &target.result else { return false };
         let mut paths = to.program.iter().map(|program| &program.words[0]);

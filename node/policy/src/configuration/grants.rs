@@ -35,7 +35,7 @@ impl Grants {
         Self(all)
     }
 
-    pub(super) fn of(&self, address: &str) -> Vec<String> {
+    pub(super) fn held_by(&self, address: &str) -> Vec<String> {
         self.0.get(address).into_iter().flatten().cloned().collect()
     }
 }
@@ -52,8 +52,11 @@ pub(super) fn grantee(routes: Routes<'_>, name: &str) -> String {
     if !routes.history(&address).periods.is_empty() && routes.person_named(name).is_none() {
         return address;
     }
-    let login = || routes.mailbox(AddrSpec::new(name).local()).filter(|it| !it.is_listed());
-    routes.mailbox(name).or_else(login).map_or(address, |it| it.address)
+    let mailbox = routes.mailbox(name).or_else(|| {
+        let of_login = routes.mailbox(AddrSpec::new(name).local());
+        of_login.filter(|mailbox| !mailbox.is_listed())
+    });
+    mailbox.map_or(address, |mailbox| mailbox.address)
 }
 
 /// Returns the names to which a table grants something, each with its grant.
@@ -85,7 +88,7 @@ impl Configuration {
     /// Returns the grants that name an account, whether they are void or not.
     #[must_use]
     pub fn grants_of(&self, account: &Account) -> Vec<String> {
-        Grants::new(self.tables(), self.routes()).of(&account.address)
+        Grants::new(self.tables(), self.routes()).held_by(&account.address)
     }
 
     /// Whether a user may use a grant that names them, and which may have been a predecessor's.

@@ -26,7 +26,8 @@ impl Configuration {
     pub fn account(&self, user: &str) -> Option<Account> {
         let user = canonical_user(user);
         let account = self.routes().person_named(&user)?;
-        (AddrSpec::new(&user).local() == AddrSpec::new(&account.address).local()).then_some(account)
+        let is_same_name = AddrSpec::new(&user).local() == AddrSpec::new(&account.address).local();
+        if is_same_name { Some(account) } else { None }
     }
 
     /// Returns the login for a name from single sign-on, which may be a personal alias.
@@ -43,11 +44,12 @@ impl Configuration {
         if self.password_hash(typed).is_some() {
             return None;
         }
-        let account = match self.options().has_login_server() {
-            true => self.account(typed)?,
-            false => self.routes().person_named(typed)?,
+        let account = if self.options().has_login_server() {
+            self.account(typed)?
+        } else {
+            self.routes().person_named(typed)?
         };
-        self.password_hash(&account.name).is_some().then_some(account.name)
+        if self.password_hash(&account.name).is_some() { Some(account.name) } else { None }
     }
 
     /// Returns the names under which an account can log in.
@@ -84,13 +86,18 @@ impl Configuration {
     /// Returns a text that changes when a login passes to another person. It is empty for the first.
     #[must_use]
     pub fn holder_mark(&self, user: &str) -> String {
-        let account = self.tables().has(NAMES).then(|| self.routes().person_named(user)).flatten();
-        let is_later = |account: &Account| {
-            let periods = self.routes().history(&self.routes().qualified(user)).periods;
-            let periods = if periods.is_empty() { self.periods_of(account) } else { periods };
-            periods.first().is_some_and(|first| first.id != account.id)
-        };
-        account.filter(is_later).map(|it| it.id).unwrap_or_default()
+        if !self.tables().has(NAMES) {
+            return String::new();
+        }
+        let routes = self.routes();
+        let Some(account) = routes.person_named(user) else { return String::new() };
+
+        let mut periods = routes.history(&routes.qualified(user)).periods;
+        if periods.is_empty() {
+            periods = self.periods_of(&account);
+        }
+        let is_later_owner = periods.first().is_some_and(|first| first.id != account.id);
+        if is_later_owner { account.id } else { String::new() }
     }
 
     /// Whether mail that arrived for an address at a time is that of an account.
@@ -118,7 +125,8 @@ impl Configuration {
         self.options().delimiters()
     }
 
-    /// Returns an address, and all others of the person who uses it. This reads all aliases of the user domains.
+    /// Returns an address, and all others of the person who uses it. This reads all aliases of the
+    /// user domains.
     #[must_use]
     pub fn addresses_of_author(&self, author: &str) -> Vec<String> {
         let routes = self.routes();
@@ -138,6 +146,8 @@ impl Configuration {
         let domains = self.options().user_domains().iter();
         let tables: BTreeSet<String> = domains.flat_map(|it| routes.alias_tables(it)).collect();
         let own = self.login_names(account);
+
+        // Search backwards: each round finds the aliases of those that the last one has found.
         let mut aliases: Vec<String> = Vec::new();
         let mut targets = vec![account.address.clone()];
         for _ in 0..ALIAS_DEPTH_MAX {
@@ -147,9 +157,8 @@ impl Configuration {
                 let local = AddrSpec::new(value).local().rsplit('<').next().unwrap_or_default();
                 locals.iter().any(|it| it.eq_ignore_ascii_case(local))
             });
-            let addresses = keys.flat_map(|(key, ..)| match key.contains('@') {
-                true => vec![key.to_owned()],
-                false => routes.namesakes(key),
+            let addresses = keys.flat_map(|(key, ..)| {
+                if key.contains('@') { vec![key.to_owned()] } else { routes.namesakes(key) }
             });
             let new = addresses.filter(|address| {
                 !own.contains(address)

@@ -67,7 +67,7 @@ use crate::{
     dns::Dns,
     files::{self, POLICY},
     language::{
-        dead_keys::Uses,
+        dead_keys::TableUses,
         definitions::Definitions,
         diagnostic::{PlainError, PolicyError, Problem},
         list::Subject,
@@ -104,9 +104,9 @@ pub struct Configuration {
     needs: Arc<[AclNeeds]>,
     /// Faults that fail `policy check`, but do not prevent the policy from being used.
     doubts: Arc<[PolicyError]>,
-    /// Those that `policy check` only mentions.
+    /// Faults that `policy check` mentions without failing.
     warnings: Arc<[TableError]>,
-    table_uses: Arc<Uses>,
+    table_uses: Arc<TableUses>,
 }
 
 /// The facts that the rules of an ACL need from a session.
@@ -114,6 +114,15 @@ pub struct Configuration {
 struct AclNeeds {
     content: Option<ContentNeeds>,
     knows_settings: bool,
+}
+
+impl AclNeeds {
+    fn new(acls: Acls<'_>, name: &str) -> Self {
+        Self {
+            content: evaluate::inspects_content(acls, name),
+            knows_settings: evaluate::knows_settings(acls, name),
+        }
+    }
 }
 
 /// The evaluation context: the services that rules may use.
@@ -177,15 +186,21 @@ impl Configuration {
         policy: Option<&[u8]>,
         tables: Tables,
     ) -> Result<Arc<Self>, Vec<miette::Report>> {
-        let plain = |what: String| vec![miette::Report::from(PlainError(what))];
-        let policy = policy.ok_or_else(|| plain(format!("{POLICY}: there is no such file")))?;
+        let policy =
+            policy.ok_or_else(|| plain_error(format!("{POLICY}: there is no such file")))?;
         if policy.len() as u64 > POLICY_BYTES_MAX {
-            return Err(plain(format!("{POLICY}: at most {} bytes", POLICY_BYTES_MAX)));
+            return Err(plain_error(format!("{POLICY}: at most {POLICY_BYTES_MAX} bytes")));
         }
         let policy = files::text(policy)
-            .map_err(|error| plain(format!("{POLICY}:{}: {}", error.line, error.what)))?;
+            .map_err(|error| plain_error(format!("{POLICY}:{}: {}", error.line, error.what)))?;
+
         let compiled = compile::compile(POLICY, &policy, &tables)
             .map_err(|errors| errors.into_iter().map(miette::Report::from).collect::<Vec<_>>())?;
+        Self::from_compiled(compiled, tables)
+    }
+
+    /// Joins a compiled policy with its tables, and checks that each personality has an ACL.
+    fn from_compiled(compiled: Compiled, tables: Tables) -> Result<Arc<Self>, Vec<miette::Report>> {
         let Compiled {
             options,
             option_lists,
@@ -201,6 +216,7 @@ impl Configuration {
             table_uses,
             uses_dns_text,
         } = compiled;
+
         let mut personalities =
             Personalities::compile(&tables, options.message_size_limit).map_err(table_errors)?;
         personalities.named = server.addresses().collect();
@@ -223,12 +239,9 @@ impl Configuration {
             scram_models: Arc::default(),
         }
         .with_conventions();
+
         let all = Acls { list: &acls, definitions: &definitions };
-        let needs = |acl: &Acl| AclNeeds {
-            content: evaluate::inspects_content(all, &acl.name),
-            knows_settings: evaluate::knows_settings(all, &acl.name),
-        };
-        let needs = acls.iter().map(needs).collect();
+        let needs = acls.iter().map(|acl| AclNeeds::new(all, &acl.name)).collect();
         let configuration = Self {
             definitions,
             acls: acls.into(),
@@ -290,7 +303,8 @@ impl Configuration {
         transaction: &Transaction,
         eval_context: &EvaluationContext,
     ) -> Decision {
-        let (verifier, listing) = (self.verifier(eval_context), listing_for(stage, transaction));
+        let verifier = self.verifier(eval_context);
+        let listing = listing_for(stage, transaction);
         let context = eval_context.context(&verifier, listing.as_ref());
         let mut decision =
             evaluate::run(self.acls(), stage, connection, transaction, context).await;
@@ -374,7 +388,8 @@ impl Configuration {
         transaction: &Transaction,
         eval_context: &EvaluationContext,
     ) -> (Decision, Explanation) {
-        let (verifier, listing) = (self.verifier(eval_context), listing_for(stage, transaction));
+        let verifier = self.verifier(eval_context);
+        let listing = listing_for(stage, transaction);
         let context = eval_context.context(&verifier, listing.as_ref());
         let (mut decision, mut explanation) =
             evaluate::explain(self.acls(), stage, connection, transaction, context).await;
@@ -394,7 +409,7 @@ impl Configuration {
         Routes { routing, rewrites, definitions }
     }
 
-    /// Rewrites an address of an accepted message. `None`: it does not change.
+    /// Rewrites an address of an accepted message. Returns `None` if it does not change.
     pub fn rewrite(&self, address: &str, place: AddressPlace) -> Option<Rewriting> {
         self.rewrites.apply(&self.definitions, address, place)
     }
@@ -421,28 +436,23 @@ impl Configuration {
 
     /// Rewrites the addresses in a header block, which must not include the body. Returns the new
     /// header and the changes, or `None` if nothing changes.
-    /// `keeps_author`: no address in `From` moves to another domain.
+    /// With `keeps_author`, no address in `From` moves to another domain.
     pub fn rewrite_header(
         &self,
         set: &RuleSet,
         header: &[u8],
         keeps_author: bool,
     ) -> Option<(Vec<u8>, Vec<Rewriting>)> {
-        let domain = |address: &str| AddrSpec::new(address).domain().to_lowercase();
-        let is_allowed = |change: &Rewriting| {
-            !keeps_author
-                || change.place != AddressPlace::Header(AddressField::From)
-                || domain(&change.old) == domain(&change.new)
-        };
         // An author without a domain would get ours after DMARC has found nothing to check.
         let qualified = if keeps_author { None } else { self.rewrites.qualified(set, header) };
         let header = qualified.as_deref().unwrap_or(header);
-        let rewritten = self.rewrites.apply_to_header(set, &self.definitions, header, is_allowed);
+        let rewritten = self.rewrites.apply_to_header(set, &self.definitions, header, |change| {
+            !keeps_author || !changes_author_domain(change)
+        });
         rewritten.or_else(|| Some((qualified?, Vec::new())))
     }
 
-    /// The retry rule for an address after a delivery error. `None`: the policy defines no retry
-    /// rules.
+    /// Returns the retry rule for an address after a delivery error, if the policy has retry rules.
     pub fn retry_rule(&self, address: &str, error: &DeliveryError) -> Option<&RetryRule> {
         self.retry.rule(&self.definitions, address, error)
     }
@@ -472,25 +482,36 @@ impl Configuration {
     /// the same user, whereas a name in `users/passwd` is a user of its own however it is spelt.
     pub fn canonical_login(&self, typed: &str) -> String {
         let canonical = ppsw_mail::canonical_login(typed);
-        let is_listed = || self.password_hash(typed).is_some() || self.login_for(typed).is_some();
-        let is_kept = canonical.is_empty() || canonical != typed && is_listed();
-        if is_kept { typed.to_owned() } else { canonical }
+        if canonical.is_empty() || (canonical != typed && self.is_listed_login(typed)) {
+            return typed.to_owned();
+        }
+        canonical
+    }
+
+    fn is_listed_login(&self, typed: &str) -> bool {
+        self.password_hash(typed).is_some() || self.login_for(typed).is_some()
     }
 
     /// Whether users can log in with SCRAM-SHA-256. Programs that know it use nothing else, so the
     /// hashes of all users must be for it, and Dovecot must have no other users.
     pub fn takes_scram(&self) -> bool {
-        let is_scram = |hash: &str| hash.starts_with("{SCRAM-SHA-256}");
-        *self.definitions.takes_scram.get_or_init(|| {
-            let mut hashes =
-                self.definitions.tables.entries("users/passwd").map(|(_, hash, _)| hash);
-            let mut any = false;
-            let all = hashes.all(|hash| {
-                any |= is_scram(hash);
-                is_scram(hash) || hash.starts_with(['*', '!'])
-            });
-            all && any && !self.options().has_login_server()
-        })
+        *self
+            .definitions
+            .takes_scram
+            .get_or_init(|| self.has_only_scram_hashes() && !self.options().has_login_server())
+    }
+
+    /// Whether `users/passwd` has a SCRAM hash, and all its other entries are disabled.
+    fn has_only_scram_hashes(&self) -> bool {
+        let mut has_scram = false;
+        for (_, hash, _) in self.definitions.tables.entries("users/passwd") {
+            if hash.starts_with("{SCRAM-SHA-256}") {
+                has_scram = true;
+            } else if !hash.starts_with(['*', '!']) {
+                return false;
+            }
+        }
+        has_scram
     }
 
     /// Options outside of ACLs and routers, such as `smtp_accept_max`.
@@ -536,7 +557,7 @@ impl Configuration {
         })
     }
 
-    /// Whether the results of a host count that has sealed a message (`arc_trusted_sealers`).
+    /// Whether we trust the results in the ARC seals of a domain (`arc_trusted_sealers`).
     #[must_use]
     pub fn trusts_sealer(&self, domain: &str) -> bool {
         let list = &self.definitions.option_lists.arc_sealers;
@@ -553,7 +574,7 @@ impl Configuration {
     /// Marks return paths with these secrets, and recognizes them. Without this, senders are not
     /// changed.
     pub fn set_return_paths(&self, paths: ReturnPaths) {
-        // Fails if they are set, which are the same ones.
+        // A repeated call passes the same secrets, so its failure does not matter.
         let _ = self.definitions.return_paths.set(paths);
     }
 
@@ -575,8 +596,8 @@ impl Configuration {
         senders::tagging_user(self.routes(), sender, user)
     }
 
-    /// Returns the sender that the next hop gets, if it is another one. `user`: who submitted the
-    /// message, or empty. `forwarded`: a redirection led to the recipient.
+    /// Returns the SRS or BATV form of a sender, if the next hop gets one. `user` has submitted the
+    /// message, or is empty. `forwarded` says whether a redirection led to the recipient.
     #[must_use]
     pub fn tagged_sender(
         &self,
@@ -591,7 +612,8 @@ impl Configuration {
     /// Whether the owner of an address may post to lists for staff (`lists_staff`).
     #[must_use]
     pub fn is_staff(&self, address: &str) -> bool {
-        let (definitions, lists) = (&self.definitions, &self.definitions.option_lists);
+        let definitions = &self.definitions;
+        let lists = &definitions.option_lists;
         if let Some(list) = &lists.lists_staff {
             return definitions.holds(list, Subject::Address(address));
         }
@@ -605,8 +627,9 @@ impl Configuration {
         let (local, domain) = AddrSpec::new(address).parts()?;
         let name = local.strip_suffix(LIST_BOUNCES)?;
         let own = self.definitions.options.lists_domain.as_deref()?;
-        let is_list = || self.definitions.tables.has(&format!("lists/{name}/members"));
-        (canonical(domain) == own && is_list()).then_some(name)
+        let is_list = canonical(domain) == own
+            && self.definitions.tables.has(&format!("lists/{name}/members"));
+        if is_list { Some(name) } else { None }
     }
 
     /// Returns the names in the option `tls-certificate` of all transports.
@@ -646,7 +669,21 @@ impl Configuration {
 /// Begins a listing if the recipient has a route in its local part.
 fn listing_for(stage: Stage, transaction: &Transaction) -> Option<Listing> {
     let recipient = transaction.recipient.as_deref().filter(|_| stage == Stage::Rcpt)?;
-    has_route(recipient).then(Listing::default)
+    if has_route(recipient) { Some(Listing::default()) } else { None }
+}
+
+/// Whether a rewriting moves an address in `From` to another domain.
+fn changes_author_domain(change: &Rewriting) -> bool {
+    if change.place != AddressPlace::Header(AddressField::From) {
+        return false;
+    }
+    let old_domain = AddrSpec::new(&change.old).domain();
+    let new_domain = AddrSpec::new(&change.new).domain();
+    old_domain.to_lowercase() != new_domain.to_lowercase()
+}
+
+fn plain_error(what: String) -> Vec<miette::Report> {
+    vec![PlainError(what).into()]
 }
 
 fn table_errors(errors: Vec<TableError>) -> Vec<miette::Report> {

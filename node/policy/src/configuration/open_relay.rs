@@ -10,13 +10,13 @@ use std::{
 
 use super::{
     Configuration,
-    simulated::{CIPHER, NAME, everybody_is_good},
+    simulated::{CIPHER, NAME, permissive_context},
 };
 use crate::{
     acl::{
         condition::{Condition, ListSubject},
         connection::{Connection, STRANGERS, address_outside_network_of},
-        context::{Request, Verification, Verifier as _},
+        context::{Context, Request, Verification, Verifier as _},
         decision::Stage,
         relay::{self, Path, TableCache, candidates},
         rule::{Rule, Step},
@@ -152,13 +152,14 @@ impl Configuration {
         found
     }
 
+    /// Searches the rules for a path that accepts a foreign recipient, and tries to confirm it.
     async fn open_by_rules(&self, personality: &str) -> Option<OpenRelay> {
         let routes_foreign_domains = self.routes_foreign_domains(personality).await;
         let (connection, mut open) = self.first_path(personality, routes_foreign_domains)?;
         let stranger = Connection {
             client_name: Some(open.client_name.as_deref().unwrap_or(NAME).to_owned())
                 .filter(|name| !name.is_empty()),
-            tls: open.is_encrypted.then(|| CIPHER.to_owned()),
+            tls: if open.is_encrypted { Some(CIPHER.to_owned()) } else { None },
             ..connection
         };
         let helo = open.helo.as_deref().unwrap_or(NAME);
@@ -176,31 +177,44 @@ impl Configuration {
         personality: &str,
         routes_foreign_domains: bool,
     ) -> Option<(Connection, OpenRelay)> {
-        let eval_context = everybody_is_good(ROUTING_STRANGER);
+        let eval_context = permissive_context(ROUTING_STRANGER);
         let verifier = self.simulated_verifier();
         let context = eval_context.context(&verifier, None);
-        let mut memory = TableCache::default();
-        let mut path_near = |stranger: IpAddr| {
-            // A policy may refuse the network of one stranger, as lists of bad networks do.
-            let clients = [stranger, neighbour_of(stranger)].into_iter();
-            let mut ways = clients.flat_map(|client| self.connections_to(personality, client));
-            ways.find_map(|connection| {
-                let path = relay::find(
-                    self.acls(),
-                    context,
-                    &connection,
-                    routes_foreign_domains,
-                    &mut memory,
-                )?;
-                let open = describe(personality, &connection, path);
-                Some((connection, open))
-            })
-        };
+        let mut cache = TableCache::default();
         for stranger in STRANGERS {
-            if let Some(found) = path_near(stranger)
-                && path_near(address_outside_network_of(stranger)).is_some()
-            {
-                return Some(found);
+            let found =
+                self.path_near(stranger, personality, context, routes_foreign_domains, &mut cache);
+            if found.is_none() {
+                continue;
+            }
+            let unrelated = address_outside_network_of(stranger);
+            let second =
+                self.path_near(unrelated, personality, context, routes_foreign_domains, &mut cache);
+            if second.is_some() {
+                return found;
+            }
+        }
+        None
+    }
+
+    /// Returns a path that is open to a stranger or to their neighbour. Both are tried, because a
+    /// policy may refuse the network of one, as lists of bad networks do.
+    fn path_near<'a>(
+        &'a self,
+        stranger: IpAddr,
+        personality: &str,
+        context: Context<'a>,
+        routes_foreign_domains: bool,
+        cache: &mut TableCache<'a>,
+    ) -> Option<(Connection, OpenRelay)> {
+        for client in [stranger, neighbour_of(stranger)] {
+            for connection in self.connections_to(personality, client) {
+                let path =
+                    relay::find(self.acls(), context, &connection, routes_foreign_domains, cache);
+                if let Some(path) = path {
+                    let open = describe(personality, &connection, path);
+                    return Some((connection, open));
+                }
             }
         }
         None
@@ -248,10 +262,8 @@ impl Configuration {
             return None;
         }
         let context = MessageContext { sender: SENDER, personality, ..<_>::default() };
-        let dns = everybody_is_good(client).dns;
-        let leaves = |target: &Target| {
-            matches!(target.result, RouteResult::Deliver(_)) && target.address.contains(FOREIGN)
-        };
+        let dns = permissive_context(client).dns;
+
         for domain in self.named_domains() {
             for recipient in [
                 format!("victim%{FOREIGN}@{domain}"),
@@ -263,8 +275,9 @@ impl Configuration {
                 {
                     continue;
                 }
-                let routed = route::explain(self.routes(), &*dns, &context, &recipient, false);
-                if routed.await.0.iter().any(leaves) {
+                let (targets, _) =
+                    route::explain(self.routes(), &*dns, &context, &recipient, false).await;
+                if targets.iter().any(reaches_foreign_domain) {
                     return Some(OpenRelay {
                         personality: personality.to_owned(),
                         server: connection.server.ip(),
@@ -326,6 +339,7 @@ impl Configuration {
         domains
     }
 
+    /// Whether a simulated session with these values gets its recipient accepted.
     pub(super) async fn admits(
         &self,
         connection: Connection,
@@ -333,9 +347,13 @@ impl Configuration {
         sender: &str,
         to: &str,
     ) -> bool {
-        let eval_context = everybody_is_good(connection.client.ip());
+        let eval_context = permissive_context(connection.client.ip());
         Session::new(self, &eval_context, connection).admits(helo, sender, to).await
     }
+}
+
+fn reaches_foreign_domain(target: &Target) -> bool {
+    matches!(target.result, RouteResult::Deliver(_)) && target.address.contains(FOREIGN)
 }
 
 /// Returns a public address of the same family that shares no likely network with a stranger's.

@@ -17,7 +17,6 @@ use crate::{
     language::{filled::Filled, template::entry},
     rewrite::{AddressPlace, Rewriting},
     route::Changes,
-    tables::Search,
 };
 
 /// Maximum number of log lines for one header.
@@ -35,6 +34,11 @@ impl ChangedHeader {
         if self.log.len() < LOG_LINES_MAX {
             self.log.push(line);
         }
+    }
+
+    /// Logs what the header checks have done with a field.
+    fn note_check(&mut self, text: &str, field: &str) {
+        self.note(format!("{} header {}", key_for_log(text), key_for_log(field)));
     }
 }
 
@@ -56,6 +60,12 @@ impl SignedNames {
         self.0.contains(&name.to_ascii_lowercase())
     }
 
+    /// Whether a signature covers the field at this place, or its `Resent-` form.
+    fn covers_place(&self, place: AddressPlace) -> bool {
+        let names = [place.to_string(), format!("resent-{place}")];
+        names.iter().any(|name| self.covers(name.as_bytes()))
+    }
+
     /// Whether an action for a field could break a signature.
     fn forbids(&self, action: HeaderAction<'_>, field: &[u8]) -> bool {
         let is_signed = name_and_value(field).is_some_and(|(name, _)| self.covers(name));
@@ -75,7 +85,7 @@ impl Configuration {
         self.options().texts.addition(&hit.found.value, Purpose::Disclaimer)
     }
 
-    /// Returns an address of the envelope as a transport sends it. `None`: it does not change.
+    /// Returns an address of the envelope as a transport sends it, or `None` if it does not change.
     pub fn outgoing_address(
         &self,
         changes: &Changes,
@@ -87,31 +97,28 @@ impl Configuration {
 
     /// Returns a header as a transport sends it. The DKIM signatures that remain in it stay valid.
     pub fn outgoing_header(&self, changes: &Changes, header: &[u8]) -> ChangedHeader {
-        let checked = |signed: &SignedNames| match &changes.header_checks {
-            Some(search) => self.checked_header(search, header, signed),
-            None => ChangedHeader { fields: header.to_vec(), log: Vec::new() },
-        };
-        // A signature that the checks remove protects nothing.
-        let mut new = checked(&SignedNames::default());
+        // Run the checks once without restrictions, to find the signatures that they leave in place.
+        let mut new = self.checked_header(changes, header, &SignedNames::default());
         let signed = SignedNames::of(&new.fields);
         if !signed.0.is_empty() {
-            new = checked(&signed);
+            new = self.checked_header(changes, header, &signed);
         }
+
         let Some(set) = &changes.rewriting else { return new };
         let mut header = std::mem::take(&mut new.fields);
         if signed.0.is_empty() {
             header = self.rewrites.qualified(set, &header).unwrap_or(header);
         }
-        let is_allowed = |Rewriting { place, old, .. }: &Rewriting| {
-            let names = [place.to_string(), format!("resent-{place}")];
-            let is_signed = names.iter().any(|name| signed.covers(name.as_bytes()));
+        let rewritten = self.rewrites.apply_to_header(set, &self.definitions, &header, |change| {
+            let Rewriting { place, old, .. } = change;
+            let is_signed = signed.covers_place(*place);
             if is_signed {
                 new.note(format!("a DKIM signature keeps header {place}: {}", key_for_log(old)));
             }
             !is_signed
-        };
-        let rewritten = self.rewrites.apply_to_header(set, &self.definitions, &header, is_allowed);
+        });
         new.fields = rewritten.map_or(header, |(fields, _)| fields);
+
         if signed.0.is_empty()
             && let Some(fields) = self.rewrites.mapped_names(set, &self.definitions, &new.fields)
         {
@@ -120,39 +127,43 @@ impl Configuration {
         new
     }
 
+    /// Applies the `header-checks` of a transport, except for actions that touch a signed field.
     fn checked_header(
         &self,
-        search: &Search,
+        changes: &Changes,
         header: &[u8],
         signed: &SignedNames,
     ) -> ChangedHeader {
+        let Some(search) = &changes.header_checks else {
+            return ChangedHeader { fields: header.to_vec(), log: Vec::new() };
+        };
+
         let mut new = ChangedHeader::default();
         for field in fields(header).map(|field| field.bytes) {
             let key = as_key(field);
             let hit = self.tables().search(search, &key).filter(|_| !is_mime_field(field));
-            let mut note = |text: &str| {
-                new.note(format!("{} header {}", key_for_log(text), key_for_log(&key)))
-            };
             let mut replacement = None;
             let action = hit.map(|hit| entry(&hit, Filled::of_value(&key).span()));
             match action.as_ref().map(|action| HeaderAction::parse(action.span())) {
                 None | Some(Ok(HeaderAction::Dunno)) => {}
-                Some(Ok(action)) if signed.forbids(action, field) => note("a DKIM signature keeps"),
+                Some(Ok(action)) if signed.forbids(action, field) => {
+                    new.note_check("a DKIM signature keeps", &key)
+                }
                 Some(Ok(HeaderAction::Effect(Effect::Log(text)))) => {
-                    note(&format!("INFO {text} for"))
+                    new.note_check(&format!("INFO {text} for"), &key);
                 }
                 Some(Ok(
                     HeaderAction::Pass | HeaderAction::Reject(_) | HeaderAction::Effect(_),
                 )) => {
-                    note("a transport cannot carry out the action for");
+                    new.note_check("a transport cannot carry out the action for", &key);
                 }
                 Some(Ok(action)) => {
                     if let HeaderAction::Strip(text) = action {
-                        note(&format!("STRIP {text} for"));
+                        new.note_check(&format!("STRIP {text} for"), &key);
                     }
                     replacement = action.replacement(field);
                 }
-                Some(Err(bad)) => note(&format!("invalid action ({bad}) for")),
+                Some(Err(bad)) => new.note_check(&format!("invalid action ({bad}) for"), &key),
             }
             new.fields.extend_from_slice(replacement.as_deref().unwrap_or(field));
         }

@@ -1,4 +1,5 @@
-//! Says whose mail a message is: at its reception, and later by what it has recorded.
+//! Finds the people to whom a message belongs. Their account ids are recorded when it arrives, so
+//! that the message stays theirs even if the addresses change hands.
 
 use ppsw_base::{AccountId, Owner};
 use ppsw_mail::{AddrSpec, canonical_user};
@@ -19,7 +20,7 @@ impl Configuration {
         self.routes().recorded_owner(address)
     }
 
-    /// The same for a login. See [`Self::account`] for the names that open an account.
+    /// Like [`Self::owner`], for a login. See [`Self::account`] for the names that open an account.
     #[must_use]
     pub fn owner_of_login(&self, user: &str) -> Owner {
         let routes = self.routes();
@@ -64,8 +65,8 @@ impl Configuration {
         ids.filter_map(|id| self.account_with_id(&id)).chain(self.owner_of(address)).collect()
     }
 
-    /// Says whether the owner of an account can open their quarantine. `has_sign_on`: the pages
-    /// offer single sign-on.
+    /// Says whether the owner of an account can open their quarantine. `has_sign_on` is set if the
+    /// web pages offer single sign-on.
     #[must_use]
     pub fn access_to_pages(&self, account: &Account, has_sign_on: bool) -> PageAccess {
         if !self.offers_quarantine() {

@@ -1,4 +1,5 @@
-//! The administrator's operations on people. Each returns the entries to store. Pure.
+//! Renames, removes and restores people for the administrator. These functions change nothing
+//! themselves: each returns the table entries that the caller must store.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -32,8 +33,11 @@ impl Configuration {
 
     /// Whether the record with this id is that of a present or former account.
     fn is_claimed(&self, id: &str) -> bool {
-        let is_in = |history: History| history.periods.iter().any(|period| period.id == id);
-        self.first_owner(id).is_some() || History::all(self.tables()).any(|(_, it)| is_in(it))
+        if self.first_owner(id).is_some() {
+            return true;
+        }
+        let mut periods = History::all(self.tables()).flat_map(|(_, history)| history.periods);
+        periods.any(|period| period.id == id)
     }
 
     fn first_owner(&self, id: &str) -> Option<Account> {
@@ -70,30 +74,39 @@ impl Configuration {
     /// Describes the records of older versions whose owner is in doubt.
     #[must_use]
     pub fn unclear_records(&self) -> Vec<String> {
-        let routes = self.routes();
         let periods = History::all(self.tables()).flat_map(|(_, history)| history.periods);
         let claimed: HashSet<String> = periods.map(|period| period.id).collect();
-        let ids = Account::stored_ids(self.tables());
-        let unclear = ids.filter(|id| !id.contains('@') && !claimed.contains(id)).filter_map(|id| {
-            let names = routes.namesakes(&id);
-            let found: Vec<_> = names.iter().filter_map(|it| routes.own_mailbox(it)).collect();
-            let doubt = match found.iter().find(|it| routes.holder(it).as_ref() == Some(&id)) {
-                Some(own) if !routes.is_old_alias(own) => return None,
-                Some(own) => format!("keep the alias {} an account of its own", own.address),
-                None if found.is_empty() => "belong to no user".to_owned(),
-                None => {
-                    let addresses: Vec<&str> = found.iter().map(|it| it.address.as_str()).collect();
-                    format!("are not applied, as they may be those of {}", addresses.join(" or "))
-                }
-            };
-            Some(format!(
+
+        let mut unclear = Vec::new();
+        for id in Account::stored_ids(self.tables()) {
+            if id.contains('@') || claimed.contains(&id) {
+                continue;
+            }
+            let Some(doubt) = self.doubt_about_record(&id) else { continue };
+            unclear.push(format!(
                 "The choices stored for {id} {doubt}. Assign them with `ppswctl user rename {id} \
                  ADDRESS`, or erase them with `ppswctl user remove {id}`."
-            ))
-        });
-        let mut unclear: Vec<String> = unclear.collect();
+            ));
+        }
         unclear.sort();
         unclear
+    }
+
+    /// Says what is wrong with the choices stored under a local part, unless their owner is clear.
+    fn doubt_about_record(&self, id: &str) -> Option<String> {
+        let routes = self.routes();
+        let names = routes.namesakes(id);
+        let mailboxes: Vec<_> = names.iter().filter_map(|name| routes.own_mailbox(name)).collect();
+        let doubt = match mailboxes.iter().find(|it| routes.holder(it).as_deref() == Some(id)) {
+            Some(own) if !routes.is_old_alias(own) => return None,
+            Some(own) => format!("keep the alias {} an account of its own", own.address),
+            None if mailboxes.is_empty() => "belong to no user".to_owned(),
+            None => {
+                let addresses: Vec<&str> = mailboxes.iter().map(|it| it.address.as_str()).collect();
+                format!("are not applied, as they may be those of {}", addresses.join(" or "))
+            }
+        };
+        Some(doubt)
     }
 
     /// Returns the recorded owners of an account's address, oldest first.
@@ -102,9 +115,10 @@ impl Configuration {
         self.routes().history(&account.address).periods
     }
 
-    /// Returns what was known of the name of `old` when its person came from that of `new`, if
-    /// renaming them back undoes that. It does if the rename was forced, or if nothing has happened
-    /// to the first name since.
+    /// Checks whether renaming `old` to `new` undoes an earlier rename in the other direction. It
+    /// does if that rename was forced, or if nothing has happened to the name of `new` since.
+    ///
+    /// If so, returns how the name of `old` had been used before that rename.
     #[must_use]
     pub fn rename_to_undo(&self, old: &Account, new: &Account) -> Option<PriorUse> {
         let routes = self.routes();
@@ -114,7 +128,7 @@ impl Configuration {
         let first = routes.history(&new.address);
         let is_untouched =
             first.period_ended_by_rename(self.tables()).is_some_and(|it| it.id == old.id);
-        (rename.prior_use.is_in_use || is_untouched).then_some(rename.prior_use)
+        if rename.prior_use.is_in_use || is_untouched { Some(rename.prior_use) } else { None }
     }
 
     /// Gives the address of `new` to the person of `old`. If that undoes a rename, the address of
@@ -141,6 +155,7 @@ impl Configuration {
                 new.address
             ));
         }
+
         let mut target = self.history_of(new);
         target.inherit_lost_passwords(self.routes().lost_passwords(&old.address));
         let source = if self.rename_to_undo(old, new).is_some() {
@@ -207,16 +222,24 @@ impl Configuration {
                 "{name} was renamed to {new}: undo that with `ppswctl user rename {new} {name}`"
             ));
         }
+
         let mut entries = Vec::new();
         if let Some(id) = &present {
             relabel(&mut history, id, &earlier.id);
             entries.push(erased(&Account::of_record(id)));
         } else {
             let presence = routes.standing(&mailbox);
-            let period =
-                Period { since_ms: moment.now_ms, until_ms: 0, presence, ..earlier.clone() };
-            let period = Period { is_pending: false, survives_rollback: false, ..period };
-            history.begin_period(&address, Period { moved_to: None, rename: None, ..period });
+            let period = Period {
+                since_ms: moment.now_ms,
+                until_ms: 0,
+                presence,
+                is_pending: false,
+                survives_rollback: false,
+                moved_to: None,
+                rename: None,
+                ..earlier.clone()
+            };
+            history.begin_period(&address, period);
         }
         if let Some(last) = history.periods.last_mut() {
             last.survives_rollback = false;
@@ -232,7 +255,8 @@ impl Configuration {
         let accounts = History::all(self.tables()).filter_map(|(address, history)| {
             let account = self.owner_of(&address).filter(|it| it.address == address)?;
             let earlier = predecessor(&history, Some(&account.id))?;
-            (earlier.until_ms >= since_ms && self.renamed_to(earlier).is_none()).then_some(account)
+            let has_left = earlier.until_ms >= since_ms && self.renamed_to(earlier).is_none();
+            if has_left { Some(account) } else { None }
         });
         accounts.collect()
     }
@@ -251,7 +275,7 @@ impl Configuration {
         history
     }
 
-    /// Returns the history of an address that a person gives up. `None`: they have no address.
+    /// Returns the history of an address that a person gives up, or `None` if they have no address.
     fn vacated(&self, account: &Account, moment: Moment) -> Option<History> {
         let routes = self.routes();
         let address = Some(&account.address).filter(|address| address.contains('@'))?;
@@ -309,7 +333,7 @@ fn with_move(mut history: History, old: &Account, new: &Account) -> History {
     history
 }
 
-/// Returns the periods that a person has got by a rename to whoever was displaced.
+/// Gives the periods that a person has got by a rename back to whoever was displaced.
 fn given_back(mut history: History, person: &str) -> History {
     let mut displaced = None;
     for period in history.periods.iter_mut().filter(|it| it.id == person) {

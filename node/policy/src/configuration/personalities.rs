@@ -23,6 +23,9 @@ use crate::{
 /// The usual address for the ACL `local`.
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
+/// An arbitrary port for simulated clients.
+const CLIENT_PORT: u16 = 40_000;
+
 impl Configuration {
     /// Returns the personality of a connection.
     #[must_use]
@@ -60,15 +63,17 @@ impl Configuration {
     /// Returns connections by which a client reaches an ACL: one for each service that leads there.
     pub(super) fn connections_to(&self, acl: &str, client: IpAddr) -> Vec<Connection> {
         let listed = self.definitions.personalities.acls().get(acl).copied();
-        let usual = listed.or_else(|| (acl == LOCAL).then_some(LOOPBACK));
+        let usual = if acl == LOCAL { listed.or(Some(LOOPBACK)) } else { listed };
         let mut servers = Vec::from_iter(usual.map(|address| SocketAddr::new(address, 25)));
         servers.extend(self.definitions.server.entrances(acl));
-        let client = SocketAddr::new(client, 40_000);
-        let by_service = |(_, service): (&str, Service)| {
+
+        let client = SocketAddr::new(client, CLIENT_PORT);
+        let mut connections = Vec::new();
+        for (_, service) in Service::WORDS {
             let mut all = servers.iter().map(|server| Connection::new(client, *server, service));
-            all.find(|connection| self.definitions.personality(connection.ends()).acl == acl)
-        };
-        Service::WORDS.into_iter().filter_map(by_service).collect()
+            connections.extend(all.find(|it| self.definitions.personality(it.ends()).acl == acl));
+        }
+        connections
     }
 
     /// Returns a connection by which mail from the Internet arrives, with the name of its ACL.
@@ -83,23 +88,29 @@ impl Configuration {
 
     /// Reports personalities whose ACL does not exist or has no rules for recipients.
     pub(super) fn missing_acls(&self) -> Vec<miette::Report> {
-        let is_missing = |name: &str| match self.acls().get(name).map(|acl| &acl.body) {
-            Some(Body::Stages(stages)) => !stages.contains_key(&Stage::Rcpt),
-            Some(Body::Rules(_)) | None => true,
-        };
         let listed = self.definitions.personalities.acls().into_iter().chain([(LOCAL, LOOPBACK)]);
-        let listed = listed.filter(|(name, _)| is_missing(name)).map(|(name, address)| {
-            format!(
-                "tables/addrparams: {address} has acl={name}, but {POLICY} has no acl {name:?} \
+        let listed =
+            listed.filter(|(name, _)| !self.has_rcpt_rules(name)).map(|(name, address)| {
+                format!(
+                    "tables/addrparams: {address} has acl={name}, but {POLICY} has no acl {name:?} \
                  with a block rcpt {{ … }}"
-            )
-        });
+                )
+            });
         let chosen = self.definitions.server.choices.iter();
-        let chosen = chosen.filter(|choice| is_missing(&choice.personality.acl)).map(|choice| {
-            let (line, name) = (choice.line, &choice.personality.acl);
+        let chosen = chosen.filter(|choice| !self.has_rcpt_rules(&choice.personality.acl));
+        let chosen = chosen.map(|choice| {
+            let line = choice.line;
+            let name = &choice.personality.acl;
             format!("{POLICY}:{line}: the acl {name:?} of a personality needs a block rcpt {{ … }}")
         });
         listed.chain(chosen).map(|what| PlainError(what).into()).collect()
+    }
+
+    fn has_rcpt_rules(&self, acl: &str) -> bool {
+        match self.acls().get(acl).map(|acl| &acl.body) {
+            Some(Body::Stages(stages)) => stages.contains_key(&Stage::Rcpt),
+            Some(Body::Rules(_)) | None => false,
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use ppsw_base::SenderKind;
 use super::*;
 use crate::{
     EvaluationContext, Extension, Transaction, Verdict,
-    configuration::simulated::everybody_is_good,
+    configuration::simulated::permissive_context,
     dns::FixedDns,
     example, faults,
     route::{self, MessageContext, RouteResult},
@@ -157,7 +157,7 @@ async fn own_hosts_are_told_from_strangers_at_one_address() {
         ("10.0.0.1", "192.0.2.1:25", SenderKind::Stranger),
     ] {
         let mut connection = connection(client, server);
-        let (ours, context) = ("a@ours.example", everybody_is_good(connection.client.ip()));
+        let (ours, context) = ("a@ours.example", permissive_context(connection.client.ip()));
         let kind = configuration.sender_kind(&mut connection, ours, ours, &context).await;
         assert_eq!(kind, expected, "{client} {server}");
     }

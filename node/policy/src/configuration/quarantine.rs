@@ -26,7 +26,9 @@ impl Configuration {
     /// Returns the age at which a message expires that is held for this reason.
     #[must_use]
     pub fn hold_expiry(&self, reason: &str) -> Option<Duration> {
-        let default = reason.starts_with(Quarantine::UNWANTED).then_some(UNWANTED_EXPIRY);
-        self.options().hold_expiry.or(default)
+        match self.options().hold_expiry {
+            None if reason.starts_with(Quarantine::UNWANTED) => Some(UNWANTED_EXPIRY),
+            configured => configured,
+        }
     }
 }

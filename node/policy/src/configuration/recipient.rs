@@ -145,14 +145,17 @@ impl Configuration {
         let context = MessageContext { sender: &transaction.sender, personality, ..<_>::default() };
         let rewritten = self.routes().rewrite(recipient).unwrap_or_default();
         let address = rewritten.as_ref().map_or(recipient, |rewriting| &rewriting.new);
-        let mut fate = Onward::Ends;
+
+        let mut worst = Onward::Ends;
         // The message may still get any label.
         for label in self.routed_labels() {
             let context = MessageContext { label, ..context };
-            fate = fate
-                .max(onward(self.routes(), &*eval_context.dns, &context, address, listing).await);
+            let result =
+                onward(self.routes(), &*eval_context.dns, &context, address, listing).await;
+            worst = worst.max(result);
         }
-        let (verdict, status) = match fate {
+
+        let (verdict, status) = match worst {
             Onward::Ends => return None,
             Onward::Passes => {
                 let text = "Relaying is not permitted: the local part contains %, ! or @";

@@ -1,7 +1,9 @@
-//! Frees the mail of people whom 0.5.0 has taken for newcomers, because they got a new password. Pure.
+//! Repairs histories that version 0.5.0 has written. It took a person whose password was removed
+//! and then reissued for a new owner of the address, and so withheld their queued mail.
 //!
-//! The history does not say whether the mailbox stayed, so the caller supplies the versions from that time.
-//! Only the mail is freed. The rights and credentials of the earlier period may be those of a real leaver.
+//! The history does not say whether the mailbox stayed, so the caller supplies the configurations
+//! from that time. Only the mail is released, because the rights and credentials of the earlier
+//! period may be those of somebody who has really left.
 
 use std::collections::BTreeSet;
 
@@ -21,8 +23,9 @@ impl Configuration {
         times
     }
 
-    /// Returns the entries that free the mail of those who arrived at this time, unless they got their mailbox then.
-    /// `push` has the versions before and after it. It is `None` if only `users/passwd` was changed.
+    /// Returns the entries that release the mail of those who arrived at this time, unless they got
+    /// their mailbox then. `push` has the versions before and after that time. It is `None` if only
+    /// `users/passwd` was changed.
     #[must_use]
     pub fn free_withheld_mail(&self, at_ms: u64, push: Option<(&Self, &Self)>) -> Vec<Entry> {
         let mut entries = Vec::new();
@@ -47,6 +50,7 @@ impl Configuration {
     }
 }
 
+/// Returns the periods of new people with a login that follow the possible loss of a password.
 fn doubtful_periods(history: &mut History) -> impl Iterator<Item = &mut Period> {
     let mut follows_loss = false;
     history.periods.iter_mut().filter(move |period| {

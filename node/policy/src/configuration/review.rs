@@ -42,28 +42,24 @@ pub fn review(
     review: &Review,
     read_policy: impl FnOnce() -> Option<Vec<u8>>,
 ) -> Result<(), Vec<String>> {
-    let looked_at = |path: &str| match review {
-        Review::New(paths) => paths.contains(path),
-        Review::Stored => true,
-        Review::Done => false,
-    };
     if *review == Review::Done {
         return Ok(());
     }
     let mut faults = Vec::new();
-    if looked_at(POLICY)
+    if covers(review, POLICY)
         && let Some(text) = read_policy()
     {
         faults.extend(configuration.routes().policy_faults(&text));
     }
-    faults.extend(configuration.routes().faults(&looked_at));
-    faults.extend(configuration.action_faults(&looked_at));
+    faults.extend(configuration.routes().faults(&|path| covers(review, path)));
+    faults.extend(configuration.action_faults(&|path| covers(review, path)));
     if faults.is_empty() {
         return Ok(());
     }
     if matches!(review, Review::New(_)) {
         return Err(faults.iter().map(ToString::to_string).collect());
     }
+
     for fault in faults.iter().take(LOGGED_MAX) {
         tracing::warn!("stored table has an invalid entry: {fault}");
     }
@@ -71,4 +67,13 @@ pub fn review(
         tracing::warn!(more, "`ppswctl policy check DIR` shows all of them");
     }
     Ok(())
+}
+
+/// Whether a review includes the file at this path.
+fn covers(review: &Review, path: &str) -> bool {
+    match review {
+        Review::New(paths) => paths.contains(path),
+        Review::Stored => true,
+        Review::Done => false,
+    }
 }

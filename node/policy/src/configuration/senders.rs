@@ -42,21 +42,27 @@ pub(super) fn tagged(
     forwarded: bool,
 ) -> Option<String> {
     let definitions = routes.definitions;
-    let (paths, lists) = (definitions.return_paths.get()?, &definitions.option_lists);
+    let paths = definitions.return_paths.get()?;
+    let lists = &definitions.option_lists;
     let srs_domain = definitions.options.srs_domain.as_ref().filter(|_| forwarded);
     if user.is_empty() && srs_domain.is_none() {
         return None;
     }
-    let holds = |list: &List, address: &str| {
-        let domain = AddrSpec::new(address).domain();
-        definitions.holds(list, Subject::Domain(&canonical(domain)))
-    };
+
     // Bounces to other domains do not come here, so nobody would remove a tag.
-    if holds(&lists.own_domains, sender) {
-        let wanted =
-            tagging_user(routes, sender, user).is_some() && !holds(&lists.batv_exempt, recipient);
+    if has_domain_in(routes, &lists.own_domains, sender) {
+        let wanted = tagging_user(routes, sender, user).is_some()
+            && !has_domain_in(routes, &lists.batv_exempt, recipient);
         return if wanted { paths.tagged(sender) } else { None };
     }
     let domain = srs_domain?;
-    if holds(&lists.own_domains, recipient) { None } else { paths.forwarded(sender, domain) }
+    if has_domain_in(routes, &lists.own_domains, recipient) {
+        return None;
+    }
+    paths.forwarded(sender, domain)
+}
+
+fn has_domain_in(routes: Routes<'_>, list: &List, address: &str) -> bool {
+    let domain = AddrSpec::new(address).domain();
+    routes.definitions.holds(list, Subject::Domain(&canonical(domain)))
 }

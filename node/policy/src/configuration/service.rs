@@ -48,18 +48,24 @@ impl Configuration {
     pub(crate) fn example_listeners(&self, other: IpAddr) -> (Vec<IpAddr>, Vec<u16>) {
         let Definitions { personalities, server, .. } = &self.definitions;
         let mut servers: Vec<IpAddr> = personalities.acls().into_values().collect();
-        let is_mx = |server: IpAddr| {
-            let connection = Connection::new((other, 0).into(), (server, 25).into(), Service::Smtp);
-            self.definitions.personality(connection.ends()).role == Role::Mx
-        };
-        servers.extend(server.serves(Some(other), None, Service::Smtp).then_some(other));
+        if server.serves(Some(other), None, Service::Smtp) {
+            servers.push(other);
+        }
+
         let named: BTreeSet<SocketAddr> =
             self.personality_names().iter().flat_map(|acl| server.entrances(acl)).collect();
         let addresses: BTreeSet<IpAddr> = named.iter().map(SocketAddr::ip).collect();
         servers.extend(addresses.into_iter().filter(|address| !address.is_unspecified()));
-        servers.sort_by_key(|server| (server.is_loopback(), !is_mx(*server)));
+        servers.sort_by_key(|server| (server.is_loopback(), !self.is_mx_for(other, *server)));
+
         let ports: BTreeSet<u16> = named.iter().map(SocketAddr::port).collect();
         (servers, ports.into_iter().filter(|port| *port != 0).collect())
+    }
+
+    /// Whether a client gets a mail exchanger's personality at port 25 of this server address.
+    fn is_mx_for(&self, client: IpAddr, server: IpAddr) -> bool {
+        let connection = Connection::new((client, 0).into(), (server, 25).into(), Service::Smtp);
+        self.definitions.personality(connection.ends()).role == Role::Mx
     }
 
     /// Returns the text of a temporary refusal if there is no service for this client.
@@ -67,14 +73,14 @@ impl Configuration {
         if self.is_placeholder() {
             return Some("This server has no policy yet, please try later");
         }
-        let [client, server] = [connection.client, connection.server].map(|a: SocketAddr| a.ip());
         if self.definitions.selected_personality(connection.ends()).is_some() {
             return None;
         }
-        let client = Subject::Host(client, None, Some(server));
-        let is_admitted =
-            self.local_hosts()?.iter().any(|list| self.definitions.holds(list, client));
-        (!is_admitted).then_some("No service is configured at this address, please try later")
+        let client = Subject::Host(connection.client.ip(), None, Some(connection.server.ip()));
+        if self.local_hosts()?.iter().any(|list| self.definitions.holds(list, client)) {
+            return None;
+        }
+        Some("No service is configured at this address, please try later")
     }
 
     /// The hosts that the ACL `local` admits, if that is only the machine itself.

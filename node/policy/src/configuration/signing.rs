@@ -13,7 +13,7 @@ use ppsw_mail::{
 
 use super::{
     Configuration,
-    simulated::{CIPHER, NAME, everybody_is_good},
+    simulated::{CIPHER, NAME, permissive_context},
 };
 use crate::{
     acl::{
@@ -35,7 +35,7 @@ const EXAMPLES_MAX: usize = 64;
 /// Names in certificates that `policy check` tries.
 const CERTIFICATES_MAX: usize = 8;
 
-/// The decision whether the author's domain signs a message, as its reason.
+/// The reason why the author's domain signs a message, or does not. See [`Self::signs`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signing {
     UsersAddress(Ownership),
@@ -108,8 +108,7 @@ impl Configuration {
         if transaction.authors.form() != FromForm::Valid {
             return Signing::NoClearAuthor;
         }
-        let domains = || authors.iter().map(|author| AddrSpec::new(author).canonical_domain());
-        if !domains().all(|domain| self.signs_for(&domain)) {
+        if !authors.iter().all(|author| self.signs_for(&AddrSpec::new(author).canonical_domain())) {
             return Signing::OtherDomain;
         }
         match connection.dkim_signing {
@@ -121,20 +120,20 @@ impl Configuration {
         if let Some(refusal) = self.unsigned_personality(acl) {
             return refusal;
         }
+
         let Some(user) = User::of(&self.definitions, connection, transaction) else {
-            let list = self.definitions.option_lists.relay_signed_domains.as_ref();
-            let is_named = |domain: &str| {
-                list.is_none_or(|list| self.definitions.holds(list, Subject::Domain(domain)))
-            };
-            let is_signed = domains().all(|domain| is_named(&domain));
+            let is_signed = authors.iter().all(|author| self.signs_relayed_mail_of(author));
             return if is_signed { Signing::RelayHost } else { Signing::OtherRelayDomain };
         };
-        let (verifier, mut first) = (self.simulated_verifier(), None);
-        for (author, domain) in authors.iter().zip(domains()) {
-            let is_senders = |sender: &str| AddrSpec::new(sender).canonical_domain() == domain;
+        let verifier = self.simulated_verifier();
+        let mut first = None;
+        for author in authors {
+            let domain = AddrSpec::new(author).canonical_domain();
             let reason = match user.owns(author, &verifier).await {
                 Some(ownership) => Signing::UsersAddress(ownership),
-                None if is_senders(given_sender) || is_senders(&transaction.sender) => {
+                None if is_in_domain(given_sender, &domain)
+                    || is_in_domain(&transaction.sender, &domain) =>
+                {
                     Signing::SendersDomain
                 }
                 None => return Signing::NotUsersAddress,
@@ -142,6 +141,12 @@ impl Configuration {
             first.get_or_insert(reason);
         }
         first.unwrap_or(Signing::NoClearAuthor)
+    }
+
+    /// Whether `dkim_relay_domains` lets relay hosts have the mail of this author signed.
+    fn signs_relayed_mail_of(&self, author: &str) -> bool {
+        let Some(list) = &self.definitions.option_lists.relay_signed_domains else { return true };
+        self.definitions.holds(list, Subject::Domain(&AddrSpec::new(author).canonical_domain()))
     }
 
     /// Decides like [`Self::signing`] about a message whose envelope has no provenance, because an
@@ -152,18 +157,20 @@ impl Configuration {
         authors: Authors,
     ) -> (SenderKind, Signing) {
         let origin = &envelope.origin;
-        let (Ok(client), Ok(server)) = (origin.client.parse(), origin.server.parse()) else {
+        let Some((client, server)) = origin.client.parse().ok().zip(origin.server.parse().ok())
+        else {
             return (SenderKind::Stranger, Signing::Stranger);
         };
-        let known = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
         let mut connection = Connection {
-            client_name: known(&origin.client_name),
-            helo: known(&origin.helo),
-            authenticated: known(&origin.authenticated),
-            tls: known(&origin.tls),
+            client_name: non_empty(&origin.client_name),
+            helo: non_empty(&origin.helo),
+            authenticated: non_empty(&origin.authenticated),
+            tls: non_empty(&origin.tls),
             ..Connection::new(client, server, service_at(server))
         };
-        let (sender, eval_context) = (&envelope.sender, everybody_is_good(client.ip()));
+
+        let sender = &envelope.sender;
+        let eval_context = permissive_context(client.ip());
         let recipient = envelope.recipients.first().map_or("", |first| &first.address);
         let kind = self.sender_kind(&mut connection, sender, recipient, &eval_context).await;
         let transaction = Transaction { sender: sender.clone(), authors, ..Transaction::default() };
@@ -228,7 +235,8 @@ impl Configuration {
             Some(names) if names.iter().any(|name| name == acl) => None,
             Some(_) => Some(Signing::OtherPersonality),
             // A list program hands back the posts of strangers this way.
-            None => self.definitions.is_for_programs(acl).then_some(Signing::LocalProgram),
+            None if self.definitions.is_for_programs(acl) => Some(Signing::LocalProgram),
+            None => None,
         }
     }
 
@@ -268,6 +276,7 @@ impl Configuration {
         if certified.is_some() {
             clients.extend(STRANGERS);
         }
+
         for client in clients {
             for plain in self.connections_to(acl, client) {
                 let mut connection = plain.clone();
@@ -289,7 +298,7 @@ impl Configuration {
     /// Whether a new client gets as far as RCPT, and is a relay host there.
     pub(super) async fn becomes_relay_host(&self, mut connection: Connection) -> bool {
         let sender = format!("postmaster@{}", self.options().qualify_domain);
-        let eval_context = everybody_is_good(connection.client.ip());
+        let eval_context = permissive_context(connection.client.ip());
         for stage in [Stage::Connect, Stage::Helo, Stage::Mail] {
             if !self.accepts(stage, &mut connection, &sender, "", &eval_context).await {
                 return false;
@@ -327,6 +336,14 @@ impl Configuration {
             }
         }
     }
+}
+
+fn is_in_domain(address: &str, domain: &str) -> bool {
+    AddrSpec::new(address).canonical_domain() == domain
+}
+
+fn non_empty(text: &str) -> Option<String> {
+    if text.is_empty() { None } else { Some(text.to_owned()) }
 }
 
 /// Guesses the service by its port, because envelopes do not record it.

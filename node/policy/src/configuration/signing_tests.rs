@@ -51,7 +51,7 @@ async fn send(policy: &Configuration, who: &str, sender: &str, from: &str) -> (V
     let server = "192.0.2.1:25".parse().unwrap();
     let mut connection = Connection::new(SocketAddr::new(client, 4000), server, Service::Smtp);
     connection.authenticated = who.parse::<IpAddr>().is_err().then(|| who.to_owned());
-    let (eval_context, to) = (everybody_is_good(client), "postmaster@ours.example");
+    let (eval_context, to) = (permissive_context(client), "postmaster@ours.example");
     let header = format!("From: {from}\r\n").into_bytes();
     let (header, rewritten_authors) =
         policy.rewrite_header(&<_>::default(), &header, false).unwrap_or((header, vec![]));
@@ -254,7 +254,7 @@ async fn only_approved_posts_and_local_programs_reach_the_members() {
     ] {
         let policy = configuration("mx", "rcpt { deny }", local);
         let context = route::MessageContext { personality, kind, ..<_>::default() };
-        let dns = everybody_is_good(Ipv4Addr::LOCALHOST.into()).dns;
+        let dns = permissive_context(Ipv4Addr::LOCALHOST.into()).dns;
         let to =
             route::route(policy.routes(), &*dns, &context, "club-outgoing@lists.example").await;
         assert_eq!(to[0].address == "anna@ours.example", reaches, "{personality} {kind:?}");

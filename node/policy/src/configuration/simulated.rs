@@ -28,26 +28,33 @@ pub(super) const SENDER: &str = "sender@relay-test.example";
 /// The TLS version and cipher of a simulated client that encrypts.
 pub(super) const CIPHER: &str = "TLS1.3:TLS_AES_256_GCM_SHA384";
 
+/// The number of accepted messages with which a simulated client starts.
+const EARLIER_MESSAGES: usize = 10;
+
 /// Returns services that have no objection to `client`, and ask no other host.
-pub(crate) fn everybody_is_good(client: IpAddr) -> EvaluationContext {
-    // Otherwise, greylisting would hide that a policy relays.
-    let (clients, now) = (Clients::default(), SystemClock.now());
-    (0..10).for_each(|_| clients.count(client, "", ClientEvent::Accepted, now));
+pub(crate) fn permissive_context(client: IpAddr) -> EvaluationContext {
+    // Give the client a good record, or greylisting would hide that a policy relays.
+    let clients = Clients::default();
+    let now = SystemClock.now();
+    for _ in 0..EARLIER_MESSAGES {
+        clients.count(client, "", ClientEvent::Accepted, now);
+    }
+
     EvaluationContext {
         clients,
-        dns: Arc::new(Good),
-        facts: Arc::new(Good),
-        callouts: Arc::new(Good),
+        dns: Arc::new(Permissive),
+        facts: Arc::new(Permissive),
+        callouts: Arc::new(Permissive),
         rates: Rates::default().into(),
     }
 }
 
 /// Simulated services that give no reason to refuse: every name exists, no client is listed, every
 /// address is accepted.
-pub(crate) struct Good;
+pub(crate) struct Permissive;
 
 #[async_trait]
-impl Dns for Good {
+impl Dns for Permissive {
     async fn mx(&self, _: &str) -> Result<Vec<Mx>, DnsError> {
         Ok(vec![Mx { preference: 10, host: NAME.to_owned() }])
     }
@@ -67,13 +74,13 @@ impl Dns for Good {
 }
 
 #[async_trait]
-impl Callouts for Good {
+impl Callouts for Permissive {
     async fn ask(&self, _: Question<'_>) -> Answer {
         Answer::Yes
     }
 }
 
-impl LoadMetrics for Good {
+impl LoadMetrics for Permissive {
     fn queue_length(&self) -> u64 {
         0
     }

@@ -2,7 +2,7 @@
 
 use super::{
     Configuration,
-    simulated::{SENDER, everybody_is_good},
+    simulated::{SENDER, permissive_context},
 };
 use crate::{
     acl::{
@@ -25,7 +25,7 @@ pub enum Scoring {
     Scored,
 }
 
-/// The point at which the policy acts on spam. The most definite limit is the least.
+/// The point at which the policy acts on spam. Stricter and more definite limits sort first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SiteLimit {
     /// Above this score, in hundredths of a point.
@@ -51,19 +51,21 @@ impl Configuration {
         let mut limits = SpamLimits::default();
         let Some((acl, mut connection)) = self.connection_from_internet() else { return limits };
         let filters = self.inspects_content(acl).unwrap_or_default().filters;
-        let has = |protocol| filters.iter().any(|filter| filter.protocol == protocol);
-        if has(Protocol::Rspamd) || has(Protocol::Spamd) {
+        let protocols: Vec<Protocol> = filters.iter().map(|filter| filter.protocol).collect();
+        let has_rspamd = protocols.contains(&Protocol::Rspamd);
+        if has_rspamd || protocols.contains(&Protocol::Spamd) {
             limits.scoring = Scoring::Scored;
-        } else if has(Protocol::Milter) {
+        } else if protocols.contains(&Protocol::Milter) {
             limits.scoring = Scoring::MilterOnly;
         }
         if limits.scoring != Scoring::NoFilter {
             limits.junk = SiteLimit::OfFilter;
         }
-        if has(Protocol::Rspamd) || limits.scoring == Scoring::MilterOnly {
+        if has_rspamd || limits.scoring == Scoring::MilterOnly {
             limits.reject = SiteLimit::OfFilter;
         }
-        let world = everybody_is_good(connection.client.ip());
+
+        let world = permissive_context(connection.client.ip());
         let decision = self.simulate(Stage::Rcpt, &mut connection, SENDER, address, &world).await;
         for rule in evaluate::reachable_rules(self.acls(), acl, Stage::Data) {
             if let Some(score) = threshold(rule, &decision.recipient_settings)
@@ -79,15 +81,20 @@ impl Configuration {
 impl SpamLimits {
     /// Returns the limit for the action that a rule takes.
     fn set_by(&mut self, rule: &Rule) -> Option<&mut SiteLimit> {
-        let marks = |step: &Step| matches!(step, Step::AddHeader(..) | Step::PrefixSubject(_));
         if matches!(rule.verb, Verb::Deny | Verb::Drop | Verb::Discard) {
             Some(&mut self.reject)
         } else if rule.steps.iter().any(|step| matches!(step, Step::Hold(_))) {
             Some(&mut self.hold)
+        } else if rule.steps.iter().any(marks_message) {
+            Some(&mut self.junk)
         } else {
-            rule.steps.iter().any(marks).then_some(&mut self.junk)
+            None
         }
     }
+}
+
+const fn marks_message(step: &Step) -> bool {
+    matches!(step, Step::AddHeader(..) | Step::PrefixSubject(_))
 }
 
 /// Returns the score above which a rule applies, if that is its only condition.

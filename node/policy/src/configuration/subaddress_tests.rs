@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
-use super::{Configuration, simulated::everybody_is_good};
+use super::{Configuration, simulated::permissive_context};
 use crate::{
     acl::{
         connection::{Connection, Service, Transaction},
@@ -99,7 +99,7 @@ impl Site {
             recipient: Some(recipient.to_owned()),
             ..Transaction::default()
         };
-        let services = everybody_is_good(STRANGER.parse().unwrap());
+        let services = permissive_context(STRANGER.parse().unwrap());
         let configuration = self.load();
         let decision = configuration.check(Stage::Rcpt, &mut connection, &transaction, &services);
         decision.await.verdict == Verdict::Accept

@@ -1,4 +1,5 @@
-//! Finds the addresses whose entries differ between two configurations. Pure.
+//! Finds the addresses whose table entries differ between two configurations. Their owners may have
+//! changed, which the module `turnover` then examines.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -14,8 +15,9 @@ use crate::{
     },
 };
 
-/// Routing each key of a larger change would delay its push. A table that gains more keys is being filled, and is not a
-/// list of cancelled users. Of those keys, and of as many changed aliases, only the ones with a past are examined.
+/// The most added keys or changed aliases of one table that are all examined. Routing more would
+/// delay the push, so beyond this number only those with a [`Past`] count. A table that gains so
+/// many keys is being filled, and is not a list of cancelled users.
 const EXAMINED_KEYS_MAX: usize = 20_000;
 
 /// The two sides of a change.
@@ -26,7 +28,8 @@ pub(super) struct Change<'a> {
 }
 
 impl Change<'_> {
-    /// Returns the addresses whose entries change. A mistake in the routers dismisses nobody.
+    /// Returns the addresses whose entries change. If `edited` is empty, all tables are compared.
+    /// Routers are not compared, so that a mistake in them cannot make anybody count as having left.
     pub(super) fn touched(self, edited: &[String]) -> BTreeSet<String> {
         let old = self.before.tables();
         let new = self.after.tables();
@@ -34,6 +37,7 @@ impl Change<'_> {
         if tables.is_empty() {
             tables.extend(old.names().chain(new.names()).filter(|it| !old.shares(new, it)));
         }
+
         let mut addresses = BTreeSet::new();
         let mut many_aliases = Vec::new();
         for table in tables {
@@ -58,6 +62,7 @@ impl Change<'_> {
                 addresses.extend(self.addresses_of(key, domain));
             }
         }
+
         if !many_aliases.is_empty() {
             let past = Past::new(self.before, &addresses);
             for (key, _, domain) in many_aliases.iter().filter(|(key, to, _)| past.has(key, to)) {

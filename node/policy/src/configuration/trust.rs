@@ -3,13 +3,13 @@
 //! No option lists the hosts that a policy relays for: its rules say so, in any way they like. So
 //! the rules are asked, in a simulation that contacts no other host and counts nothing.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use ppsw_base::SenderKind;
 
 use super::{
     Configuration, EvaluationContext,
-    simulated::{Good, NAME},
+    simulated::{NAME, Permissive},
     verifier::RouteVerifier,
 };
 use crate::{
@@ -139,9 +139,16 @@ impl Configuration {
     /// Whether the client gets its ACL because of its address, so that unknown clients get another.
     fn is_singled_out(&self, connection: &Connection) -> bool {
         let ends = connection.ends();
-        let acl = |client| &self.definitions.personality(Endpoints { client, ..ends }).acl;
-        let own = acl(ends.client);
-        STRANGERS.into_iter().all(|it| acl(it) != own || acl(address_outside_network_of(it)) != own)
+        let own_acl = self.acl_for_client(ends, ends.client);
+        STRANGERS.into_iter().all(|stranger| {
+            self.acl_for_client(ends, stranger) != own_acl
+                || self.acl_for_client(ends, address_outside_network_of(stranger)) != own_acl
+        })
+    }
+
+    /// Returns the ACL that `client` would get at the same listener.
+    fn acl_for_client(&self, ends: Endpoints, client: IpAddr) -> &str {
+        &self.definitions.personality(Endpoints { client, ..ends }).acl
     }
 
     /// Whether the rules refuse every unknown client that says the same as this one.
@@ -195,13 +202,13 @@ impl Configuration {
     ) -> Decision {
         let transaction = Transaction {
             sender: if stage >= Stage::Mail { sender.to_owned() } else { String::new() },
-            recipient: (stage == Stage::Rcpt).then(|| recipient.to_owned()),
+            recipient: if stage == Stage::Rcpt { Some(recipient.to_owned()) } else { None },
             ..Transaction::default()
         };
         let verifier = self.simulated_verifier();
         let context = Context {
-            dns: &Good,
-            facts: &Good,
+            dns: &Permissive,
+            facts: &Permissive,
             is_simulation: true,
             ..eval_context.context(&verifier, None)
         };
@@ -209,6 +216,11 @@ impl Configuration {
     }
 
     pub(super) fn simulated_verifier(&self) -> RouteVerifier<'_> {
-        RouteVerifier { routes: self.routes(), dns: &Good, callouts: &Good, trust: None }
+        RouteVerifier {
+            routes: self.routes(),
+            dns: &Permissive,
+            callouts: &Permissive,
+            trust: None,
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the people who come and go when tables change. Pure.
+//! Finds the people who come and go when tables change, and updates the [`History`] of each address.
 //!
 //! The result is stored before the change becomes active, and is harmless if that never happens:
 //! a departure counts only while the tables lack the person, and an arrival only once they have them.
@@ -47,16 +47,21 @@ impl Configuration {
         }
         let named = edited.iter().flat_map(|table| grants_in(after.tables(), table));
         addresses.extend(named.map(|(name, _)| grantee(after.routes(), name)));
-        let changes = addresses.iter().filter_map(|address| {
+
+        let mut entries = Vec::new();
+        for address in &addresses {
             let old = History::of(self.tables(), address);
             let mut new = old.clone();
             turnover.update(address, &mut new, touched.contains(address));
-            (new != old).then(|| new.table_line(address))
-        });
-        changes.collect()
+            if new != old {
+                entries.push(new.table_line(address));
+            }
+        }
+        entries
     }
 }
 
+/// One change of the configuration, with the indexes that are built on demand while examining it.
 struct Turnover<'a> {
     before: &'a Configuration,
     after: &'a Configuration,
@@ -71,9 +76,10 @@ struct Turnover<'a> {
 }
 
 impl Turnover<'_> {
+    /// Updates the history of one address. `is_touched` says whether its table entries change.
     fn update(&self, address: &str, history: &mut History, is_touched: bool) {
         let Moment { now_ms, cause } = self.moment;
-        // A change is tried again if another one was faster.
+        // A change that lost a race is tried again, and must not be recorded twice.
         if let Some(last) = history.periods.last_mut()
             && (last.since_ms == now_ms || last.is_pending && last.since_ms > now_ms)
         {
@@ -83,6 +89,7 @@ impl Turnover<'_> {
         if cause == Cause::RolledBack {
             return;
         }
+
         history.handovers.retain(|it| now_ms < it.at_ms.saturating_add(REMEMBERED_MS));
         if !is_touched && self.can_forget(address, history) {
             history.periods.clear();
@@ -91,6 +98,7 @@ impl Turnover<'_> {
         if !is_touched && history.periods.is_empty() {
             return;
         }
+
         let before = self.before.routes();
         let after = self.after.routes();
         let old = before.own_mailbox(address);
@@ -109,6 +117,8 @@ impl Turnover<'_> {
             }
             return;
         }
+
+        // Nobody has held the address as their main one.
         if is_touched && old.is_none() {
             self.hand_over(address, history);
         }
@@ -138,7 +148,8 @@ impl Turnover<'_> {
         !references.need(address, history) && self.before.routes().own_mailbox(address).is_none()
     }
 
-    /// Records that a person who stays loses their password, and forgets that about one which has returned.
+    /// Records the loss of a password by a person who stays. An earlier loss is forgotten if that
+    /// password has come back since.
     fn follow_password(&self, history: &mut History, address: &str, id: &str) {
         let before = self.before.routes();
         let Some((_, hash)) = before.login_entry(address) else { return };
@@ -150,12 +161,13 @@ impl Turnover<'_> {
         }
     }
 
+    /// Ties a person's tokens and application passwords to the lost password with this digest.
     fn end_credentials(&self, history: &mut History, address: &str, id: &str, digest: String) {
         let mut credentials = self.old_grants(address);
         credentials.retain(|grant| is_token(grant));
         let record = Account::of_record(id).record(self.before.tables()).unwrap_or_default();
         credentials.extend(record.application_passwords.iter().map(ApplicationPassword::grant));
-        // The others have been erased, so the history need not grow.
+        // Forget the losses whose credentials have all been erased, so that the history stays small.
         history
             .lost_passwords
             .retain(|lost| lost.credentials.iter().any(|it| credentials.contains(it)));
@@ -163,6 +175,7 @@ impl Turnover<'_> {
         history.lost_passwords.push(LostPassword { digest, credentials });
     }
 
+    /// Handles a mailbox that exists on both sides. A rollback may still give it an earlier holder.
     fn stay(&self, history: &mut History, old: &Mailbox, id: String, new: &Mailbox) {
         if let Some(earlier) = self.holder_in_version(history).filter(|earlier| *earlier != id) {
             self.leave(history, old, id);
@@ -187,6 +200,7 @@ impl Turnover<'_> {
         last.void_grants.extend(revived);
     }
 
+    /// Ends the period of the person `id`, and records what is needed to recognize their return.
     fn leave(&self, history: &mut History, old: &Mailbox, id: String) {
         let routes = self.before.routes();
         let standing = routes.standing(old);
@@ -220,6 +234,7 @@ impl Turnover<'_> {
         history.periods.push(last);
     }
 
+    /// Begins a period for the holder of a new mailbox, who may be a returning person.
     fn arrive(&self, history: &mut History, new: &Mailbox) {
         // A change that has failed may have announced a new person, who never came.
         history.periods.pop_if(|last| {
@@ -253,8 +268,9 @@ impl Turnover<'_> {
 
     /// Returns the period that begins for a person, who gets no grants but their own and new ones.
     fn period(&self, history: &History, new: &Mailbox, id: String) -> Period {
-        let kept = || Grants::new(self.before.tables(), self.after.routes());
-        let mut void_grants = self.kept_grants.get_or_init(kept).of(&new.address);
+        let kept_grants =
+            self.kept_grants.get_or_init(|| Grants::new(self.before.tables(), self.after.routes()));
+        let mut void_grants = kept_grants.held_by(&new.address);
         let own = history.periods.iter().rfind(|it| it.id == id && id != NOBODY);
         let held_grants = own.map(|own| own.held_grants.clone()).unwrap_or_default();
         void_grants.retain(|grant| !held_grants.contains(grant));
@@ -274,23 +290,25 @@ impl Turnover<'_> {
     fn revived(&self, history: &History, address: &str, id: &str) -> Vec<String> {
         let is_rollback = matches!(self.moment.cause, Cause::Rollback { .. });
         let others = history.periods.iter().filter(|it| it.id != id || id == NOBODY);
-        let theirs: BTreeSet<&String> =
+        let grants_of_others: BTreeSet<&String> =
             others.flat_map(|it| it.held_grants.iter().chain(&it.void_grants)).collect();
-        if !is_rollback || theirs.is_empty() {
+        if !is_rollback || grants_of_others.is_empty() {
             return Vec::new();
         }
         let own = history.periods.iter().rfind(|it| it.id == id && id != NOBODY);
         let old = self.old_grants(address);
-        let new = || Grants::new(self.after.tables(), self.after.routes());
-        let mut grants = self.new_grants.get_or_init(new).of(address);
-        grants.retain(|grant| theirs.contains(grant) && !old.contains(grant));
+        let new_grants =
+            self.new_grants.get_or_init(|| Grants::new(self.after.tables(), self.after.routes()));
+        let mut grants = new_grants.held_by(address);
+        grants.retain(|grant| grants_of_others.contains(grant) && !old.contains(grant));
         grants.retain(|grant| own.is_none_or(|own| !own.held_grants.contains(grant)));
         grants
     }
 
     fn old_grants(&self, address: &str) -> Vec<String> {
-        let all = || Grants::new(self.before.tables(), self.before.routes());
-        self.old_grants.get_or_init(all).of(address)
+        let grants =
+            self.old_grants.get_or_init(|| Grants::new(self.before.tables(), self.before.routes()));
+        grants.held_by(address)
     }
 
     /// Returns the person who held an address when the version of a rollback was pushed.
@@ -308,7 +326,8 @@ impl Turnover<'_> {
         // After a change that no rollback undoes, the version means the person of that change.
         let mut periods = history.periods.iter();
         let period = periods.rfind(|it| it.since_ms <= pushed_ms || it.survives_rollback)?;
-        (pushed_ms < period.since_ms || period.contains(pushed_ms)).then(|| period.id.clone())
+        let applies = pushed_ms < period.since_ms || period.contains(pushed_ms);
+        if applies { Some(period.id.clone()) } else { None }
     }
 
     /// Returns the person whose salted password hash comes back. An initial password that several
@@ -331,13 +350,14 @@ impl Turnover<'_> {
         Some(period.id.clone())
     }
 
-    /// Returns the person whose mailbox moves here from another domain, and the address that becomes their alias.
+    /// Returns the person whose mailbox moves here from another domain, and the address that
+    /// becomes their alias.
     fn moved_here(&self, new: &Mailbox) -> Option<(String, String)> {
         let before = self.before.routes();
         before.namesakes(new.local()).iter().filter(|it| **it != new.address).find_map(|address| {
             let id = before.holder(&before.own_mailbox(address)?)?;
-            (self.after.routes().mailbox(address)?.address == new.address)
-                .then(|| (id, address.clone()))
+            let leads_here = self.after.routes().mailbox(address)?.address == new.address;
+            if leads_here { Some((id, address.clone())) } else { None }
         })
     }
 
@@ -358,14 +378,19 @@ impl Turnover<'_> {
         let new = after.mailbox(address);
         let is_same = old.as_ref().map(|it| &it.address) == new.as_ref().map(|it| &it.address);
         let is_deleted = may_be_login && before.is_routed(address) && !after.is_routed(address);
-        let was_listed = |main: &str| before.own_mailbox(main).is_some_and(|it| it.is_listed());
-        let is_hired = |new: &Mailbox| new.is_listed() && !was_listed(&new.address);
-        let goes_to_new_account =
-            may_be_login && new.is_some_and(|new| new.address != address && is_hired(&new));
-        if !is_same && (before.is_routed(address) || goes_to_new_account) || is_deleted {
+        let goes_to_new_account = may_be_login
+            && new.is_some_and(|new| new.address != address && self.is_newly_listed(&new));
+        if (!is_same && (before.is_routed(address) || goes_to_new_account)) || is_deleted {
             let id = old.and_then(|old| before.holder(&old)).unwrap_or_default();
             history.hand_over(Handover { id, at_ms: self.moment.now_ms, goes_to_new_account });
         }
+    }
+
+    /// Whether a table lists a mailbox after the change, and none did before.
+    fn is_newly_listed(&self, mailbox: &Mailbox) -> bool {
+        let before = self.before.routes();
+        mailbox.is_listed()
+            && !before.own_mailbox(&mailbox.address).is_some_and(|old| old.is_listed())
     }
 }
 

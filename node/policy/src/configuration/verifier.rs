@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use async_trait::async_trait;
 use ppsw_mail::AddrSpec;
 
-use super::simulated::Good;
+use super::simulated::Permissive;
 use super::{
     Configuration, EvaluationContext,
     callouts::{Answer, Callouts, Question},
@@ -58,15 +58,17 @@ impl Verifier for RouteVerifier<'_> {
         let context = MessageContext { sender, personality: request.personality, ..<_>::default() };
         let address = self.rewritten(request);
         let purpose = Purpose { calls_out: callout.is_some(), is_sender: request.is_sender };
-        match (route::verify_for(self.routes, self.dns, &context, &address, purpose).await, callout)
-        {
-            (Verified::Yes(Some(to)), Some(options)) => self.call_out(request, &to, options).await,
-            (Verified::Yes(_), _) => Verification::Yes,
-            (Verified::No(why), _) => Verification::No { why, by_host: false },
-            (Verified::Unresolved(why), _) if callout.is_none_or(|options| options.defer_ok) => {
+        match route::verify_for(self.routes, self.dns, &context, &address, purpose).await {
+            Verified::Yes(Some(to)) => match callout {
+                Some(options) => self.call_out(request, &to, options).await,
+                None => Verification::Yes,
+            },
+            Verified::Yes(None) => Verification::Yes,
+            Verified::No(why) => Verification::No { why, by_host: false },
+            Verified::Unresolved(why) if callout.is_none_or(|options| options.defer_ok) => {
                 Verification::Unresolved(why)
             }
-            (Verified::Later(why) | Verified::Unresolved(why), _) => Verification::Later(why),
+            Verified::Later(why) | Verified::Unresolved(why) => Verification::Later(why),
         }
     }
 
@@ -74,7 +76,7 @@ impl Verifier for RouteVerifier<'_> {
         let context = MessageContext { personality: request.personality, ..<_>::default() };
         // Only the redirections matter, so no host is looked up.
         let targets =
-            route::route_to_mailboxes(self.routes, &Good, &context, request.address).await;
+            route::route_to_mailboxes(self.routes, &Permissive, &context, request.address).await;
         targets.iter().filter(|target| target.copy.is_none()).any(|target| {
             let mut path = target.parents.iter().chain([&target.address]);
             path.any(|address| AddrSpec::new(address).is_same(mailbox))
@@ -96,37 +98,48 @@ impl Verifier for RouteVerifier<'_> {
     fn domain_in_dns(&self, request: &Request<'_>) -> Option<String> {
         let address = self.rewritten(request);
         let domain = AddrSpec::new(&address).domain();
-        let applies = |router: &Router| {
-            router.conditions.iter().all(|(condition, _)| match condition {
-                Precondition::Domains(list) => {
-                    self.routes.definitions.holds(list, Subject::Domain(domain))
-                }
-                _ => true,
-            })
-        };
-        // No address in the domain gets past such a router.
-        let fails_domain = |router: &Router| {
-            let is_of_domain =
-                |(condition, _): &(_, _)| matches!(condition, Precondition::Domains(_));
-            matches!(router.action, Action::Fail { .. })
-                && router.affix.is_none()
-                && router.conditions.iter().all(is_of_domain)
-        };
-        let routers = self.routes.routing.routers.iter().filter(|router| applies(router));
-        let mut reached = routers.take_while(|router| !fails_domain(router));
-        let is_looked_up = reached.any(|router| matches!(router.action, Action::Dns(_)));
-        is_looked_up.then(|| domain.to_owned())
+        for router in &self.routes.routing.routers {
+            if !self.applies_to_domain(router, domain) {
+                continue;
+            }
+            if fails_whole_domains(router) {
+                return None;
+            }
+            if matches!(router.action, Action::Dns(_)) {
+                return Some(domain.to_owned());
+            }
+        }
+        None
     }
 }
 
+/// Whether no address in a router's domains gets past it.
+fn fails_whole_domains(router: &Router) -> bool {
+    matches!(router.action, Action::Fail { .. })
+        && router.affix.is_none()
+        && router.conditions.iter().all(|(test, _)| matches!(test, Precondition::Domains(_)))
+}
+
 impl RouteVerifier<'_> {
+    /// Whether a domain meets the `domains` conditions of a router.
+    fn applies_to_domain(&self, router: &Router, domain: &str) -> bool {
+        router.conditions.iter().all(|(condition, _)| match condition {
+            Precondition::Domains(list) => {
+                self.routes.definitions.holds(list, Subject::Domain(domain))
+            }
+            _ => true,
+        })
+    }
+
     /// Rewrites the address as for an accepted message. A sender that we have tagged is as valid
     /// as the address that a bounce to it would reach.
     fn rewritten<'r>(&self, request: &Request<'r>) -> Cow<'r, str> {
-        let is_tagged = || self.routes.definitions.restore(request.address).is_some();
-        let place = match request.is_sender && !is_tagged() {
-            true => AddressPlace::EnvelopeSender,
-            false => AddressPlace::EnvelopeRecipient,
+        let is_untagged_sender =
+            request.is_sender && self.routes.definitions.restore(request.address).is_none();
+        let place = if is_untagged_sender {
+            AddressPlace::EnvelopeSender
+        } else {
+            AddressPlace::EnvelopeRecipient
         };
         self.rewrite(request.address, place)
     }
@@ -155,6 +168,17 @@ impl RouteVerifier<'_> {
         rewriting.map_or(Cow::Borrowed(address), |rewriting| Cow::Owned(rewriting.new))
     }
 
+    /// Applies the rewriting of the transport that leads to `to`. Returns `None` if nothing changes.
+    fn rewrite_for_transport(
+        &self,
+        to: &Reached,
+        address: &str,
+        place: AddressPlace,
+    ) -> Option<String> {
+        let set = to.destination.client.changes.as_ref()?.rewriting.as_ref()?;
+        Some(self.routes.rewrites.apply_set(set, self.routes.definitions, address, place)?.new)
+    }
+
     async fn call_out(
         &self,
         request: &Request<'_>,
@@ -170,14 +194,12 @@ impl RouteVerifier<'_> {
         };
         let destination = &*to.destination;
         // The host is asked about the addresses that a delivery would give it.
-        let sent = |address: &str, place| {
-            let set = destination.client.changes.as_ref()?.rewriting.as_ref()?;
-            Some(self.routes.rewrites.apply_set(set, self.routes.definitions, address, place)?.new)
-        };
-        let reverse_path =
-            &*sent(&reverse_path, AddressPlace::EnvelopeSender).unwrap_or(reverse_path);
-        let address = sent(&to.address, AddressPlace::EnvelopeRecipient);
+        let rewritten_path =
+            self.rewrite_for_transport(to, &reverse_path, AddressPlace::EnvelopeSender);
+        let reverse_path = &*rewritten_path.unwrap_or(reverse_path);
+        let address = self.rewrite_for_transport(to, &to.address, AddressPlace::EnvelopeRecipient);
         let address = address.as_deref().unwrap_or(&to.address);
+
         let calls_back = request.is_sender;
         let question = Question { address, destination, reverse_path, calls_back, options };
         match self.callouts.ask(question).await {

@@ -101,7 +101,8 @@ pub trait Dns: Send + Sync + 'static {
         if addresses.is_empty() { Err(DnsError::NoRecord) } else { Ok(addresses) }
     }
 
-    /// The addresses of an entry in a DNS list. Most names have none, so no other node is asked to confirm that.
+    /// The addresses of an entry in a DNS list. Most names have none, so no other node is asked to
+    /// confirm that.
     async fn listing(&self, name: &str) -> Result<Vec<IpAddr>, DnsError> {
         self.addresses(name).await
     }

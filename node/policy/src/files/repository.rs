@@ -26,16 +26,22 @@ const NAMES_AT_TOP: [&str; 9] =
     ["ci", "doc", "docs", "scripts", "tests", "justfile", "makefile", "readme", "readme.txt"];
 const EXTENSIONS_AT_TOP: [&str; 6] = ["adoc", "md", "rst", "sh", "yaml", "yml"];
 
-/// Whether a file or directory is ignored. `is_at_top`: it is next to `policy.kdl`.
+/// Whether a file or directory is ignored. `is_at_top` is set if it is next to `policy.kdl`.
 pub(super) fn is_ignored(name: &str, is_at_top: bool) -> bool {
-    let is_stem = |stem: &&str| {
-        name.strip_prefix(stem).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '-']))
-    };
-    let name_at_top = name.to_ascii_lowercase();
-    let extension = name_at_top.rsplit_once('.').map_or("", |(_, extension)| extension);
-    EVERYWHERE.iter().any(is_stem)
-        || is_at_top
-            && (NAMES_AT_TOP.contains(&&*name_at_top) || EXTENSIONS_AT_TOP.contains(&extension))
+    if EVERYWHERE.iter().any(|stem| has_stem(name, stem)) {
+        return true;
+    }
+    if !is_at_top {
+        return false;
+    }
+    let name = name.to_ascii_lowercase();
+    let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
+    NAMES_AT_TOP.contains(&name.as_str()) || EXTENSIONS_AT_TOP.contains(&extension)
+}
+
+/// Whether a name is `stem`, alone or followed by `.` or `-` and anything else.
+fn has_stem(name: &str, stem: &str) -> bool {
+    name.strip_prefix(stem).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '-']))
 }
 
 #[cfg(test)]

@@ -35,10 +35,12 @@ pub fn text(content: &[u8]) -> Result<Cow<'_, str>, NoText> {
         [0xef, 0xbb, 0xbf, rest @ ..] => Cow::Borrowed(utf8(rest)?),
         _ => Cow::Borrowed(utf8(content)?),
     };
-    let text = match has_invisible(&text) {
-        true => Cow::Owned(text.chars().filter(|c| !is_invisible(*c)).collect()),
-        false => text,
+    let text = if has_invisible(&text) {
+        Cow::Owned(text.chars().filter(|c| !is_invisible(*c)).collect())
+    } else {
+        text
     };
+
     let bytes = text.as_bytes();
     if memchr_iter(b'\r', bytes).all(|at| bytes.get(at + 1) == Some(&b'\n')) {
         return Ok(text);
@@ -98,20 +100,26 @@ fn windows_1252(byte: u8) -> Option<char> {
         0x80..=0x9f => WINDOWS_1252.chars().nth(usize::from(byte - 0x80))?,
         _ => char::from(byte),
     };
-    (!c.is_control()).then_some(c)
+    if c.is_control() { None } else { Some(c) }
 }
 
 fn utf16(content: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NoText> {
     let (pairs, rest) = content.as_chunks::<2>();
     let mut text = String::with_capacity(content.len() / 2);
-    let broken = |text: &str, what: &str| {
-        let line = memchr_iter(b'\n', text.as_bytes()).count() + 1;
-        NoText { line, what: format!("{what}; save the file as UTF-8") }
-    };
     for c in char::decode_utf16(pairs.iter().map(|pair| unit(*pair))) {
-        text.push(c.map_err(|_| broken(&text, "this is damaged UTF-16"))?);
+        text.push(c.map_err(|_| error_after(&text, "this is damaged UTF-16"))?);
     }
-    if rest.is_empty() { Ok(text) } else { Err(broken(&text, "this UTF-16 file is truncated")) }
+    if rest.is_empty() {
+        Ok(text)
+    } else {
+        Err(error_after(&text, "this UTF-16 file is truncated"))
+    }
+}
+
+/// Returns an error for the position that follows the text decoded so far.
+fn error_after(decoded: &str, what: &str) -> NoText {
+    let line = memchr_iter(b'\n', decoded.as_bytes()).count() + 1;
+    NoText { line, what: format!("{what}; save the file as UTF-8") }
 }
 
 /// Finds a quotation mark that a word processor has put in place of `"` or `'`.
@@ -136,9 +144,9 @@ pub fn control_character(c: char) -> String {
 
 /// Finds a control character other than a tab.
 pub fn control(text: &str) -> Option<char> {
-    let odd = |byte: u8| byte < b' ' && byte != b'\t' || byte == 0x7f;
+    let has_ascii_control = text.bytes().any(|byte| byte.is_ascii_control() && byte != b'\t');
     // All control characters beyond ASCII begin with this byte.
-    if !text.bytes().any(odd) && memchr(0xc2, text.as_bytes()).is_none() {
+    if !has_ascii_control && memchr(0xc2, text.as_bytes()).is_none() {
         return None;
     }
     text.chars().find(|c| c.is_control() && *c != '\t')

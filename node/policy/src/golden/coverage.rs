@@ -56,15 +56,6 @@ impl Coverage {
             Body::Rules(rules) => rules.iter().collect(),
         };
         let mut missing = Vec::new();
-        let mut note = |what: String, counts: Option<&[usize; 2]>, ways: usize| {
-            let [yes, no] = counts.copied().unwrap_or_default();
-            if yes == 0 {
-                missing.push(format!("{what} never holds"));
-            }
-            if no == 0 && ways == 2 {
-                missing.push(format!("{what} always holds"));
-            }
-        };
         for rule in rules {
             let line = rule.place.line;
             let tests: Vec<&Test> = rule
@@ -73,13 +64,12 @@ impl Coverage {
                 .filter_map(|step| if let Step::Test(test) = step { Some(test) } else { None })
                 .collect();
             let what = format!("acl {:?}, line {line}: {}", acl.name, rule.place.text);
-            let ways = if tests.is_empty() { 1 } else { 2 };
-            note(what.clone(), self.rules.get(&line), ways);
+            note_gaps(&mut missing, &what, self.rules.get(&line), !tests.is_empty());
             let mut waiting: Vec<(Vec<usize>, &Test)> =
                 tests.into_iter().enumerate().map(|(at, test)| (vec![at], test)).collect();
             while let Some((place, test)) = waiting.pop() {
                 let counts = self.conditions.get(&(line, place.clone()));
-                note(format!("{what}: {}", test.text), counts, 2);
+                note_gaps(&mut missing, &format!("{what}: {}", test.text), counts, true);
                 if let Condition::Any(inner) | Condition::All(inner) = &test.condition {
                     let inner = inner.iter().enumerate();
                     waiting.extend(inner.map(|(at, test)| ([&place[..], &[at]].concat(), test)));
@@ -87,6 +77,17 @@ impl Coverage {
             }
         }
         missing
+    }
+}
+
+/// Notes a rule or condition that never held, or that always held although it can fail.
+fn note_gaps(missing: &mut Vec<String>, what: &str, counts: Option<&[usize; 2]>, can_fail: bool) {
+    let [yes, no] = counts.copied().unwrap_or_default();
+    if yes == 0 {
+        missing.push(format!("{what} never holds"));
+    }
+    if no == 0 && can_fail {
+        missing.push(format!("{what} always holds"));
     }
 }
 

@@ -10,7 +10,7 @@ use ppsw_mail::AddrSpec;
 
 use super::{
     dead_items,
-    dead_keys::Uses,
+    dead_keys::TableUses,
     diagnostic::Errors,
     filter::Filter,
     item_syntax,
@@ -33,7 +33,7 @@ pub(crate) struct Compiler<'t> {
     pub(crate) text_names: Vec<String>,
     pub(crate) recipient_delimiter: String,
     pub(crate) filters: Vec<Arc<Filter>>,
-    pub(crate) table_uses: Uses,
+    pub(crate) table_uses: TableUses,
     /// Set while routers or rewriting rules are compiled.
     pub(crate) of_routers: Option<RouterReferences>,
     /// Some template contains `{text}`.
@@ -61,7 +61,7 @@ impl<'t> Compiler<'t> {
             text_names: Vec::new(),
             recipient_delimiter: String::new(),
             filters: Vec::new(),
-            table_uses: Uses::default(),
+            table_uses: TableUses::default(),
             of_routers: None,
             uses_dns_text: false,
             is_list_of_logins: false,
@@ -96,6 +96,7 @@ impl<'t> Compiler<'t> {
         name
     }
 
+    /// Compiles a statement that defines a list: first its values, then the items in its block.
     fn named_list(&mut self, kind: Kind, node: &KdlNode) -> List {
         let setting = Setting::node(node);
         for (name, entry) in &setting.options {
@@ -144,11 +145,13 @@ impl<'t> Compiler<'t> {
         self.list(items, node.span_of_name())
     }
 
+    /// Makes a list, and reports its items that can have no effect.
     fn list(&mut self, items: Vec<Item>, span: SourceSpan) -> List {
         dead_items::shadowed(&items).for_each(|what| self.errors.doubt(span, what));
         List { items }
     }
 
+    /// Compiles `table "NAME"` in the block of a list.
     fn table_item(&mut self, kind: Kind, child: &Setting<'_>) -> Option<Item> {
         child.only(&["partial", "search"], &mut self.errors);
         let name = child.text("a table's name", &mut self.errors)?;
@@ -156,6 +159,7 @@ impl<'t> Compiler<'t> {
         let (negated, name) = negation(name);
         let span = child.values.first().map_or(child.span, |entry| entry.span());
         let shown = format!("{}table {name}", if negated { "!" } else { "" });
+
         if child.option("search").is_some() || self.tables.is_patterns(name) {
             if partial {
                 self.errors.at(child.span, "partial is only for a map without search=; remove it");
@@ -179,6 +183,7 @@ impl<'t> Compiler<'t> {
             }
             return Some(Item::new(&shown, Matcher::Search(search)));
         }
+
         self.table_for(Use::List { kind, partial }, name, span)?;
         self.table_uses.add_list(name, kind, Use::List { kind, partial });
         if self.tables.lines(name).is_some() {
@@ -302,6 +307,7 @@ impl<'t> Compiler<'t> {
         Some(Item::new(&format!("+{name}"), matcher))
     }
 
+    /// Resolves the name of a list, or reports that there is no such list.
     fn reference(&mut self, kind: Kind, name: &str, span: SourceSpan) -> Option<Matcher> {
         if let Some(index) = self.list_names.get(&(kind, name.to_owned())) {
             if let Some(references) = &mut self.of_routers {
@@ -320,6 +326,7 @@ impl<'t> Compiler<'t> {
         None
     }
 
+    /// Compiles an item that is written out: an expression, a template, a network or a pattern.
     fn literal(&mut self, kind: Kind, word: &str, entry: &KdlEntry) -> Option<Matcher> {
         if word.starts_with('^') {
             match Expression::new(word) {
@@ -336,6 +343,7 @@ impl<'t> Compiler<'t> {
                 }
             }
         }
+
         if word.contains('{') {
             if kind == Kind::Hosts {
                 let what = format!("{word:?} never matches: a host list cannot have a placeholder");
@@ -346,18 +354,21 @@ impl<'t> Compiler<'t> {
             self.warn(entry.span(), word, fault);
             return Some(Matcher::Placeholder(template));
         }
+
         // Unlike a local part, a login may have a domain, as in `anna@example.org` and `DOMAIN\anna`.
         if self.is_list_of_logins && item_syntax::is_valid(kind, &word.replace('\\', "@")) {
             return Some(Matcher::Glob(NamePattern::new(word)));
         }
+
         let is_known = word == "@[]" || word.starts_with('^') || net(word).is_some();
-        if let Some(what) = (!is_known).then(|| dead_items::fault(kind, word)).flatten() {
+        if !is_known && let Some(what) = dead_items::fault(kind, word) {
             self.errors.doubt(entry.span(), what);
         } else if !word.is_empty()
             && let Some(what) = item_syntax::fault(kind, word)
         {
             self.errors.warn(entry.span(), what);
         }
+
         match kind {
             Kind::Domains | Kind::Hosts if word == "@[]" => Some(Matcher::Own),
             Kind::Hosts => {

@@ -12,8 +12,9 @@ use super::{
 };
 use crate::tables::{Conventions, Tables};
 
+/// The parts of a policy that decide which suffixes and domains a search may omit from a key.
 #[derive(Debug)]
-struct OfPolicy {
+struct PolicyConventions {
     options: Arc<Options>,
     option_lists: Arc<OptionLists>,
     lists: Arc<[List]>,
@@ -22,13 +23,14 @@ struct OfPolicy {
     no_tables: Tables,
 }
 
-impl Conventions for OfPolicy {
+impl Conventions for PolicyConventions {
     fn delimiters(&self) -> &str {
         &self.options.recipient_delimiter
     }
 
     fn is_local(&self, domain: &str, tables: &Tables) -> bool {
-        let (lists, personalities) = (&*self.lists, &*self.personalities);
+        let lists = &*self.lists;
+        let personalities = &*self.personalities;
         let world = World { lists, tables, personalities, facts: &NoFacts(&self.no_tables) };
         canonical(domain) == self.options.qualify_domain
             || domain_literal(domain).is_some_and(|address| personalities.is_own(address))
@@ -39,7 +41,7 @@ impl Conventions for OfPolicy {
 impl Definitions {
     /// Makes searches follow `recipient_delimiter` and `local_domains`.
     pub(crate) fn with_conventions(self) -> Self {
-        let conventions = OfPolicy {
+        let conventions = PolicyConventions {
             options: Arc::clone(&self.options),
             option_lists: Arc::clone(&self.option_lists),
             lists: Arc::clone(&self.lists),

@@ -6,31 +6,25 @@ use crate::tables::line::looks_like_net;
 /// Maximum number of earlier items with which an item is compared.
 const COMPARED_MAX: usize = 200;
 
+/// The prefixes with which Postfix names a table inside a list.
+const POSTFIX_TABLE_TYPES: [&str; 6] = ["hash:", "btree:", "lmdb:", "cidr:", "regexp:", "pcre:"];
+
 /// Returns the reason why no subject can match a word, which is neither a network nor an expression.
 pub(super) fn fault(kind: Kind, word: &str) -> Option<String> {
     let has_star = word.contains('*');
-    let is_octets = |text: &str| text.bytes().all(|b| b.is_ascii_digit() || b".*".contains(&b));
     // With a star, odd characters may be meant: rules refuse HELO names and local parts for them.
     let is_separated = word.contains(',') && (!has_star || word.ends_with(','));
     let remedy = match kind {
         _ if is_separated => "separate items by spaces, not by commas".to_owned(),
-        _ if word.contains("\\.")
-            || word.len() > 2 && word.starts_with('/') && word.ends_with('/') =>
-        {
+        _ if looks_like_regex(word) => {
             "a regular expression must begin with ^, and has no slashes around it".to_owned()
         }
-        _ if ["hash:", "btree:", "lmdb:", "cidr:", "regexp:", "pcre:"]
-            .iter()
-            .any(|kind| word.starts_with(kind)) =>
-        {
+        _ if POSTFIX_TABLE_TYPES.iter().any(|prefix| word.starts_with(prefix)) => {
             "name a table in a list of its own, as in domains \"NAME\" { table \"TABLE\" }"
                 .to_owned()
         }
         Kind::Hosts if word.starts_with('[') => "write the address without brackets".to_owned(),
-        Kind::Hosts
-            if looks_like_net(word) && !word.contains('/')
-                || has_star && word.contains('.') && is_octets(word) && !word.starts_with('*') =>
-        {
+        Kind::Hosts if is_malformed_network(word) => {
             "write a network, like 192.0.2.0/24".to_owned()
         }
         Kind::LocalParts if !has_star && word.contains('@') => {
@@ -51,17 +45,33 @@ pub(super) fn fault(kind: Kind, word: &str) -> Option<String> {
     Some(format!("{word:?} never matches: {remedy}"))
 }
 
+fn looks_like_regex(word: &str) -> bool {
+    let is_between_slashes = word.len() > 2 && word.starts_with('/') && word.ends_with('/');
+    word.contains("\\.") || is_between_slashes
+}
+
+/// Whether a word names a network without a prefix length, as `192.0.2` and `192.0.2.*` do.
+fn is_malformed_network(word: &str) -> bool {
+    if looks_like_net(word) && !word.contains('/') {
+        return true;
+    }
+    let is_octets = word.bytes().all(|byte| byte.is_ascii_digit() || b".*".contains(&byte));
+    is_octets && word.contains('*') && word.contains('.') && !word.starts_with('*')
+}
+
 /// Describes the exceptions that have no effect, because an earlier item matches all that they do.
 pub(super) fn shadowed(items: &[Item]) -> impl Iterator<Item = String> {
     items.iter().enumerate().filter_map(|(at, item)| {
         let mut earlier = items[..at].iter().take(COMPARED_MAX);
         let first = earlier.find(|earlier| covers(&earlier.matcher, &item.matcher))?;
-        (first.negated != item.negated).then(|| {
-            format!("{:?} never matches: {:?} decides first; swap them", item.text, first.text)
-        })
+        if first.negated == item.negated {
+            return None;
+        }
+        Some(format!("{:?} never matches: {:?} decides first; swap them", item.text, first.text))
     })
 }
 
+/// Whether `wide` certainly matches everything that `narrow` does.
 fn covers(wide: &Matcher, narrow: &Matcher) -> bool {
     // No pattern contains this character, so only a star matches it.
     const ANY: &str = "\0";

@@ -13,13 +13,13 @@ pub(super) const REPORTED_MAX: usize = 10;
 
 /// The uses of each table whose name the policy spells out.
 #[derive(Debug, Default)]
-pub(crate) struct Uses {
+pub(crate) struct TableUses {
     by_table: BTreeMap<Box<str>, Vec<Use>>,
-    /// The same in more detail, and also for names with placeholders.
+    /// Each lookup in more detail, including those whose table names have placeholders.
     pub(super) lookups: Vec<Lookup>,
 }
 
-impl Uses {
+impl TableUses {
     pub(crate) fn add(&mut self, table: &str, usage: Use) {
         let uses = self.by_table.entry(table.into()).or_default();
         if !uses.contains(&usage) {
@@ -33,20 +33,25 @@ impl Uses {
 
     /// Reports the keys `*.DOMAIN` that add the domain itself to a list.
     pub(crate) fn wide_wildcards(&self, tables: &Tables) -> Vec<TableError> {
-        let is_partial = |usage: &Use| matches!(usage, Use::List { partial: true, .. });
         let mut found = Vec::new();
-        for (name, _) in self.by_table.iter().filter(|(_, uses)| uses.iter().any(is_partial)) {
+        for (name, uses) in &self.by_table {
+            if !uses.iter().any(|usage| matches!(usage, Use::List { partial: true, .. })) {
+                continue;
+            }
             let file = if name.contains('/') { name.to_string() } else { format!("tables/{name}") };
             let wide = tables.entries(name).filter_map(|(key, _, line)| {
                 let domain = key.strip_prefix("*.")?;
                 let (_, parent) = domain.split_once('.')?;
                 let is_listed = tables.get(name, domain).is_some()
                     || tables.get_partial(name, &format!("*.{parent}")).is_some();
+                if is_listed {
+                    return None;
+                }
                 let what = format!(
                     "{key:?} also matches {domain} itself, which it did not before version 0.4; \
                      add that key to confirm this, or put \"!{domain}\" first in the list"
                 );
-                (!is_listed).then(|| TableError { file: file.clone(), line, what })
+                Some(TableError { file: file.clone(), line, what })
             });
             found.extend(wide.take(REPORTED_MAX));
         }
@@ -55,20 +60,14 @@ impl Uses {
 
     /// Whether [`Self::problems`] reports a key.
     pub(super) fn is_error(&self, table: &str, key: &str) -> bool {
-        // The nodes read other tables themselves, and by names with placeholders.
-        let is_checked = !table.contains('/') && table != "addrparams";
-        let uses = self.by_table.get(table).filter(|_| is_checked);
+        let uses = self.by_table.get(table).filter(|_| are_all_uses_known(table));
         uses.is_some_and(|uses| !uses.iter().any(|usage| usage.finds(Form::of(key))))
     }
 
     /// Reports the entries that cannot do what their author meant.
     pub(crate) fn problems(&self, tables: &Tables) -> Vec<Problem> {
         let mut problems = Vec::new();
-        let own = self
-            .by_table
-            .iter()
-            .filter(|(name, _)| !name.contains('/') && &***name != "addrparams");
-        for (name, uses) in own {
+        for (name, uses) in self.by_table.iter().filter(|(name, _)| are_all_uses_known(name)) {
             let dead = tables.entries(name).filter(|(key, ..)| self.is_error(name, key));
             let dead = dead.map(|(key, _, line)| {
                 (line, format!("{key:?} never matches: {}", Form::of(key).remedy()))
@@ -84,18 +83,27 @@ impl Uses {
     }
 }
 
+/// Whether a table is read only where the policy names it. The nodes also read `addrparams` and the
+/// tables outside `tables/` themselves, or through names with placeholders.
+fn are_all_uses_known(table: &str) -> bool {
+    !table.contains('/') && table != "addrparams"
+}
+
+fn begins_with_any(value: &str, words: &[&str]) -> bool {
+    value.split_whitespace().next().is_some_and(|first| words.contains(&first))
+}
+
 /// Finds the first exception in an access table that only lists use.
 fn ignored_action(tables: &Tables, name: &str, uses: &[Use]) -> Option<(usize, String)> {
     if !uses.iter().all(|usage| matches!(usage, Use::List { .. })) {
         return None;
     }
-    let with = |words: &[&str]| {
-        tables.entries(name).find(|(_, value, _)| {
-            value.split_whitespace().next().is_some_and(|word| words.contains(&word))
-        })
-    };
-    let (key, value, line) = with(&["OK", "DUNNO"])?;
-    with(&["REJECT", "DEFER", "DISCARD", "450", "550", "554"])?;
+    let (key, value, line) =
+        tables.entries(name).find(|(_, value, _)| begins_with_any(value, &["OK", "DUNNO"]))?;
+    let refusals = ["REJECT", "DEFER", "DISCARD", "450", "550", "554"];
+    if !tables.entries(name).any(|(_, value, _)| begins_with_any(value, &refusals)) {
+        return None;
+    }
     let what = format!(
         "{key:?} says {value}, but matches like the entries that refuse: a list ignores actions; use the verb `check`"
     );

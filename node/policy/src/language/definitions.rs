@@ -137,10 +137,12 @@ impl Definitions {
     /// See [`crate::Configuration::knows_domain`].
     pub(crate) fn knows_domain(&self, domain: &str) -> bool {
         let mut lists = self.lists.iter().chain([&self.option_lists.own_domains]);
-        lists.any(|list| {
+        // A list that also contains a reserved domain matches too much to say anything.
+        let is_listed = lists.any(|list| {
             self.holds(list, Subject::Domain(domain))
                 && !self.holds(list, Subject::Domain("foreign.invalid"))
-        }) || self.is_hosted(domain)
+        });
+        is_listed || self.is_hosted(domain)
     }
 
     /// Returns the address for which a tagged return path stands.

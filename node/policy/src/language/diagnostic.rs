@@ -9,6 +9,9 @@ use crate::{limits, tables::TableError};
 /// Maximum length of a rule or condition in an explanation, in characters.
 const PLACE_CHARS_MAX: usize = 300;
 
+/// Maximum number of known words that are listed after an unknown one.
+const LISTED_WORDS_MAX: usize = 40;
+
 /// One error of a policy.
 #[derive(Clone, Debug, thiserror::Error, miette::Diagnostic)]
 #[error("{file}:{line}:{column}: {what}")]
@@ -59,8 +62,7 @@ impl Problem {
     }
 
     pub(crate) fn plain(what: String) -> Self {
-        let (file, line, column, help) = (None, None, None, None);
-        Self { file, line, column, report: what.clone(), what, help }
+        Self { file: None, line: None, column: None, report: what.clone(), what, help: None }
     }
 }
 
@@ -73,7 +75,8 @@ pub struct Place {
     pub text: Box<str>,
 }
 
-/// Collects errors and warnings during a compilation.
+/// Collects the faults found during a compilation. An *error* keeps the policy from loading, a
+/// *doubt* only fails `policy check`, and a *warning* is merely shown.
 pub(crate) struct Errors {
     file: String,
     text: Arc<str>,
@@ -95,10 +98,12 @@ impl Errors {
         }
     }
 
+    /// Reports an error.
     pub(crate) fn at(&mut self, span: SourceSpan, what: impl Into<String>) {
         self.push(span, what.into(), None);
     }
 
+    /// Reports an error with advice on correcting it.
     pub(crate) fn help(&mut self, span: SourceSpan, what: impl Into<String>, help: &str) {
         self.push(span, what.into(), Some(help.to_owned()));
     }
@@ -209,7 +214,7 @@ fn suggestion<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Optio
         .filter(|(distance, k)| *distance <= 1 + k.len() / 4);
     match near {
         Some((_, near)) => Some(format!("did you mean {near:?}?")),
-        None if !known.is_empty() && known.len() <= 40 => {
+        None if !known.is_empty() && known.len() <= LISTED_WORDS_MAX => {
             Some(format!("known are: {}", known.join(", ")))
         }
         None => None,

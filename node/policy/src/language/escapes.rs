@@ -32,7 +32,11 @@ pub(crate) fn check(source: &str, errors: &mut Errors) {
 /// Checks a string that begins at `offset`. Returns whether it ends where its author meant it to.
 fn check_string(string: &str, offset: usize, errors: &mut Errors) -> bool {
     let is_multi_line = string.starts_with("\"\"\"");
-    let (mut wrong, mut quote, mut backspace, mut is_closed) = (None, None, None, true);
+    let mut is_closed = true;
+    let mut invalid_escape = None;
+    let mut escaped_quote = None;
+    let mut backspace = None;
+
     let mut characters = string.char_indices().peekable();
     while let Some((at, c)) = characters.next() {
         if LINE_ENDS.contains(&c) && !is_multi_line {
@@ -43,17 +47,18 @@ fn check_string(string: &str, offset: usize, errors: &mut Errors) -> bool {
             continue;
         }
         match characters.next().map(|(_, c)| c) {
-            Some('"') => quote = Some((at, '"')),
+            Some('"') => escaped_quote = Some((at, '"')),
             Some('b') => backspace = backspace.or(Some(at)),
             Some('u') if string[at..].starts_with("\\u{") => {}
             Some('\\' | 'f' | 'n' | 'r' | 's' | 't') | None => {}
             Some(c) if c.is_whitespace() => {
                 while characters.next_if(|(_, c)| c.is_whitespace()).is_some() {}
             }
-            Some(c) => wrong = wrong.or(Some((at, c))),
+            Some(c) => invalid_escape = invalid_escape.or(Some((at, c))),
         }
     }
-    if let Some((at, c)) = wrong.or_else(|| quote.filter(|_| !is_closed)) {
+
+    if let Some((at, c)) = invalid_escape.or_else(|| escaped_quote.filter(|_| !is_closed)) {
         let what = match c {
             '"' => {
                 "this backslash escapes the quotation mark, so the string does not end".to_owned()

@@ -81,7 +81,7 @@ impl Example {
     }
 
     /// Returns the example followed by another.
-    pub(crate) fn then(&self, next: &Self) -> Self {
+    pub(crate) fn followed_by(&self, next: &Self) -> Self {
         Self {
             text: [&*self.text, &*next.text].concat(),
             chosen: [&*self.chosen, &*next.chosen].concat(),
@@ -157,8 +157,9 @@ impl Example {
         for filler in FILLERS {
             let mut parts = pattern.split('*').map(Self::fixed);
             let first = parts.next().unwrap_or_default();
-            examples
-                .push(parts.fold(first, |all, part| all.then(&Self::chosen(filler)).then(&part)));
+            examples.push(parts.fold(first, |all, part| {
+                all.followed_by(&Self::chosen(filler)).followed_by(&part)
+            }));
         }
         examples
     }
@@ -168,9 +169,8 @@ impl Example {
     pub(crate) fn lookalike_for(expression: &Expression) -> Option<String> {
         let examples = expression.sources().flat_map(|source| Self::of_regex(source).0);
         let mut loose = examples.filter(|it| it.loose_dot.is_some() && !it.is_foreign());
-        let is_lookalike =
-            |it: &Self| expression.is_match(&it.text) && it.clone().with_open_dot().is_foreign();
-        let example = loose.find(is_lookalike)?;
+        let example = loose
+            .find(|it| expression.is_match(&it.text) && it.clone().with_open_dot().is_foreign())?;
         Some(example.domain().to_owned())
     }
 
@@ -183,9 +183,9 @@ impl Example {
     /// Returns texts that a regular expression probably matches, and whether they represent all its
     /// alternatives. The caller has to test them, because assertions are ignored.
     pub(crate) fn of_regex(source: &str) -> (Vec<Self>, bool) {
-        let parse =
-            |unicode| ParserBuilder::new().utf8(false).unicode(unicode).build().parse(source).ok();
-        let Some(tree) = parse(!source.is_ascii()).or_else(|| parse(true)) else {
+        let Some(tree) =
+            parse_regex(source, !source.is_ascii()).or_else(|| parse_regex(source, true))
+        else {
             return (Vec::new(), false);
         };
         let mut is_complete = true;
@@ -194,16 +194,21 @@ impl Example {
         let before = Self::chosen(FILLERS[0]);
         let after = Self::chosen(".relay-test.example");
         for example in alternatives(&tree, &mut is_complete) {
-            let extended = before.then(&example);
-            let mut longer = vec![example.then(&after), extended.then(&after), extended];
+            let extended = before.followed_by(&example);
+            let mut longer =
+                vec![example.followed_by(&after), extended.followed_by(&after), extended];
             if example.text.ends_with('.') {
-                longer.push(example.then(&Self::chosen(FILLERS[1])));
+                longer.push(example.followed_by(&Self::chosen(FILLERS[1])));
             }
             examples.push(example);
             examples.extend(longer);
         }
         (examples, is_complete)
     }
+}
+
+fn parse_regex(source: &str, unicode: bool) -> Option<Hir> {
+    ParserBuilder::new().utf8(false).unicode(unicode).build().parse(source).ok()
 }
 
 /// Returns the length of the name that somebody must register to own a domain, if anybody can.
@@ -224,6 +229,7 @@ fn registered_bytes(domain: &str) -> Option<usize> {
     Some(rest.rsplit('.').next()?.len() + 1 + suffix_bytes)
 }
 
+/// Returns examples for each branch of an expression. Clears `is_complete` if there are too many.
 fn alternatives(tree: &Hir, is_complete: &mut bool) -> Vec<Example> {
     let mut examples = match tree.kind() {
         HirKind::Empty | HirKind::Look(_) => vec![Example::default()],
@@ -238,7 +244,8 @@ fn alternatives(tree: &Hir, is_complete: &mut bool) -> Vec<Example> {
             let mut starts = vec![Example::default()];
             for part in parts {
                 let ends = alternatives(part, is_complete);
-                let joined = starts.iter().flat_map(|start| ends.iter().map(|end| start.then(end)));
+                let joined =
+                    starts.iter().flat_map(|start| ends.iter().map(|end| start.followed_by(end)));
                 starts = joined.collect();
                 limit(&mut starts, is_complete);
             }
@@ -261,29 +268,37 @@ fn limit(examples: &mut Vec<Example>, is_complete: &mut bool) {
 
 /// Returns the visible ASCII characters of a class. A letter that it has in both cases counts once.
 fn characters(class: &Class) -> Vec<char> {
-    let has = |byte: u8| match class {
+    let mut characters = Vec::new();
+    for byte in b' '..=b'~' {
+        let is_repeated = byte.is_ascii_uppercase() && contains(class, byte.to_ascii_lowercase());
+        if contains(class, byte) && !is_repeated {
+            characters.push(char::from(byte));
+        }
+    }
+    characters
+}
+
+fn contains(class: &Class, byte: u8) -> bool {
+    match class {
         Class::Bytes(class) => {
             class.iter().any(|range| (range.start()..=range.end()).contains(&byte))
         }
         Class::Unicode(class) => {
             class.iter().any(|range| (range.start()..=range.end()).contains(&char::from(byte)))
         }
-    };
-    let is_repeated = |byte: u8| byte.is_ascii_uppercase() && has(byte.to_ascii_lowercase());
-    (b' '..=b'~').filter(|byte| has(*byte) && !is_repeated(*byte)).map(char::from).collect()
+    }
 }
 
 fn of_class(characters: &[char]) -> Vec<Example> {
-    let text = |character: &char| character.to_string();
     if characters.len() <= SMALL_CLASS {
-        return characters.iter().map(|it| Example::fixed(&text(it))).collect();
+        return characters.iter().map(|c| Example::fixed(&c.to_string())).collect();
     }
     // A lone `.` between the labels of a name is nearly always meant as a dot.
     if characters.contains(&'.') && characters.contains(&'x') {
         let other = Example { has_variants: true, loose_dot: Some(0), ..Example::fixed("x") };
         return vec![Example::fixed("."), other];
     }
-    typical(characters).iter().map(|it| Example::chosen(&text(it))).collect()
+    typical(characters).iter().map(|c| Example::chosen(&c.to_string())).collect()
 }
 
 /// Returns the first and the last letter or digit of a class, or else of all its characters.
@@ -308,12 +323,12 @@ fn repeated(repetition: &Repetition, is_complete: &mut bool) -> Vec<Example> {
         && characters.len() > SMALL_CLASS
         && max > 1
     {
-        let fits = |filler: &&str| {
-            (times..=max).contains(&filler.len())
-                && filler.chars().all(|it| characters.contains(&it))
-        };
-        let words = FILLERS.into_iter().take(2).chain(TOP_LEVELS);
-        examples.extend(words.filter(fits).map(Example::chosen));
+        for word in FILLERS.into_iter().take(2).chain(TOP_LEVELS) {
+            let has_length = (times..=max).contains(&word.len());
+            if has_length && word.chars().all(|c| characters.contains(&c)) {
+                examples.push(Example::chosen(word));
+            }
+        }
         let lengths = [times, LONG_BYTES.min(max).max(times)];
         for (character, length) in typical(&characters).into_iter().zip(lengths) {
             examples.push(Example::chosen(&character.to_string().repeat(length)));
@@ -322,7 +337,7 @@ fn repeated(repetition: &Repetition, is_complete: &mut bool) -> Vec<Example> {
     }
     for once in alternatives(&repetition.sub, is_complete) {
         let copies = std::iter::repeat_n(&once, times);
-        let all = copies.fold(Example::default(), |all, copy| all.then(copy));
+        let all = copies.fold(Example::default(), |all, copy| all.followed_by(copy));
         examples.push(Example { has_variants: all.has_variants || max > 1, ..all });
     }
     examples

@@ -225,7 +225,7 @@ impl<'a> Span<'a> {
 
     /// Returns the text if it contains no value.
     pub(crate) fn written(self) -> Option<&'a str> {
-        self.slots.is_empty().then_some(self.text)
+        if self.slots.is_empty() { Some(self.text) } else { None }
     }
 
     pub(crate) const fn is_empty(self) -> bool {
@@ -263,6 +263,7 @@ impl<'a> Span<'a> {
         &self.text[start..]
     }
 
+    /// Returns the position of a slot within this span, cut off at its ends.
     fn place(self, slot: &Slot) -> Range<usize> {
         let start = slot.range.start.saturating_sub(self.offset);
         start..(slot.range.end - self.offset).min(self.len())
@@ -320,11 +321,11 @@ impl<'a> Span<'a> {
         let mut start = None;
         let mut end = 0;
         for run in self.runs() {
-            let kept = if run.origin.is_none() { run.text.trim() } else { run.text };
-            if !kept.is_empty() {
-                let blanks = run.text.find(kept).unwrap_or_default();
+            let trimmed = if run.origin.is_none() { run.text.trim() } else { run.text };
+            if !trimmed.is_empty() {
+                let blanks = run.text.find(trimmed).unwrap_or_default();
                 start = start.or(Some(run.start + blanks));
-                end = run.start + blanks + kept.len();
+                end = run.start + blanks + trimmed.len();
             }
         }
         self.slice(start.unwrap_or_default()..end)
@@ -333,12 +334,18 @@ impl<'a> Span<'a> {
     /// Removes a written prefix, in any case.
     pub(crate) fn strip_prefix(self, prefix: &str) -> Option<Self> {
         let start = self.written_start().get(..prefix.len())?;
-        start.eq_ignore_ascii_case(prefix).then(|| self.slice(prefix.len()..self.len()))
+        if !start.eq_ignore_ascii_case(prefix) {
+            return None;
+        }
+        Some(self.slice(prefix.len()..self.len()))
     }
 
     /// Removes a written suffix.
     pub(crate) fn strip_suffix(self, suffix: &str) -> Option<Self> {
-        self.written_end().ends_with(suffix).then(|| self.slice(0..self.len() - suffix.len()))
+        if !self.written_end().ends_with(suffix) {
+            return None;
+        }
+        Some(self.slice(0..self.len() - suffix.len()))
     }
 
     /// Splits at the first written character among `separators`.

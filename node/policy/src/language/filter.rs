@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-/// The language in which a filter is asked.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The protocol that a filter speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Protocol {
     Clamd,
@@ -65,12 +67,11 @@ impl Filter {
             Protocol::Milter => (Fallback::Defer, Fallback::Defer),
             Protocol::Rspamd | Protocol::Spamd => (Fallback::Accept, Fallback::Accept),
         };
-        let (name, timeout) = (name.to_owned(), Duration::from_secs(30));
         Self {
-            name,
+            name: name.to_owned(),
             protocol,
             servers,
-            timeout,
+            timeout: DEFAULT_TIMEOUT,
             size_max,
             connections_max,
             unavailable,
@@ -85,11 +86,13 @@ impl Filter {
 /// # Errors
 /// It is neither `HOST:PORT` nor the path of a socket.
 pub fn check_server(text: &str) -> Result<String, String> {
-    let has_port = |(host, port): (&str, &str)| {
-        !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0)
-    };
-    if text.starts_with('/') || text.rsplit_once(':').is_some_and(has_port) {
+    if text.starts_with('/') || is_host_and_port(text) {
         return Ok(text.to_owned());
     }
     Err(format!("expected HOST:PORT or the path of a socket, not {text:?}"))
+}
+
+fn is_host_and_port(text: &str) -> bool {
+    let Some((host, port)) = text.rsplit_once(':') else { return false };
+    !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0)
 }

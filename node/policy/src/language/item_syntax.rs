@@ -39,18 +39,22 @@ pub(super) fn loose_dot(expression: &Expression) -> Option<String> {
 /// Describes a regular expression that matches nothing which a list of this kind is asked about.
 pub(super) fn expression_fault(kind: Kind, expression: &Expression) -> Option<&'static str> {
     let examples = Example::of_expression(expression);
-    let all = |has: fn(&str) -> bool| !examples.is_empty() && examples.iter().all(|it| has(it));
+    if examples.is_empty() {
+        return None;
+    }
     match kind {
-        Kind::Hosts
-            if all(|text| text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')) =>
-        {
+        Kind::Hosts if examples.iter().all(|text| is_dotted_number(text)) => {
             Some("an expression sees only the host's name; write a network, like 192.0.2.0/24")
         }
-        Kind::Domains | Kind::Hosts if all(|text| text.contains('@')) => {
+        Kind::Domains | Kind::Hosts if examples.iter().all(|text| text.contains('@')) => {
             Some("this list has names of domains or hosts, not addresses")
         }
         _ => None,
     }
+}
+
+fn is_dotted_number(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
 }
 
 /// Describes a `!` that a space separates from the item which it is meant to negate.
@@ -103,6 +107,7 @@ fn is_local_pattern(word: &str) -> bool {
     is_local_part && !is_borrowed || is_trap(word)
 }
 
+/// Guesses what the author of an invalid item meant, and says how to write that.
 fn remedy(kind: Kind, word: &str) -> String {
     if let Some(remedy) = text_syntax::exim_variable(word, true) {
         return remedy;
@@ -158,9 +163,9 @@ fn separated(kind: Kind, word: &str) -> Option<String> {
     let items =
         word.trim_start_matches("<;").split([':', ';', ',']).filter(|item| !item.is_empty());
     let items: Vec<&str> = items.collect();
-    let is_item = |item: &&str| {
+    let are_valid = items.iter().all(|item| {
         let item = item.strip_prefix('!').unwrap_or(item);
         item.starts_with('+') || is_valid(kind, item)
-    };
-    (word.contains([':', ';', ',']) && items.iter().all(is_item)).then(|| items.join(" "))
+    });
+    if word.contains([':', ';', ',']) && are_valid { Some(items.join(" ")) } else { None }
 }

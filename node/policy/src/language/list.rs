@@ -9,7 +9,7 @@ use ppsw_mail::{AddrSpec, canonical, canonical_address, local_part::unquoted};
 
 use super::{
     personality::Personalities,
-    template::{Facts, Placeholder, Template, tell},
+    template::{Facts, Placeholder, Template, lookup_reporter},
 };
 use crate::{
     accounts::ORIGIN,
@@ -47,6 +47,7 @@ impl Item {
     }
 }
 
+/// The test that an item applies to a subject.
 #[derive(Clone, Debug)]
 pub(crate) enum Matcher {
     Glob(NamePattern),
@@ -113,7 +114,7 @@ impl List {
         self.items.last().is_some_and(|item| item.negated)
     }
 
-    /// Whether the list contains a host whose name is not known. `None`: that depends on the name.
+    /// Whether the list contains a host whose name is not known, or `None` if the name matters.
     pub(crate) fn holds_for_any_name(&self, host: Subject<'_>, world: &World<'_>) -> Option<bool> {
         let mut result = self.items.last().is_some_and(|item| item.negated);
         let mut possible = Vec::new();
@@ -127,7 +128,7 @@ impl List {
                 None => possible.push(!item.negated),
             }
         }
-        (!possible.contains(&!result)).then_some(result)
+        if possible.contains(&!result) { None } else { Some(result) }
     }
 
     /// Returns the item that decides. If it refers to another list, also returns the deciding item
@@ -200,17 +201,23 @@ impl Matcher {
         }
     }
 
+    /// Whether this matches a host whose name is not known. `None` if that depends on the name.
     fn matches_for_any_name(&self, host: Subject<'_>, world: &World<'_>) -> Option<bool> {
         match self {
             Self::Named(index) => world.lists.get(*index)?.holds_for_any_name(host, world),
             Self::Glob(_) | Self::Search(_) | Self::Expression(_) => {
-                self.matches(host, world).then_some(true)
+                if self.matches(host, world) {
+                    Some(true)
+                } else {
+                    None
+                }
             }
             _ => Some(self.matches(host, world)),
         }
     }
 
-    /// Quotes must not get an address past an item that names it.
+    /// Whether this matches any spelling of the subject, so that quotes cannot get an address past
+    /// an item that names it.
     pub(crate) fn matches(&self, subject: Subject<'_>, world: &World<'_>) -> bool {
         let has_one_spelling = matches!(subject, Subject::Domain(_) | Subject::Host(..));
         self.matches_as_written(subject, world)
@@ -222,11 +229,15 @@ impl Matcher {
         if matches!(self, Self::Named(_)) {
             return false;
         }
-        let others = |text| AddrSpec::new(text).other_spellings().into_iter();
-        let matches = |other: Subject<'_>| self.matches_as_written(other, world);
         match subject {
-            Subject::LocalPart(text) => others(text).any(|it| matches(Subject::LocalPart(&it))),
-            Subject::Address(text) => others(text).any(|it| matches(Subject::Address(&it))),
+            Subject::LocalPart(text) => {
+                let mut spellings = AddrSpec::new(text).other_spellings().into_iter();
+                spellings.any(|other| self.matches_as_written(Subject::LocalPart(&other), world))
+            }
+            Subject::Address(text) => {
+                let mut spellings = AddrSpec::new(text).other_spellings().into_iter();
+                spellings.any(|other| self.matches_as_written(Subject::Address(&other), world))
+            }
             Subject::Subaddress(text, delimiters) => {
                 self.matches(Subject::LocalPart(text), world)
                     || without_suffix(text, delimiters)
@@ -265,18 +276,16 @@ impl Matcher {
                 world.lists.get(*index).is_some_and(|list| list.holds(subject, world))
             }
             Self::Table { name, partial } => in_table(name, *partial, subject, world.tables),
-            Self::Search(tables) => {
-                let has = |key: &str| search_in(world, tables, key);
-                match subject {
-                    Subject::Domain(key)
-                    | Subject::LocalPart(key)
-                    | Subject::Subaddress(key, _)
-                    | Subject::Address(key) => has(key),
-                    Subject::Host(address, name, _) => {
-                        name.is_some_and(has) || has(&address.to_canonical().to_string())
-                    }
+            Self::Search(tables) => match subject {
+                Subject::Domain(key)
+                | Subject::LocalPart(key)
+                | Subject::Subaddress(key, _)
+                | Subject::Address(key) => search_in(world, tables, key),
+                Subject::Host(address, name, _) => {
+                    name.is_some_and(|name| search_in(world, tables, name))
+                        || search_in(world, tables, &address.to_canonical().to_string())
                 }
-            }
+            },
             Self::Expression(expression) => match subject {
                 Subject::Domain(text) => expression.is_match(&canonical(text)),
                 Subject::LocalPart(text) | Subject::Subaddress(text, _) => {
@@ -305,21 +314,23 @@ impl Matcher {
 }
 
 fn search_in(world: &World<'_>, search: &Search, key: &str) -> bool {
-    world.tables.search_with(search, key, tell(world.facts)).is_some()
+    world.tables.search_with(search, key, lookup_reporter(world.facts)).is_some()
+}
+
+fn has_domain(table: &str, partial: bool, domain: &str, tables: &Tables) -> bool {
+    let found = if partial { tables.get_partial(table, domain) } else { tables.get(table, domain) };
+    found.is_some()
 }
 
 fn in_table(name: &str, partial: bool, subject: Subject<'_>, tables: &Tables) -> bool {
-    let domain = |domain: &str| {
-        let found =
-            if partial { tables.get_partial(name, domain) } else { tables.get(name, domain) };
-        found.is_some()
-    };
     match subject {
-        Subject::Domain(text) => domain(text),
+        Subject::Domain(text) => has_domain(name, partial, text, tables),
         Subject::LocalPart(text) | Subject::Subaddress(text, _) => tables.get(name, text).is_some(),
         Subject::Address(text) => {
             tables.get(name, text).is_some()
-                || AddrSpec::new(text).parts().is_some_and(|(_, text)| domain(text))
+                || AddrSpec::new(text)
+                    .parts()
+                    .is_some_and(|(_, domain)| has_domain(name, partial, domain, tables))
         }
         Subject::Host(address, ..) => tables.get_net(name, address).is_some(),
     }
@@ -358,7 +369,7 @@ impl NamePattern {
     pub(crate) fn new(text: &str) -> Self {
         let folded = folded(text);
         let domain = canonical(text);
-        let of_domain = (*domain != *folded).then(|| Glob::new(&domain));
+        let of_domain = if *domain == *folded { None } else { Some(Glob::new(&domain)) };
         Self { folded: Glob::new(&folded), of_domain }
     }
 

@@ -26,12 +26,10 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    /// Notes an entry that was found while `local@domain` was examined. `has_affix`: a router has
-    /// removed a prefix or suffix from `local`.
+    /// Notes an entry that was found while `local@domain` was examined. `has_affix` is set if a
+    /// router has removed a prefix or suffix from `local`.
     pub(crate) fn note(&self, key: &str, local: &str, domain: &str, has_affix: bool) {
-        let is_local = |text: &str| unquoted(text).eq_ignore_ascii_case(&unquoted(local));
-        let is_address = |(l, d): (&str, &str)| is_local(l) && canonical(d) == canonical(domain);
-        if is_local(key) || AddrSpec::new(key).parts().is_some_and(is_address) {
+        if is_same_local_part(key, local) || is_same_address(key, local, domain) {
             let found = if has_affix { &self.mailbox } else { &self.whole };
             found.store(true, Ordering::Relaxed);
         }
@@ -46,4 +44,13 @@ impl Listing {
     pub(crate) fn is_mailbox(&self) -> bool {
         self.mailbox.load(Ordering::Relaxed)
     }
+}
+
+fn is_same_local_part(one: &str, other: &str) -> bool {
+    unquoted(one).eq_ignore_ascii_case(&unquoted(other))
+}
+
+fn is_same_address(key: &str, local: &str, domain: &str) -> bool {
+    let Some((key_local, key_domain)) = AddrSpec::new(key).parts() else { return false };
+    is_same_local_part(key_local, local) && canonical(key_domain) == canonical(domain)
 }

@@ -53,6 +53,12 @@ impl Form {
         }
     }
 
+    /// Whether a search for a domain and its parents tries keys of this form.
+    fn is_domain_key(self, parents: Parents) -> bool {
+        self == Self::Word || (self == Self::Dotted && parents == Parents::Dotted)
+    }
+
+    /// Returns advice for a key of this form that no lookup can find.
     pub(super) const fn remedy(self) -> &'static str {
         match self {
             Self::Word => {
@@ -100,10 +106,11 @@ impl Use {
         }
     }
 
+    /// Whether a lookup of this kind can ever find a key of this form.
     pub(super) fn finds(self, form: Form) -> bool {
-        use Form::{Address, CatchAll, Dotted, Ip, Net, NullSender, Star, User, Wildcard, Word};
+        use Form::{Address, CatchAll, Ip, Net, NullSender, Star, User, Wildcard, Word};
         use Placeholder as P;
-        let is_parent = |parents| form == Word || form == Dotted && parents == Parents::Dotted;
+
         match self {
             Self::Key(P::Address | P::Sender | P::Author) => form == Address,
             Self::Key(P::Client | P::Server) => matches!(form, Ip | Net),
@@ -119,13 +126,13 @@ impl Use {
             }
             Self::Search(Order::Address) => matches!(form, Word | Address | CatchAll | NullSender),
             Self::Search(Order::Access(parents)) => {
-                is_parent(parents) || matches!(form, Address | User | NullSender)
+                form.is_domain_key(parents) || matches!(form, Address | User | NullSender)
             }
             Self::Search(Order::Transport(parents)) => {
-                is_parent(parents) || matches!(form, Address | Star)
+                form.is_domain_key(parents) || matches!(form, Address | Star)
             }
             Self::Search(Order::Domain(parents) | Order::Host(parents)) => {
-                is_parent(parents) || matches!(form, Ip | Net)
+                form.is_domain_key(parents) || matches!(form, Ip | Net)
             }
             Self::Search(Order::Exact) => form != Form::Expression,
             Self::Key(_) | Self::Unknown => true,

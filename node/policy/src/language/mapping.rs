@@ -23,7 +23,7 @@ pub(crate) struct Mapping {
 /// The meaning of an entry.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Mapped {
-    /// They may be invalid.
+    /// The new addresses, whose syntax has not been checked.
     Addresses(Vec<NewAddress>),
     /// The text after `:fail:`.
     Fail(Wording),

@@ -1,21 +1,25 @@
-//! Keeps the parser of KDL from overflowing the stack. It recurses for each block, and for each `*` and `/` in a comment.
+//! Keeps the KDL parser from overflowing the stack. That parser recurses for each block, and for
+//! each `*` and `/` in a comment.
 
 use std::borrow::Cow;
 
 use crate::limits::POLICY_DEPTH_MAX;
 
-/// Blocks within each other: the deepest conditions, and the blocks around them.
+/// Maximum depth of nested blocks. It allows for the deepest conditions and the blocks around them.
 pub(crate) const BLOCKS_MAX: usize = 2 * POLICY_DEPTH_MAX;
 
 pub(super) const LINE_ENDS: [char; 7] =
     ['\n', '\r', '\u{b}', '\u{c}', '\u{85}', '\u{2028}', '\u{2029}'];
 
-/// Returns a text with the same meaning and positions, which the parser can read.
+/// Checks the depth of blocks, and replaces each `*` and `/` inside a comment by a space. The result
+/// has the same meaning and positions, and is safe to parse.
 ///
 /// # Errors
 /// The offset of a block that is nested too deeply.
 pub(crate) fn shallow(source: &str) -> Result<Cow<'_, str>, usize> {
-    let (mut safe, mut depth, mut at) = (Cow::Borrowed(source), 0_usize, 0);
+    let mut safe = Cow::Borrowed(source);
+    let mut depth = 0_usize;
+    let mut at = 0;
     while let Some(next) = source[at..].find(['{', '}', '"', '#', '/']) {
         at += next;
         let rest = &source[at..];
@@ -45,12 +49,19 @@ pub(crate) fn shallow(source: &str) -> Result<Cow<'_, str>, usize> {
 
 /// Returns the text up to the end of a comment that has begun. Comments can be nested.
 pub(super) fn comment(text: &str) -> &str {
-    let (mut depth, mut at) = (1_usize, 0);
+    let mut depth = 1_usize;
+    let mut at = 0;
     while let Some(pair) = text.as_bytes().get(at..at + 2) {
         match pair {
             b"*/" if depth == 1 => return &text[..at],
-            b"*/" => (depth, at) = (depth - 1, at + 2),
-            b"/*" => (depth, at) = (depth + 1, at + 2),
+            b"*/" => {
+                depth -= 1;
+                at += 2;
+            }
+            b"/*" => {
+                depth += 1;
+                at += 2;
+            }
             _ => at += 1,
         }
     }
@@ -63,7 +74,9 @@ pub(super) fn string_length(text: &str) -> usize {
     let Some(quotes) = ["\"\"\"", "\""].into_iter().find(|quotes| rest.starts_with(quotes)) else {
         return hashes.len();
     };
-    let (end, mut at) = (format!("{quotes}{hashes}"), hashes.len() + quotes.len());
+
+    let end = format!("{quotes}{hashes}");
+    let mut at = hashes.len() + quotes.len();
     while let Some(rest @ [first, ..]) = text.as_bytes().get(at..) {
         if rest.starts_with(end.as_bytes()) {
             return at + end.len();

@@ -46,7 +46,7 @@ pub struct Options {
     /// Load average, times 100, above which only `smtp_reserve_hosts` may open sessions.
     pub smtp_load_reserve: Option<u32>,
     /// Number of connections above which the server refuses some of the new sessions. The next four
-    /// limits have the same effect (see `node/smtp/src/pressure.rs`). `None`: no limit.
+    /// limits have the same effect (see `node/smtp/src/pressure.rs`). `None` means no limit.
     pub shed_connections_over: Option<u64>,
     /// Number of messages in the queue of this node.
     pub shed_queue_over: Option<u64>,
@@ -71,15 +71,15 @@ pub struct Options {
     pub delay_warning: Duration,
     pub ignore_bounce_errors_after: Duration,
     pub auto_thaw: Duration,
-    /// Age at which a post that waits for a moderator or a confirmation is returned. `None`: never.
+    /// Age at which a post that waits for a moderator or a confirmation is returned, if ever.
     pub lists_hold_expiry: Option<Duration>,
-    /// The same for all other held mail.
+    /// Age at which any other held mail expires, if ever.
     pub hold_expiry: Option<Duration>,
     /// The server refuses mail with `452` below this number of free bytes in the spool.
     pub check_spool_space: u64,
     /// The server refuses mail with `452` below this number of free inodes in the spool.
     pub check_spool_inodes: u64,
-    /// The ACLs through which mail of users and relay hosts is signed. `None`: all.
+    /// The ACLs through which mail of users and relay hosts is signed, or `None` for all.
     pub dkim_personalities: Option<Vec<String>>,
     /// The fields that DKIM signatures cover besides the usual ones.
     pub dkim_sign_headers: Vec<String>,
@@ -104,7 +104,7 @@ pub struct Options {
     pub people_tables: PeopleTables,
     /// The longest lifetime of an application password, if there is a limit.
     pub application_password_expiry: Option<Duration>,
-    /// The same for an API token.
+    /// The longest lifetime of an API token, if there is a limit.
     pub api_token_expiry: Option<Duration>,
     /// See [`Self::user_domains`].
     pub own_user_domains: Vec<String>,
@@ -125,19 +125,19 @@ pub(crate) struct OptionLists {
     pub(crate) server_certificate_hosts: List,
     /// `arc_trusted_sealers`
     pub(crate) arc_sealers: List,
-    /// `dkim_domains`. `None`: all that have a key.
+    /// `dkim_domains`, or `None` for all domains that have a key.
     pub(crate) signed_domains: Option<List>,
-    /// `dkim_relay_domains`. `None`: all.
+    /// `dkim_relay_domains`, or `None` for all domains.
     pub(crate) relay_signed_domains: Option<List>,
     /// `own_domains`
     pub(crate) own_domains: List,
     /// `local_domains`
     pub(crate) local_domains: List,
-    /// `retry_own_domains`. `None`: the entries of the tables that released versions looked at.
+    /// `retry_own_domains`, or `None` for the domains in the tables that released versions used.
     pub(crate) retry_own_domains: Option<List>,
     /// `batv_exempt`
     pub(crate) batv_exempt: List,
-    /// `lists_staff`. `None`: everybody in `own_domains`.
+    /// `lists_staff`, or `None` for everybody in `own_domains`.
     pub(crate) lists_staff: Option<List>,
 }
 
@@ -325,51 +325,26 @@ pub(crate) fn compile(
     setting.only(known, &mut compiler.errors);
     warn_of_names(setting, compiler);
     match setting.name {
-        "hosts_treat_as_local" => {
-            lists.local_names = compiler.list_of(Kind::Domains, setting);
-            return;
-        }
-        "arc_trusted_sealers" => {
-            lists.arc_sealers = compiler.list_of(Kind::Domains, setting);
-            return;
-        }
-        "dkim_domains" => {
-            lists.signed_domains = Some(compiler.list_of(Kind::Domains, setting));
-            return;
-        }
+        "hosts_treat_as_local" => lists.local_names = compiler.list_of(Kind::Domains, setting),
+        "arc_trusted_sealers" => lists.arc_sealers = compiler.list_of(Kind::Domains, setting),
+        "dkim_domains" => lists.signed_domains = Some(compiler.list_of(Kind::Domains, setting)),
         "dkim_relay_domains" => {
             lists.relay_signed_domains = Some(compiler.list_of(Kind::Domains, setting));
-            return;
         }
         "dkim_sign_headers" => {
             options.dkim_sign_headers = signed_names(setting, &mut compiler.errors);
-            return;
         }
-        "own_domains" => {
-            lists.own_domains = compiler.list_of(Kind::Domains, setting);
-            return;
-        }
-        "local_domains" => {
-            lists.local_domains = compiler.list_of(Kind::Domains, setting);
-            return;
-        }
+        "own_domains" => lists.own_domains = compiler.list_of(Kind::Domains, setting),
+        "local_domains" => lists.local_domains = compiler.list_of(Kind::Domains, setting),
         "retry_own_domains" => {
             lists.retry_own_domains = Some(compiler.list_of(Kind::Domains, setting));
-            return;
         }
-        "batv_exempt" => {
-            lists.batv_exempt = compiler.list_of(Kind::Domains, setting);
-            return;
-        }
-        "lists_staff" => {
-            lists.lists_staff = Some(compiler.list_of(Kind::Addresses, setting));
-            return;
-        }
+        "batv_exempt" => lists.batv_exempt = compiler.list_of(Kind::Domains, setting),
+        "lists_staff" => lists.lists_staff = Some(compiler.list_of(Kind::Addresses, setting)),
         "dovecot_auth" | "saslauthd" if options.has_login_server() => {
             let what =
                 "only one kind of server can check passwords; keep dovecot_auth or saslauthd";
             compiler.errors.at(setting.span, what);
-            return;
         }
         "saslauthd" => {
             let path = setting.text("the path of a socket", &mut compiler.errors);
@@ -378,67 +353,48 @@ pub(crate) fn compile(
                 compiler.errors.at(setting.span, what);
             }
             options.saslauthd = path.map(str::to_owned);
-            return;
         }
         "saslauthd_realm" => {
             let realm = setting.text("a realm", &mut compiler.errors);
             realm.unwrap_or_default().clone_into(&mut options.saslauthd_realm);
-            return;
         }
         "dovecot_auth" => {
-            let (expected, errors) = ("HOST:PORT or the path of a socket", &mut compiler.errors);
-            options.dovecot_auth = words(setting, expected, errors, |word| check_server(word).ok());
-            return;
+            let expected = "HOST:PORT or the path of a socket";
+            options.dovecot_auth =
+                words(setting, expected, &mut compiler.errors, |word| check_server(word).ok());
         }
         "user_domains" => {
-            let domain = |word: &str| {
-                (!word.contains(['@', '*', '+', '!'])).then(|| canonical(word).into_owned())
-            };
-            options.own_user_domains = words(setting, "a domain", &mut compiler.errors, domain);
-            return;
+            options.own_user_domains =
+                words(setting, "a domain", &mut compiler.errors, plain_domain);
         }
         "user_pages" => {
             let expected =
                 "spam, mail, lists or passwords (the router `forwarding` offers its own page)";
-            let page = |word: &str| UserPage::WORDS.iter().find(|it| it.0 == word).map(|it| it.1);
-            options.user_pages = words(setting, expected, &mut compiler.errors, page);
-            return;
+            options.user_pages = words(setting, expected, &mut compiler.errors, user_page);
         }
-        "people_tables" => {
-            options.people_tables.state(setting, compiler);
-            return;
-        }
-        "auth_plaintext_hosts" => {
-            lists.plaintext_hosts = compiler.list_of(Kind::Hosts, setting);
-            return;
-        }
-        "smtp_reserve_hosts" => {
-            lists.reserve_hosts = compiler.list_of(Kind::Hosts, setting);
-            return;
-        }
+        "people_tables" => options.people_tables.read_option(setting, compiler),
+        "auth_plaintext_hosts" => lists.plaintext_hosts = compiler.list_of(Kind::Hosts, setting),
+        "smtp_reserve_hosts" => lists.reserve_hosts = compiler.list_of(Kind::Hosts, setting),
         "tls_server_certificate_hosts" => {
             lists.server_certificate_hosts = compiler.list_of(Kind::Hosts, setting);
-            return;
         }
-        "tls_try_verify_hosts" => {
-            lists.certificate_hosts = compiler.list_of(Kind::Hosts, setting);
-            return;
-        }
-        _ => {}
+        "tls_try_verify_hosts" => lists.certificate_hosts = compiler.list_of(Kind::Hosts, setting),
+        _ => compile_single_value(setting, options, &mut compiler.errors),
     }
-    let errors = &mut compiler.errors;
+}
+
+/// Sets an option that takes exactly one value.
+fn compile_single_value(setting: &Setting<'_>, options: &mut Options, errors: &mut Errors) {
     let Some(entry) = setting.value("see docs/reference/policy.md", errors) else { return };
-    let mut count = |slot: &mut usize| {
-        if let Some(n) = number(entry, CONNECTIONS_MAX, errors) {
-            // Cannot overflow, because `number` checks the maximum.
-            *slot = n as usize;
-        }
-    };
     match setting.name {
-        "smtp_accept_max" => count(&mut options.smtp_accept_max),
-        "smtp_accept_reserve" => count(&mut options.smtp_accept_reserve),
-        "smtp_accept_max_per_host" => count(&mut options.smtp_accept_max_per_host),
-        "smtp_accept_max_per_relay_host" => count(&mut options.smtp_accept_max_per_relay_host),
+        "smtp_accept_max" => set(&mut options.smtp_accept_max, connections(entry, errors)),
+        "smtp_accept_reserve" => set(&mut options.smtp_accept_reserve, connections(entry, errors)),
+        "smtp_accept_max_per_host" => {
+            set(&mut options.smtp_accept_max_per_host, connections(entry, errors))
+        }
+        "smtp_accept_max_per_relay_host" => {
+            set(&mut options.smtp_accept_max_per_relay_host, connections(entry, errors))
+        }
         "quarantine_digest" => options.quarantine_digest = flag(entry, errors),
         "received_hide_users" => options.received_hide_users = flag(entry, errors),
         "drop_headers" => options.drop_headers = field_names(setting, entry, errors),
@@ -478,6 +434,18 @@ pub(crate) fn compile(
         "soft_bounce" => options.soft_bounce = flag(entry, errors),
         "organisation" => options.organisation.read_name(entry, errors),
         "time_zone" => options.organisation.read_zone(entry, errors),
+        _ => compile_text(setting, entry, options, errors),
+    }
+}
+
+/// Sets an option whose value is a text with names or addresses.
+fn compile_text(
+    setting: &Setting<'_>,
+    entry: &KdlEntry,
+    options: &mut Options,
+    errors: &mut Errors,
+) {
+    match setting.name {
         "errors_reply_to" => {
             options.errors_reply_to = text(entry, "an address", errors).map(str::to_owned);
         }
@@ -539,6 +507,20 @@ pub(crate) fn compile(
     }
 }
 
+/// Parses a number of connections.
+fn connections(entry: &KdlEntry, errors: &mut Errors) -> Option<usize> {
+    usize::try_from(number(entry, CONNECTIONS_MAX, errors)?).ok()
+}
+
+/// Parses a domain, which must not use the syntax of lists.
+fn plain_domain(word: &str) -> Option<String> {
+    if word.contains(['@', '*', '+', '!']) { None } else { Some(canonical(word).into_owned()) }
+}
+
+fn user_page(word: &str) -> Option<UserPage> {
+    UserPage::WORDS.iter().find(|(name, _)| *name == word).map(|(_, page)| *page)
+}
+
 /// Checks the options that take an address or domains without being lists.
 fn warn_of_names(setting: &Setting<'_>, compiler: &mut Compiler<'_>) {
     let is_address = match setting.name {
@@ -562,7 +544,7 @@ fn field_names(setting: &Setting<'_>, entry: &KdlEntry, errors: &mut Errors) -> 
     }
     words(setting, "the name of a header field other than From", errors, |word| {
         let is_name = word.bytes().all(|byte| byte.is_ascii_graphic() && !b":,".contains(&byte));
-        (is_name && !word.eq_ignore_ascii_case("From")).then(|| word.to_owned())
+        if is_name && !word.eq_ignore_ascii_case("From") { Some(word.to_owned()) } else { None }
     })
 }
 
@@ -573,7 +555,7 @@ fn signed_names(setting: &Setting<'_>, errors: &mut Errors) -> Vec<String> {
         // A semicolon would end the list of names in the signature.
         let is_name = word.bytes().all(|byte| byte.is_ascii_graphic() && !b":,;".contains(&byte));
         let changes = TRANSIT_FIELDS.iter().any(|name| name.eq_ignore_ascii_case(word));
-        (is_name && !changes).then(|| word.to_owned())
+        if is_name && !changes { Some(word.to_owned()) } else { None }
     });
     if names.len() > SIGNED_NAMES_MAX {
         let what = format!("expected at most {SIGNED_NAMES_MAX} fields, found {}", names.len());
@@ -595,15 +577,16 @@ fn expiry(entry: &KdlEntry, errors: &mut Errors) -> Option<Option<Duration>> {
     Some(Some(time))
 }
 
-/// Whether a text can stand in a header field and in the name of a file.
+/// Whether a text is an address so plain that it is safe in a header field and in a file name.
 pub(crate) fn is_address(text: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_+".contains(&byte);
-    let parts = AddrSpec::new(text).parts();
-    parts.is_some_and(|(local, domain)| {
-        [local, domain].iter().all(|part| !part.is_empty() && part.bytes().all(is_plain))
-    })
+    AddrSpec::new(text).parts().is_some_and(|(local, domain)| is_plain(local) && is_plain(domain))
 }
 
+fn is_plain(part: &str) -> bool {
+    !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b".-_+".contains(&b))
+}
+
+/// Stores a value if it was valid, and otherwise leaves the option as it is.
 fn set<T>(slot: &mut T, value: Option<T>) {
     if let Some(value) = value {
         *slot = value;

@@ -5,7 +5,7 @@ use kdl::KdlEntry;
 
 use super::{diagnostic::Errors, source::text};
 
-/// The longest name fits into the header of a page.
+/// Maximum length of the name, so that it fits into the header of a page.
 const NAME_CHARS_MAX: usize = 80;
 
 /// The organisation that runs the cluster.

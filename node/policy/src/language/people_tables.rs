@@ -13,7 +13,7 @@ use super::{
 /// The option `people_tables`, and the facts from which its default follows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeopleTables {
-    /// The words of the option, each with whether it is negated. `None`: there is no option.
+    /// The words of the option if it is given, each with whether it is negated.
     stated: Option<Vec<(bool, String)>>,
     /// The tables in which routers or rewriting rules look up a recipient or a local part.
     of_routers: BTreeSet<Box<str>>,
@@ -35,13 +35,11 @@ impl RouterReferences {
 }
 
 impl PeopleTables {
-    /// Reads the option.
-    pub(super) fn state(&mut self, setting: &Setting<'_>, compiler: &mut Compiler<'_>) {
-        let word = |word: &str| {
+    pub(super) fn read_option(&mut self, setting: &Setting<'_>, compiler: &mut Compiler<'_>) {
+        let stated = words(setting, "the name of a table", &mut compiler.errors, |word| {
             let (is_negated, name) = negation(word);
             Some((is_negated, name.to_owned()))
-        };
-        let stated = words(setting, "the name of a table", &mut compiler.errors, word);
+        });
         for (_, name) in &stated {
             compiler.table(name, setting.span);
         }
@@ -73,15 +71,17 @@ impl PeopleTables {
     /// Names the tables of routers that the option has forgotten.
     pub(crate) fn problems(&self) -> Vec<Problem> {
         let Some(stated) = &self.stated else { return Vec::new() };
-        let is_stated = |table: &str| stated.iter().any(|(_, name)| name == table);
-        let forgotten = self.of_routers.iter().filter(|table| !is_stated(table));
-        let warning = |table| {
-            format!(
+        let mut problems = Vec::new();
+        for table in &self.of_routers {
+            if stated.iter().any(|(_, name)| **name == **table) {
+                continue;
+            }
+            problems.push(Problem::plain(format!(
                 "people_tables does not name {table}, in which routers look up recipients, so \
                  nobody who leaves that table loses their account; add \"{table}\", or \
                  \"!{table}\" if it lists no people"
-            )
-        };
-        forgotten.map(|table| Problem::plain(warning(table))).collect()
+            )));
+        }
+        problems
     }
 }

@@ -19,6 +19,25 @@ pub(crate) const LOCAL: &str = "local";
 /// The parameters that an entry may have.
 const KNOWN: [&str; 7] = ["name", "acl", "role", "domain", "msgsizelim", "benice", "mua"];
 
+/// An error in the parameters of an address or a personality.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ParameterError {
+    #[error("{0:?} is not an IP address")]
+    Address(String),
+    #[error("expected name=value, found {0:?}")]
+    Syntax(String),
+    #[error("unknown parameter {0:?}; known are: {known}", known = KNOWN.join(", "))]
+    Unknown(String),
+    #[error("{0:?} is given twice; remove one")]
+    Repeated(String),
+    #[error("a server address needs {0}=")]
+    Missing(&'static str),
+    #[error("msgsizelim={0}: expected a size like 25M")]
+    Size(String),
+    #[error("role={0}: expected mx, smarthost, submission or other")]
+    Role(String),
+}
+
 /// The kind of clients that a personality is meant for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
@@ -53,15 +72,13 @@ impl Role {
         Self::ALL.iter().find(|(role, ..)| *role == self).map_or("other", |(.., name)| name)
     }
 
-    fn of_entry(role: Option<&str>, acl: &str) -> Result<Self, String> {
+    fn of_entry(role: Option<&str>, acl: &str) -> Result<Self, ParameterError> {
         role.map_or_else(|| Ok(Self::of_acl(acl)), Self::parse)
     }
 
-    pub(super) fn parse(word: &str) -> Result<Self, String> {
+    pub(super) fn parse(word: &str) -> Result<Self, ParameterError> {
         let found = Self::ALL.iter().find(|(_, keyword, _)| *keyword == word);
-        found
-            .map(|(role, ..)| *role)
-            .ok_or_else(|| format!("role={word}: expected mx, smarthost, submission or other"))
+        found.map(|(role, ..)| *role).ok_or_else(|| ParameterError::Role(word.to_owned()))
     }
 }
 
@@ -108,9 +125,9 @@ impl Personalities {
         let mut found = Self { local: local(size_limit), ..Self::default() };
         let mut errors = Vec::new();
         for (key, value, line) in tables.entries(TABLE) {
-            if let Err(what) = found.entry(key, value, size_limit) {
+            if let Err(error) = found.add_entry(key, value, size_limit) {
                 let file = format!("tables/{TABLE}");
-                errors.push(TableError { file, line, what });
+                errors.push(TableError { file, line, what: error.to_string() });
             }
         }
         errors.sort_by_key(|error| error.line);
@@ -156,19 +173,17 @@ impl Personalities {
         self.servers.iter().map(|(address, p)| (p.acl.as_str(), *address)).collect()
     }
 
-    fn entry(&mut self, key: &str, value: &str, size_limit: u64) -> Result<(), String> {
-        let address: IpAddr = key.parse().map_err(|_| format!("{key:?} is not an IP address"))?;
+    fn add_entry(&mut self, key: &str, value: &str, size_limit: u64) -> Result<(), ParameterError> {
+        let address: IpAddr = key.parse().map_err(|_| ParameterError::Address(key.to_owned()))?;
         let mut parameters = BTreeMap::new();
         for word in value.split_whitespace() {
-            let (name, value) = word
-                .split_once('=')
-                .ok_or_else(|| format!("expected name=value, found {word:?}"))?;
+            let (name, value) =
+                word.split_once('=').ok_or_else(|| ParameterError::Syntax(word.to_owned()))?;
             if !KNOWN.contains(&name) {
-                let known = KNOWN.join(", ");
-                return Err(format!("unknown parameter {name:?}; known are: {known}"));
+                return Err(ParameterError::Unknown(name.to_owned()));
             }
             if parameters.insert(name.into(), value.into()).is_some() {
-                return Err(format!("{name:?} is given twice; remove one"));
+                return Err(ParameterError::Repeated(name.to_owned()));
             }
         }
         if let Some(personality) = personality(&parameters, size_limit)? {
@@ -197,34 +212,39 @@ impl Personality {
     }
 }
 
+/// Returns the personality that the parameters of an entry describe, or `None` for a client's entry.
 fn personality(
     parameters: &BTreeMap<Box<str>, Box<str>>,
     size_limit: u64,
-) -> Result<Option<Personality>, String> {
-    let get = |name: &str| parameters.get(name).map(|value| value.to_string());
-    let Some(acl) = get("acl") else {
-        return match ["name", "role", "domain", "msgsizelim"].into_iter().find_map(get) {
-            Some(_) => Err("a server address needs acl=".to_owned()),
-            None => Ok(None),
-        };
+) -> Result<Option<Personality>, ParameterError> {
+    let Some(acl) = parameters.get("acl") else {
+        let server_parameters = ["name", "role", "domain", "msgsizelim"];
+        if server_parameters.into_iter().any(|name| parameters.contains_key(name)) {
+            return Err(ParameterError::Missing("acl"));
+        }
+        return Ok(None);
     };
-    let size_limit = match get("msgsizelim") {
-        Some(text) => parse_size(&text)
-            .ok_or_else(|| format!("msgsizelim={text}: expected a size like 25M"))?,
+
+    let size_limit = match parameters.get("msgsizelim") {
+        Some(text) => parse_size(text).ok_or_else(|| ParameterError::Size(text.to_string()))?,
         None => size_limit,
     };
     Ok(Some(Personality {
-        name: get("name").ok_or("a server address needs name=")?,
-        domain: get("domain"),
+        name: parameters.get("name").ok_or(ParameterError::Missing("name"))?.to_string(),
+        domain: parameters.get("domain").map(ToString::to_string),
         size_limit,
-        role: Role::of_entry(get("role").as_deref(), &acl)?,
-        acl,
+        role: Role::of_entry(parameters.get("role").map(|role| &**role), acl)?,
+        acl: acl.to_string(),
         ..Personality::default()
     }))
 }
 
 /// The personality of connections that get no other. It relays only for this host.
 fn local(size_limit: u64) -> Personality {
-    let (name, acl) = ("localhost".to_owned(), LOCAL.to_owned());
-    Personality { name, acl, size_limit, ..Personality::default() }
+    Personality {
+        name: "localhost".to_owned(),
+        acl: LOCAL.to_owned(),
+        size_limit,
+        ..Personality::default()
+    }
 }

@@ -50,10 +50,12 @@ pub(crate) struct Choice {
 impl Choice {
     /// Returns `None` if the written end of the name keeps it in a domain that the policy spells out.
     pub(crate) fn of(kind: Chosen, name: &OpenName) -> Option<Self> {
-        let is_free = kind == Chosen::Program || is_free(name);
+        if kind != Chosen::Program && !is_free(name) {
+            return None;
+        }
         let is_numbered = name.start.ends_with(|c: char| c.is_ascii_digit());
         let is_doubtful = !name.is_whole && (is_numbered || !example_of(name).is_foreign());
-        is_free.then(|| Self { kind, name: name.text(), is_doubtful })
+        Some(Self { kind, name: name.text(), is_doubtful })
     }
 
     pub(crate) fn first_of(kind: Chosen, names: &[OpenName]) -> Option<Self> {
@@ -61,12 +63,13 @@ impl Choice {
     }
 }
 
+/// Whether a stranger can make the name one of their own.
 fn is_free(name: &OpenName) -> bool {
     name.is_whole || example_of(name).is_foreign_below(Suffixes::All)
 }
 
 fn example_of(name: &OpenName) -> Example {
-    Example::chosen(&name.start).then(&Example::fixed(&name.end))
+    Example::chosen(&name.start).followed_by(&Example::fixed(&name.end))
 }
 
 /// An envelope of a stranger.
@@ -80,9 +83,9 @@ impl Probe {
     /// Returns the first probes for a domain, in which everything else is chosen.
     pub(crate) fn for_domain(domain: &str) -> [Self; 2] {
         [LABEL, DOMAIN].map(|local| {
-            let local = Example::chosen(local).then(&Example::fixed("@"));
-            let sender = as_address(&local.then(&Example::chosen(DOMAIN)));
-            Self { sender, recipient: as_address(&local.then(&Example::fixed(domain))) }
+            let local = Example::chosen(local).followed_by(&Example::fixed("@"));
+            let sender = as_address(&local.followed_by(&Example::chosen(DOMAIN)));
+            Self { sender, recipient: as_address(&local.followed_by(&Example::fixed(domain))) }
         })
     }
 
@@ -247,7 +250,8 @@ fn keys_of(tables: &Tables, table: &str) -> Vec<Example> {
     keys
 }
 
-/// Returns keys that the expression of a rule matches, if possible also those of the `if` lines around it.
+/// Returns keys that the expression of a rule matches. If possible, they also match the `if` lines
+/// around it.
 pub(crate) fn matching_keys(rule: &PatternRule<'_>) -> Vec<Example> {
     let Some((expression, true)) = rule.expressions.first() else { return Vec::new() };
     let mut keys: Vec<_> = expression.sources().flat_map(|it| Example::of_regex(it).0).collect();
@@ -258,8 +262,10 @@ pub(crate) fn matching_keys(rule: &PatternRule<'_>) -> Vec<Example> {
         let ends: Vec<_> = guard.sources().flat_map(|it| Example::of_regex(it).0).collect();
         keys.truncate(EXAMPLES_MAX);
         for key in keys.iter_mut().filter(|key| !guard.is_match(key.text())) {
-            let mut longer =
-                ends.iter().take(ENTRIES_MAX * 4).flat_map(|it| [it.then(key), key.then(it)]);
+            let mut longer = ends
+                .iter()
+                .take(ENTRIES_MAX * 4)
+                .flat_map(|it| [it.followed_by(key), key.followed_by(it)]);
             let both =
                 longer.find(|it| guard.is_match(it.text()) && expression.is_match(it.text()));
             // Otherwise the guard may still hold in another domain.
@@ -295,7 +301,8 @@ fn as_address(example: &Example) -> Filled {
     let mut filled = Filled::default();
     for (start, text, is_chosen) in example.runs() {
         let role = if start <= end_of_local { Role::Local } else { Role::Domain };
-        filled.push(text, is_chosen.then_some(Origin::of_recipient(role)));
+        let origin = if is_chosen { Some(Origin::of_recipient(role)) } else { None };
+        filled.push(text, origin);
     }
     filled
 }

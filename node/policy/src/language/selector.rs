@@ -66,14 +66,15 @@ impl Selector {
                 let expected = "an IP address that clients connect to, without a port";
                 self.servers = words(setting, expected, errors, |word| {
                     let address = word.parse::<IpAddr>().ok()?.to_canonical();
-                    (!address.is_unspecified()).then_some(address)
+                    if address.is_unspecified() { None } else { Some(address) }
                 });
             }
         }
     }
 
     pub(super) fn matches(&self, ends: Endpoints, world: &World<'_>) -> bool {
-        let (server, port) = (ends.server.ip(), ends.server.port());
+        let server = ends.server.ip();
+        let port = ends.server.port();
         let client = Subject::Host(ends.client, None, Some(server));
         self.matches_listener(Some(server), Some(port), ends.service)
             && self.hosts.as_ref().is_none_or(|hosts| hosts.holds(client, world))
@@ -93,10 +94,13 @@ impl Selector {
 
     /// Whether this matches every connection that `other` matches, as far as that is obvious.
     pub(super) fn covers(&self, other: &Self, named: &[List]) -> bool {
-        let has_hosts = |wide: &List| {
-            other.hosts.as_ref().is_some_and(|narrow| covers_hosts(wide, narrow, named))
+        let has_all_hosts = match &self.hosts {
+            Some(wide) => {
+                other.hosts.as_ref().is_some_and(|narrow| covers_hosts(wide, narrow, named))
+            }
+            None => true,
         };
-        self.hosts.as_ref().is_none_or(has_hosts)
+        has_all_hosts
             && covers(&self.services, &other.services)
             && covers(&self.ports, &other.ports)
             && covers(&self.servers, &other.servers)
@@ -105,14 +109,16 @@ impl Selector {
     /// Returns the pairs of server address and port that match. For a condition that is empty, they
     /// have the value of [`ELSEWHERE`], which is the least likely to match an earlier statement.
     pub(super) fn examples(&self) -> Vec<SocketAddr> {
-        let (any_server, any_port) = ([ELSEWHERE.ip()], [ELSEWHERE.port()]);
+        let any_server = [ELSEWHERE.ip()];
+        let any_port = [ELSEWHERE.port()];
         let servers = if self.servers.is_empty() { &any_server[..] } else { &self.servers[..] };
         let ports = if self.ports.is_empty() { &any_port[..] } else { &self.ports[..] };
-        let at = |server: &IpAddr| {
-            let server = *server;
-            ports.iter().map(move |port| SocketAddr::new(server, *port))
-        };
-        servers.iter().flat_map(at).collect()
+
+        let mut examples = Vec::new();
+        for server in servers {
+            examples.extend(ports.iter().map(|port| SocketAddr::new(*server, *port)));
+        }
+        examples
     }
 }
 
@@ -126,9 +132,9 @@ fn covers<T: PartialEq>(wide: &[T], narrow: &[T]) -> bool {
 
 /// Whether one list has all hosts of another, whatever their tables contain.
 fn covers_hosts(wide: &List, narrow: &List, named: &[List]) -> bool {
-    let (Some(wide), Some(narrow)) = (members(wide, named), members(narrow, named)) else {
-        return false;
-    };
+    let Some(wide) = members(wide, named) else { return false };
+    let Some(narrow) = members(narrow, named) else { return false };
+
     let nets: Vec<IpNet> = wide
         .iter()
         .filter_map(|it| if let Matcher::Net(net) = it { Some(*net) } else { None })
@@ -145,7 +151,9 @@ fn covers_hosts(wide: &List, narrow: &List, named: &[List]) -> bool {
 
 /// Returns the items of a list and of the lists that it names. `None` if there are exceptions.
 fn members<'a>(list: &'a List, named: &'a [List]) -> Option<Vec<&'a Matcher>> {
-    let (mut waiting, mut seen, mut found) = (vec![list], vec![false; named.len()], Vec::new());
+    let mut waiting = vec![list];
+    let mut seen = vec![false; named.len()];
+    let mut found = Vec::new();
     while let Some(list) = waiting.pop() {
         for item in &list.items {
             if item.negated {
@@ -170,7 +178,8 @@ pub(super) fn words<T>(
     errors: &mut Errors,
     parse: impl Fn(&str) -> Option<T>,
 ) -> Vec<T> {
-    let (mut found, errors_before) = (Vec::new(), errors.len());
+    let errors_before = errors.len();
+    let mut found = Vec::new();
     for entry in &setting.values {
         let number = entry.value().as_integer().map(|number| number.to_string());
         let all = number.as_deref().or_else(|| text(entry, expected, errors));
@@ -191,7 +200,8 @@ pub(super) fn words<T>(
 
 /// Returns an item that needs more than the client's address.
 fn by_name<'a>(list: &'a List, named: &'a [List]) -> Option<&'a str> {
-    let (mut waiting, mut seen) = (vec![list], vec![false; named.len()]);
+    let mut waiting = vec![list];
+    let mut seen = vec![false; named.len()];
     while let Some(list) = waiting.pop() {
         for item in &list.items {
             if let Matcher::Named(index) = item.matcher {

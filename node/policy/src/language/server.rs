@@ -133,6 +133,7 @@ impl Server {
         (is_mx || port == SMTP_PORT) && public.any(|it| it.personality.name == canonical(host))
     }
 
+    /// Compiles a `personality` statement, and adds it unless its settings have errors.
     fn add_choice(
         &mut self,
         node: &KdlNode,
@@ -152,35 +153,19 @@ impl Server {
             errors
                 .at(extra.span(), "a personality has one ACL; write other settings as name=value");
         }
-        let get = |name: &str| settings.iter().find(|setting| setting.name == name);
-        if get("name").is_none() {
+        if find(&settings, "name").is_none() {
             let help = "add the host name for the greeting, as in name=\"mail.example.org\"";
             errors.help(node.span_of_name(), "a personality needs a name", help);
         }
-        let role = get("role").and_then(|setting| role(setting, errors));
-        let role = role.unwrap_or_else(|| Role::of_acl(acl));
-        let is_for_own_hosts = role == Role::Smarthost && selector.hosts.is_some();
-        let personality = Personality {
-            name: get("name").and_then(|setting| domain(setting, errors)).unwrap_or_default(),
-            acl: acl.to_owned(),
-            role,
-            domain: get("domain").and_then(|setting| domain(setting, errors)),
-            size_limit: get("size-limit")
-                .and_then(|setting| size(setting.value("a size", errors)?, errors))
-                .unwrap_or(size_limit),
-            qualify: match get("qualify") {
-                Some(setting) => qualify(setting, errors),
-                None => Qualify { senders: is_for_own_hosts, recipients: is_for_own_hosts },
-            },
-            hidden: Extensions::default(),
-            is_reinjection: get("reinjection").is_some_and(|setting| setting.flag(errors)),
-        };
+
+        let personality = personality(acl, &selector, &settings, size_limit, errors);
         if personality.is_reinjection && (selector.hosts.is_none() || personality.is_local()) {
             let what = "reinjection needs `hosts`, and another ACL than \"local\"";
             let help =
                 "its mail is not filtered, so admit only the filter, as in hosts=\"127.0.0.1\"";
             errors.help(node.span_of_name(), what, help);
         }
+
         // A selector with errors matches too much, and would hide the statements after it.
         if errors.len() > errors_before {
             return;
@@ -196,6 +181,40 @@ impl Server {
     }
 }
 
+/// Builds a personality from the settings of its statement, with defaults for the missing ones.
+fn personality(
+    acl: &str,
+    selector: &Selector,
+    settings: &[Setting<'_>],
+    default_size_limit: u64,
+    errors: &mut Errors,
+) -> Personality {
+    let role = find(settings, "role").and_then(|setting| role(setting, errors));
+    let role = role.unwrap_or_else(|| Role::of_acl(acl));
+    let is_for_own_hosts = role == Role::Smarthost && selector.hosts.is_some();
+    Personality {
+        name: find(settings, "name")
+            .and_then(|setting| domain(setting, errors))
+            .unwrap_or_default(),
+        acl: acl.to_owned(),
+        role,
+        domain: find(settings, "domain").and_then(|setting| domain(setting, errors)),
+        size_limit: find(settings, "size-limit")
+            .and_then(|setting| size(setting.value("a size", errors)?, errors))
+            .unwrap_or(default_size_limit),
+        qualify: match find(settings, "qualify") {
+            Some(setting) => qualify(setting, errors),
+            None => Qualify { senders: is_for_own_hosts, recipients: is_for_own_hosts },
+        },
+        hidden: Extensions::default(),
+        is_reinjection: find(settings, "reinjection").is_some_and(|setting| setting.flag(errors)),
+    }
+}
+
+fn find<'s, 'a>(settings: &'s [Setting<'a>], name: &str) -> Option<&'s Setting<'a>> {
+    settings.iter().find(|setting| setting.name == name)
+}
+
 /// Returns the selector of a statement, and those of its other settings that are `known`.
 fn settings<'a>(
     node: &'a KdlNode,
@@ -203,9 +222,11 @@ fn settings<'a>(
     named: &[List],
     compiler: &mut Compiler<'_>,
 ) -> (Selector, Vec<Setting<'a>>) {
-    let (mut selector, mut others, mut seen) = (Selector::default(), Vec::new(), Vec::new());
+    let mut selector = Selector::default();
+    let mut others = Vec::new();
+    let mut seen = Vec::new();
     for setting in Setting::inner(node, &mut compiler.errors) {
-        let (name, span) = (setting.name, setting.span);
+        let Setting { name, span, .. } = setting;
         setting.only(&[], &mut compiler.errors);
         if seen.contains(&name) {
             compiler.errors.at(span, format!("{name:?} is given twice; merge the two"));
@@ -241,7 +262,7 @@ fn domain(setting: &Setting<'_>, errors: &mut Errors) -> Option<String> {
 
 fn role(setting: &Setting<'_>, errors: &mut Errors) -> Option<Role> {
     let role = Role::parse(setting.text("a role", errors)?);
-    role.map_err(|what| errors.at(setting.span, what)).ok()
+    role.map_err(|error| errors.at(setting.span, error.to_string())).ok()
 }
 
 fn qualify(setting: &Setting<'_>, errors: &mut Errors) -> Qualify {

@@ -55,12 +55,13 @@ const OPTIONS: [(&str, &[&str]); 14] = [
 
 impl<'a> Setting<'a> {
     pub(crate) fn node(node: &'a KdlNode) -> Self {
-        let named = |entry: &'a KdlEntry| Some((entry.name()?.value(), entry));
+        let options =
+            node.entries().iter().filter_map(|entry| Some((entry.name()?.value(), entry)));
         Self {
             name: node.name().value(),
             span: node.name().span(),
             values: node.entries().iter().filter(|entry| entry.name().is_none()).collect(),
-            options: node.entries().iter().filter_map(named).collect(),
+            options: options.collect(),
             children: node.children(),
         }
     }
@@ -70,7 +71,8 @@ impl<'a> Setting<'a> {
         let mut found: Vec<Self> = Vec::new();
         for entry in node.entries() {
             let Some(name) = entry.name() else { continue };
-            let (name, span) = (name.value(), name.span());
+            let span = name.span();
+            let name = name.value();
             if found.iter().any(|setting| setting.name == name) {
                 let help = "write the second one as a line of the block: { … }";
                 errors.help(span, format!("{name:?} is given twice in one line"), help);
@@ -233,10 +235,16 @@ pub(crate) fn score(entry: &KdlEntry, errors: &mut Errors) -> Option<i32> {
     score
 }
 
-/// Multiplies a score by 100. `None`: no filter gives such a score.
+/// Multiplies a score by 100. Returns `None` if it is beyond what any filter gives.
 pub(crate) fn hundredths(score: f64) -> Option<i32> {
     let is_usual = (-100_000.0..=100_000.0).contains(&score);
-    is_usual.then(|| (score * 100.0).round() as i32)
+    if is_usual { Some((score * 100.0).round() as i32) } else { None }
+}
+
+/// Whether a value is written without KDL's own quotation marks.
+fn is_unquoted(entry: &KdlEntry) -> bool {
+    let written = entry.format().map_or("", |format| &*format.value_repr);
+    !written.starts_with(['"', '#'])
 }
 
 /// Finds names and texts in the quotation marks of a word processor. KDL treats these marks as
@@ -252,11 +260,7 @@ pub(crate) fn typographic_quotes(source: &str) -> Vec<(usize, String)> {
     while let Some(document) = waiting.pop() {
         for node in document.nodes() {
             waiting.extend(node.children());
-            let bare = |entry: &&KdlEntry| {
-                let written = entry.format().map_or("", |format| &*format.value_repr);
-                !written.starts_with(['"', '#'])
-            };
-            let texts = node.entries().iter().filter(bare);
+            let texts = node.entries().iter().filter(|entry| is_unquoted(entry));
             let texts = texts.filter_map(|entry| Some((entry.value().as_string()?, entry.span())));
             let names = node.entries().iter().filter_map(KdlEntry::name).chain([node.name()]);
             let names = names.map(|name| (name.value(), name.span()));

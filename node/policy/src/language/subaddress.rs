@@ -40,7 +40,7 @@ impl Definitions {
         let delimiters = self.options.recipient_delimiter.as_str();
         let applies =
             self.options.is_delimiter_everywhere && local.contains(|c| delimiters.contains(c));
-        applies.then_some(delimiters)
+        if applies { Some(delimiters) } else { None }
     }
 }
 

@@ -48,11 +48,11 @@ pub(crate) enum Piece {
 }
 
 macro_rules! placeholders {
-    ($($(#[$doc:meta])* $variant:ident $name:literal $place:ident [$($fact:ident)?];)*) => {
+    ($($(#[$doc:meta])* $variant:ident $name:literal $availability:ident [$($fact:ident)?];)*) => {
         /// A value that a template can contain.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(crate) enum Placeholder { $($(#[$doc])* $variant),* }
-        const PLACEHOLDERS: &[(&str, Placeholder, Place)] = &[$(($name, Placeholder::$variant, Place::$place)),*];
+        const PLACEHOLDERS: &[(&str, Placeholder, Availability)] = &[$(($name, Placeholder::$variant, Availability::$availability)),*];
 
         impl Placeholder {
             pub(crate) const fn name(self) -> &'static str {
@@ -69,16 +69,16 @@ macro_rules! placeholders {
 
 placeholders! {
     /// Domain of the address that is checked or routed.
-    Domain "domain" Both [Recipient];
+    Domain "domain" All [Recipient];
     /// Its local part, without the prefix and suffix that a router has removed.
-    LocalPart "local_part" Both [Recipient];
+    LocalPart "local_part" All [Recipient];
     /// The prefix that a router has removed.
     Prefix "prefix" Router [Recipient];
     /// The suffix that a router has removed.
     Suffix "suffix" Router [Recipient];
     /// The whole address.
-    Address "address" Both [Recipient];
-    QualifyDomain "qualify_domain" Both [];
+    Address "address" All [Recipient];
+    QualifyDomain "qualify_domain" All [];
     Sender "sender" Message [Sender];
     SenderDomain "sender_domain" Message [Sender];
     SenderLocalPart "sender_local_part" Message [Sender];
@@ -104,14 +104,15 @@ placeholders! {
     DnsText "text" Rule [Finding];
 }
 
+/// The statements in which a placeholder is available.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Availability {
     Rule,
     Router,
     /// In rules and routers, which know the sender.
     Message,
     /// In all templates.
-    Both,
+    All,
 }
 
 /// The kind of statement that contains a template. It determines the available placeholders.
@@ -120,6 +121,16 @@ pub(crate) enum Scope {
     Rule,
     Router,
     Rewrite,
+}
+
+impl Scope {
+    fn allows(self, availability: Availability) -> bool {
+        match self {
+            Self::Rule => availability != Availability::Router,
+            Self::Router => availability != Availability::Rule,
+            Self::Rewrite => availability == Availability::All,
+        }
+    }
 }
 
 /// Provides the values of placeholders.
@@ -187,7 +198,7 @@ impl From<Placeholder> for Template {
 }
 
 impl Piece {
-    /// Appends the text for this piece. Returns `None` if a table entry, parameter or setting is missing.
+    /// Appends this piece. Returns `None` if a table entry, parameter or setting is missing.
     fn fill(&self, facts: &dyn Facts, out: &mut Filled) -> Option<()> {
         match self {
             Self::Text(text) => out.push(text, None),
@@ -209,7 +220,7 @@ impl Piece {
                 };
                 let key = key.filled(facts)?;
                 let found = facts.tables().lookup(&table, key.shown());
-                tell(facts)(&table, key.shown(), found.as_ref());
+                lookup_reporter(facts)(&table, key.shown(), found.as_ref());
                 out.push_entry(&found?, key.span());
             }
             Self::Search { search: tables, key } => {
@@ -253,7 +264,7 @@ impl Template {
         Ok(template)
     }
 
-    /// Declares what the template stands for. It gives no text any more.
+    /// Declares what the template stands for. From then on it yields an `M`, and never raw text.
     pub(crate) fn typed<M: Meaning>(self) -> Template<M> {
         Template { pieces: self.pieces, meaning: PhantomData }
     }
@@ -280,8 +291,8 @@ impl Template {
         if known { self.fill(facts) } else { None }
     }
 
-    /// Fills in the placeholders of a text for people. Omits missing values, replaces control characters
-    /// and limits the length.
+    /// Fills in the placeholders of a text for people. Omits missing values, replaces control
+    /// characters and limits the length.
     pub(crate) fn fill_reply(&self, facts: &dyn Facts) -> String {
         self.filled_reply(facts).into_shown()
     }
@@ -471,7 +482,7 @@ pub(crate) enum Key {
 
 /// Searches tables, and tells `facts` about each lookup.
 pub(crate) fn search<'a>(facts: &'a dyn Facts, search: &'a Search, key: &str) -> Option<Hit<'a>> {
-    facts.tables().search_with(search, key, tell(facts))
+    facts.tables().search_with(search, key, lookup_reporter(facts))
 }
 
 /// Returns the value of the entry that a search for `key` has found.
@@ -495,7 +506,7 @@ pub(crate) fn entry(hit: &Hit<'_>, key: Span<'_>) -> Filled {
 }
 
 /// Returns a function that passes the lookups of a search on to `facts`.
-pub(crate) fn tell(facts: &dyn Facts) -> impl FnMut(&str, &str, Option<&Found<'_>>) {
+pub(crate) fn lookup_reporter(facts: &dyn Facts) -> impl FnMut(&str, &str, Option<&Found<'_>>) {
     move |table, key, found| {
         facts.looked_up(table, key, found.map(|found| &*found.value));
         if found.is_some_and(|found| !found.is_pattern()) {
@@ -607,28 +618,25 @@ impl<'t> Parser<'t> {
 
     /// Parses `ORDER:TABLES:KEY}`.
     fn search(&mut self, text: &'t str, depth: usize) -> Result<Piece, BadTemplate> {
-        let expected = || bad("expected {search:ORDER:TABLES:KEY}, with placeholders only in KEY");
-        let (order, rest) = text.split_once(':').ok_or_else(expected)?;
-        let (names, rest) = rest.split_once(':').ok_or_else(expected)?;
+        const EXPECTED: &str = "expected {search:ORDER:TABLES:KEY}, with placeholders only in KEY";
+
+        let (order, rest) = text.split_once(':').ok_or_else(|| bad(EXPECTED))?;
+        let (names, rest) = rest.split_once(':').ok_or_else(|| bad(EXPECTED))?;
         let Some(order) = Order::named(order) else {
             let known = Order::NAMES.map(|(name, _)| name).join(", ");
             return Err(bad(format!("unknown search order {order:?}; expected one of {known}")));
         };
         let search = Search::new(order, names);
         if search.tables.is_empty() || names.contains(['{', '}']) {
-            return Err(expected());
+            return Err(bad(EXPECTED));
         }
         self.rest = rest;
         Ok(Piece::Search { search, key: self.pieces(depth + 1, Some('}'))? })
     }
 
     fn plain(&self, word: &str) -> Result<Placeholder, BadTemplate> {
-        let here = |place: Place| match self.scope {
-            Scope::Rule => place != Place::Router,
-            Scope::Router => place != Place::Rule,
-            Scope::Rewrite => place == Place::Both,
-        };
-        let known = PLACEHOLDERS.iter().filter(|(_, _, place)| here(*place));
+        let known =
+            PLACEHOLDERS.iter().filter(|(_, _, availability)| self.scope.allows(*availability));
         if let Some((_, placeholder, _)) = known.clone().find(|(name, ..)| *name == word) {
             return Ok(*placeholder);
         }

@@ -29,8 +29,8 @@ const EXIM_VARIABLES: [(&str, &str); 20] = [
     ("dnslist_text", "text"),
 ];
 
-/// Says how to write a variable of Exim that a text contains. `is_name`: the text becomes an address
-/// or a key, where any word after a dollar sign is suspicious.
+/// Says how to write a variable of Exim that a text contains. `is_name` is set if the text becomes
+/// an address or a key, where any word after a dollar sign is suspicious.
 pub(super) fn exim_variable(text: &str, is_name: bool) -> Option<String> {
     for (at, _) in text.match_indices('$') {
         let rest = &text[at + 1..];
@@ -114,8 +114,11 @@ pub(crate) fn address_fault(template: &Template) -> Option<String> {
     // A placeholder may provide the domain.
     let address = if sample.contains('@') { sample.clone() } else { format!("{sample}@x") };
     let is_percent_macro = ["%s", "%u", "%d"].iter().any(|it| sample.contains(it));
-    let fault = mailbox_fault(&address)
-        .or_else(|| is_percent_macro.then(|| "% begins no placeholder".to_owned()))?;
+    let fault = match mailbox_fault(&address) {
+        Some(fault) => fault,
+        None if is_percent_macro => "% begins no placeholder".to_owned(),
+        None => return None,
+    };
     Some(format!(
         "this gives no valid address ({fault}); write a text like \"{{local_part}}@example.org\""
     ))
@@ -143,17 +146,20 @@ pub(crate) fn name_fault(text: &str, is_address: bool) -> Option<String> {
         let fault = mailbox_fault(text).filter(|_| !text.contains('<'))?;
         return Some(format!("expected an address like postmaster@example.org ({fault})"));
     }
-    let is_valid = |word: &str| is_domain(&word.trim_end_matches('.').replace('*', "x"));
-    let word = text.split_whitespace().find(|word| !is_valid(word))?;
+    let word = text.split_whitespace().find(|word| !is_domain_pattern(word))?;
     Some(format!(
         "expected a domain like example.org, but found {word:?}; only spaces separate several"
     ))
 }
 
+fn is_domain_pattern(word: &str) -> bool {
+    is_domain(&word.trim_end_matches('.').replace('*', "x"))
+}
+
 /// Describes a template that is compared with a name as a whole, although it looks like a pattern.
 pub(crate) fn literal_star(template: &Template) -> Option<String> {
     let what = "* is no wildcard here; use a list without placeholders, or `matches`";
-    sample(template).contains('*').then(|| what.to_owned())
+    if sample(template).contains('*') { Some(what.to_owned()) } else { None }
 }
 
 /// Describes a `lookup` whose result is always the same.
@@ -168,12 +174,15 @@ pub(crate) fn constant_lookup(template: &Template) -> Option<String> {
 
 /// Returns the text of a template with a word or an address for each placeholder.
 fn sample(template: &Template) -> String {
-    let text = |piece: &'_ Piece| match piece {
-        Piece::Text(text) => text.to_string(),
+    template.pieces().iter().map(sample_of_piece).collect()
+}
+
+fn sample_of_piece(piece: &Piece) -> &str {
+    match piece {
+        Piece::Text(text) => text,
         Piece::Placeholder(Placeholder::Address | Placeholder::Sender) | Piece::Wildcard(0) => {
-            "x@x".to_owned()
+            "x@x"
         }
-        _ => "x".to_owned(),
-    };
-    template.pieces().iter().map(text).collect()
+        _ => "x",
+    }
 }

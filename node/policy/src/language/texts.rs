@@ -18,10 +18,10 @@ pub(crate) const STATEMENTS: [&str; 3] = ["text", "bounce_text", "delay_warning_
 /// The value in a table of disclaimers that makes an exception.
 pub(crate) const NO_TEXT: &str = "none";
 
-/// This is enough for a disclaimer in several languages.
+/// Maximum size of a named text, which is enough for a disclaimer in several languages.
 const TEXT_BYTES_MAX: usize = 32 * 1024;
 
-/// The bounces for a long list are all in memory at once.
+/// Maximum size of a bounce's wording. The bounces for a long list are all in memory at once.
 const WORDING_BYTES_MAX: usize = 4 * 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use ppsw_base::Glob;
 use ppsw_mail::AddrSpec;
 
 use super::{
-    dead_keys::{REPORTED_MAX, Uses},
+    dead_keys::{REPORTED_MAX, TableUses},
     example::Example,
     item_syntax,
     list::Kind,
@@ -21,7 +21,7 @@ use crate::{
 const READ_BY_NODES: [&str; 5] =
     ["users/passwd", "users/send_as", "users/settings", "users/helpdesk", "users/console"];
 
-impl Uses {
+impl TableUses {
     /// Notes that a list of this kind contains a table.
     pub(super) fn add_list(&mut self, table: &str, kind: Kind, usage: Use) {
         let table = Glob::new(table);
@@ -59,7 +59,7 @@ impl Uses {
         }
     }
 
-    /// Returns a warning for each such entry, up to a limit.
+    /// Returns a warning for each entry that no lookup can reach, up to a limit.
     pub(crate) fn unreachable_keys(&self, tables: &Tables) -> Vec<TableError> {
         let mut names: Vec<&str> = tables.names().filter(|name| *name != "addrparams").collect();
         names.sort_unstable();
@@ -96,27 +96,35 @@ fn lookup_of(table: &Template, key: &Template) -> Lookup {
             lookup.subject = kind_of(*placeholder);
         }
         pieces => {
-            // A variable or the value of another entry may be anything.
-            let may_have_star = |piece: &Piece| match piece {
-                Piece::Text(text) => text.contains('*'),
-                Piece::Placeholder(_) | Piece::Wildcard(_) => false,
-                _ => true,
-            };
             lookup.shape = Some((pattern_of(key), pieces.iter().any(may_have_star)));
         }
     }
     lookup
 }
 
-/// Returns a template with a star for each placeholder. A literal star stands only for itself.
-fn pattern_of(template: &Template) -> Glob {
-    let text = |piece: &Piece| match piece {
-        Piece::Text(text) => comparable(text),
-        _ => "*".to_owned(),
-    };
-    Glob::new(&template.pieces().iter().map(text).collect::<String>())
+/// Whether a piece can put a literal star into a key.
+fn may_have_star(piece: &Piece) -> bool {
+    match piece {
+        Piece::Text(text) => text.contains('*'),
+        Piece::Placeholder(_) | Piece::Wildcard(_) => false,
+        // A variable or the value of another entry may be anything.
+        _ => true,
+    }
 }
 
+/// Returns a template with a star for each placeholder. A literal star stands only for itself.
+fn pattern_of(template: &Template) -> Glob {
+    let mut pattern = String::new();
+    for piece in template.pieces() {
+        match piece {
+            Piece::Text(text) => pattern.push_str(&comparable(text)),
+            _ => pattern.push('*'),
+        }
+    }
+    Glob::new(&pattern)
+}
+
+/// Folds the case of a text, and hides its stars from [`Glob`].
 fn comparable(key: &str) -> String {
     key.to_lowercase().replace('*', "\0")
 }
@@ -168,8 +176,13 @@ fn key_fault(table: &str, key: &str, lookups: &[&Lookup]) -> Option<String> {
             "{key:?} matches in a list, but the lookup of its value does not find it; {remedy}"
         ));
     }
-    let mut faults = reaching.iter().map(|lookup| syntax_fault(key, form, lookup));
-    faults.try_fold(String::new(), |_, fault| fault)
+
+    // The key is unreachable only if its syntax suits none of the lookups.
+    let mut fault = None;
+    for lookup in reaching {
+        fault = Some(syntax_fault(key, form, lookup)?);
+    }
+    fault
 }
 
 /// Describes why no text of this kind can equal a key.
@@ -186,14 +199,13 @@ fn syntax_fault(key: &str, form: Form, lookup: &Lookup) -> Option<String> {
                 || key.contains(':') && !key.contains('[')
                 || item_syntax::is_valid(Kind::Hosts, key);
             let what = "expected a host name, an IP address without brackets, or a network like 192.0.2.0/24";
-            return (!is_valid).then(|| format!("{key:?} never matches: {what}"));
+            return if is_valid { None } else { Some(format!("{key:?} never matches: {what}")) };
         }
         _ => {}
     }
     let name = match form {
         Form::Word if kind == Kind::LocalParts => {
-            let is_pattern = key.contains('*');
-            return is_pattern.then(|| no_wildcard(key));
+            return if key.contains('*') { Some(no_wildcard(key)) } else { None };
         }
         // A search for an address also tries its local part.
         Form::Word
@@ -218,24 +230,33 @@ fn syntax_fault(key: &str, form: Form, lookup: &Lookup) -> Option<String> {
     if name.contains('*') {
         return Some(no_wildcard(key));
     }
-    let is_valid = item_syntax::is_valid(Kind::Domains, name);
-    (!is_valid).then(|| format!("{key:?} never matches: expected a domain or host name, one on each line, but found {name:?}"))
+    if item_syntax::is_valid(Kind::Domains, name) {
+        return None;
+    }
+    Some(format!(
+        "{key:?} never matches: expected a domain or host name, one on each line, but found {name:?}"
+    ))
 }
 
 fn no_wildcard(key: &str) -> String {
     format!("{key:?} never matches: * is no wildcard here; use a table in patterns/")
 }
 
+/// Whether any of the lookups may ask about a text of one of these kinds.
+fn may_ask_about(lookups: &[&Lookup], kinds: &[Kind]) -> bool {
+    lookups.iter().any(|lookup| lookup.subject.is_none_or(|kind| kinds.contains(&kind)))
+}
+
 /// Finds the rules of a pattern table that match no text of the kinds that it is asked about.
 fn pattern_faults(tables: &Tables, name: &str, lookups: &[&Lookup]) -> Vec<(usize, String)> {
-    let may_be = |kinds: &[Kind]| {
-        lookups.iter().any(|lookup| lookup.subject.is_none_or(|kind| kinds.contains(&kind)))
-    };
-    let sees_addresses = may_be(&[Kind::Addresses, Kind::LocalParts]);
-    let sees_names = may_be(&[Kind::Domains, Kind::Hosts, Kind::LocalParts]);
-    let is_search =
-        |lookup: &&Lookup| matches!(lookup.usage, Use::Search(order) if order != Order::Exact);
-    let null_sender = if lookups.iter().all(is_search) { NULL_SENDER } else { "" };
+    let sees_addresses = may_ask_about(lookups, &[Kind::Addresses, Kind::LocalParts]);
+    let sees_names = may_ask_about(lookups, &[Kind::Domains, Kind::Hosts, Kind::LocalParts]);
+    let sees_hosts = may_ask_about(lookups, &[Kind::Hosts]);
+    let are_all_searches = lookups
+        .iter()
+        .all(|lookup| matches!(lookup.usage, Use::Search(order) if order != Order::Exact));
+    let null_sender = if are_all_searches { NULL_SENDER } else { "" };
+
     let mut faults = Vec::new();
     let is_for_names = lookups.iter().any(|lookup| lookup.subject.is_some());
     for rule in tables.pattern_rules(name) {
@@ -244,7 +265,7 @@ fn pattern_faults(tables: &Tables, name: &str, lookups: &[&Lookup]) -> Vec<(usiz
             faults.push((rule.line, format!("{}: {fault}", rule.text)));
         }
         let remedy = match rule.expressions.first() {
-            None if net(rule.text).is_some() && !may_be(&[Kind::Hosts]) => Form::Net.remedy(),
+            None if net(rule.text).is_some() && !sees_hosts => Form::Net.remedy(),
             Some((expression, true)) if !sees_addresses && needs_at_sign(expression) => {
                 "the policy looks up no addresses in this table, so remove the @ and what precedes it"
             }
@@ -268,24 +289,29 @@ fn needs_at_sign(expression: &Expression) -> bool {
 /// Whether an expression may match an address. It may if no example for it is known.
 fn matches_address(expression: &Expression, null_sender: &str) -> bool {
     let examples = Example::of_expression(expression);
-    let matches = |text: &String| {
-        text.contains('@')
-            || [format!("x@{text}"), format!("{text}@x")].iter().any(|it| expression.is_match(it))
-    };
     // A wildcard may stand for the @ too.
     let has_wildcard = expression.sources().any(|source| source.contains(['*', '+', '{']));
     has_wildcard
         || examples.is_empty()
         || expression.is_match(null_sender)
-        || examples.iter().any(matches)
+        || examples.iter().any(|example| matches_within_address(expression, example))
+}
+
+/// Whether an example for an expression is an address, or still matches as either half of one.
+fn matches_within_address(expression: &Expression, example: &str) -> bool {
+    example.contains('@')
+        || expression.is_match(&format!("x@{example}"))
+        || expression.is_match(&format!("{example}@x"))
 }
 
 /// Describes a variable of another mail server in a value, where it would become part of an address.
 fn value_fault(value: &str) -> Option<String> {
-    let is_macro =
-        |word: &str| ["%1", "%2", "%s", "%u"].iter().any(|start| word.starts_with(start));
-    let has_macro = value.split([' ', ',']).any(|word| is_macro(word) && word.contains('@'));
+    let has_macro = value.split([' ', ',']).any(is_address_with_macro);
     let has_variable = text_syntax::exim_variable(value, false).is_some();
     let what = "a value has no variables; use a router with placeholders, or a table in patterns/";
-    (has_macro || has_variable).then(|| format!("{value:?}: {what}"))
+    if has_macro || has_variable { Some(format!("{value:?}: {what}")) } else { None }
+}
+
+fn is_address_with_macro(word: &str) -> bool {
+    word.contains('@') && ["%1", "%2", "%s", "%u"].iter().any(|start| word.starts_with(start))
 }

@@ -11,7 +11,8 @@ use crate::files::is_invisible;
 pub(super) fn escaped(text: &str) -> String {
     let mut value = String::with_capacity(text.len());
     for (at, c) in text.char_indices() {
-        let (before, after) = (&text[..at], &text[at + c.len_utf8()..]);
+        let before = &text[..at];
+        let after = &text[at + c.len_utf8()..];
         let is_lost = match c {
             '\\' => after.starts_with('n') || after.starts_with("u{"),
             // It would begin a comment.
@@ -52,7 +53,8 @@ fn escape(text: &str) -> Option<(char, &str)> {
     }
     let digits = text.strip_prefix("u{")?;
     let (number, rest) = digits.split_at(digits.find(|c: char| !c.is_ascii_hexdigit())?);
-    Some((char::from_u32(u32::from_str_radix(number, 16).ok()?)?, rest.strip_prefix('}')?))
+    let code_point = u32::from_str_radix(number, 16).ok()?;
+    Some((char::from_u32(code_point)?, rest.strip_prefix('}')?))
 }
 
 #[cfg(test)]

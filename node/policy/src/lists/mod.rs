@@ -47,25 +47,30 @@ impl List<'_> {
 }
 
 /// Returns the normal form of a line of the table `bans`: an address or a domain, in lower case. A
-/// domain may be written after `@`, `*@` or `*.`. `None`: the line is neither.
+/// domain may be written after `@`, `*@` or `*.`. Returns `None` if the line is neither.
 #[must_use]
 pub fn ban(line: &str) -> Option<String> {
     let line = line.trim();
     let named = line.strip_suffix('>').and_then(|rest| rest.rsplit_once('<'));
     let line = named.map_or(line, |(_, address)| address);
     let line = ["*@", "@", "*."].iter().find_map(|mark| line.strip_prefix(mark)).unwrap_or(line);
-    let is_domain = |domain: &str| {
-        let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-        domain.split('.').all(|label| !label.is_empty() && label.bytes().all(is_letter))
-    };
+
     let address = AddrSpec::new(line);
     match address.parts() {
         Some((local, domain)) => {
             let is_one = !local.is_empty() && !local.contains([' ', '\t', ',', ';', '*']);
-            (is_one && is_domain(&canonical(domain))).then(|| address.key())
+            if is_one && is_domain(&canonical(domain)) { Some(address.key()) } else { None }
         }
         None => Some(canonical(line).into_owned()).filter(|domain| is_domain(domain)),
     }
+}
+
+fn is_domain(text: &str) -> bool {
+    text.split('.').all(is_label)
+}
+
+fn is_label(label: &str) -> bool {
+    !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
 }
 
 #[cfg(test)]

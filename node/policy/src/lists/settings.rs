@@ -35,6 +35,7 @@ pub enum Subscription {
 }
 
 impl Posting {
+    /// Each choice with its keyword in the table and its description for managers.
     pub const ALL: [(Self, &str, &str); 5] = [
         (Self::Everybody, "everybody", "Everybody"),
         (Self::Members, "members", "Members"),
@@ -45,6 +46,7 @@ impl Posting {
 }
 
 impl Subscription {
+    /// Each choice with its keyword in the table and its description for managers.
     pub const ALL: [(Self, &str, &str); 3] = [
         (Self::Open, "open", "Anyone who confirms their address"),
         (Self::Approved, "approved", "Anyone, with a moderator's approval"),
@@ -227,15 +229,11 @@ impl Settings {
         let typed = typed.replace("\r\n", "\n").replace('\r', "\n");
         at_most(TEXT_BYTES_MAX, typed.len(), "bytes")?;
         let value = typed.trim();
-        let line = || match value.chars().find(|c| c.is_control()) {
-            Some(control) => Err(SettingError::NotOneLine(control)),
-            None => Ok(value.to_owned()),
-        };
         match key {
             "posting" => self.posting = word(Posting::ALL, value)?,
             "subscription" => self.subscription = word(Subscription::ALL, value)?,
-            "description" => self.description = line()?,
-            "prefix" => self.prefix = line()?,
+            "description" => self.description = single_line(value)?,
+            "prefix" => self.prefix = single_line(value)?,
             "footer" if value.is_empty() => self.footer.clear(),
             "footer" => self.footer.clone_from(&typed),
             "replies" if value.is_empty() => self.replies_to_list = false,
@@ -265,6 +263,13 @@ impl Settings {
             ("automatic", text(Self::AUTOMATIC, self.automatic).to_owned()),
             ("notices", text(Self::NOTICES, self.batches_notices).to_owned()),
         ]
+    }
+}
+
+fn single_line(value: &str) -> Result<String, SettingError> {
+    match value.chars().find(|c| c.is_control()) {
+        Some(control) => Err(SettingError::NotOneLine(control)),
+        None => Ok(value.to_owned()),
     }
 }
 

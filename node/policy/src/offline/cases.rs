@@ -6,7 +6,7 @@ use kdl::{KdlEntry, KdlNode};
 use ppsw_mail::canonical;
 
 use super::{
-    expectation::{Expectation, Final, Verdict},
+    expectation::{Expectation, ExpectedTarget, ExpectedVerdict},
     simulator::{Client, Envelope, Simulator},
     zone::Zone,
 };
@@ -82,7 +82,8 @@ impl Cases {
         let mut errors = Errors::new(file, source);
         let Some(document) = document(source, &mut errors) else { return Err(errors.into_found()) };
         let plain = Envelope { sender: SENDER.to_owned(), ..Envelope::new(Client::new(STRANGER)) };
-        let (mut found, mut defaults) = (Self::default(), plain.clone());
+        let mut found = Self::default();
+        let mut defaults = plain.clone();
         for node in document.nodes() {
             let errors = &mut errors;
             match node.name().value() {
@@ -112,14 +113,16 @@ impl Cases {
     }
 }
 
+/// Parses a `test` statement. `envelope` has the defaults that are in force.
 fn case(node: &KdlNode, mut envelope: Envelope, errors: &mut Errors) -> Option<Case> {
     let own = Setting::node(node);
     let name = own.text("the name of the test", errors)?.to_owned();
-    let (mut verdict, mut finals) = (None, Vec::new());
+    let mut verdict = None;
+    let mut targets = Vec::new();
     let errors_before = errors.len();
     for setting in Setting::inner(node, errors) {
         match setting.name {
-            "deliver" | "bounce" => finals.extend(final_address(&setting, errors)),
+            "deliver" | "bounce" => targets.extend(final_address(&setting, errors)),
             result if !RESULTS.contains(&result) => {
                 fact(&setting, &mut envelope, &RESULTS, errors);
             }
@@ -129,18 +132,21 @@ fn case(node: &KdlNode, mut envelope: Envelope, errors: &mut Errors) -> Option<C
             _ => verdict = Some(self::verdict(&setting, errors)),
         }
     }
-    let verdict = verdict.or_else(|| (!finals.is_empty()).then_some(Verdict::Accept));
+    if verdict.is_none() && !targets.is_empty() {
+        verdict = Some(ExpectedVerdict::Accept);
+    }
+
     let mistake = match &verdict {
         _ if errors.len() > errors_before => return None,
         _ if envelope.recipients.is_empty() => {
             "expected a recipient, as in to=\"anna@example.org\""
         }
         None => "expected a result: accept, hold, discard, reject, defer, deliver or bounce",
-        Some(Verdict::Discard | Verdict::Refuse { .. }) if !finals.is_empty() => {
+        Some(ExpectedVerdict::Discard | ExpectedVerdict::Refuse { .. }) if !targets.is_empty() => {
             "deliver and bounce need mail that is accepted or held"
         }
         Some(verdict) => {
-            let expectation = Expectation { verdict: verdict.clone(), finals };
+            let expectation = Expectation { verdict: verdict.clone(), targets };
             return Some(Case { name, line: own.place(errors).line, envelope, expectation });
         }
     };
@@ -148,7 +154,8 @@ fn case(node: &KdlNode, mut envelope: Envelope, errors: &mut Errors) -> Option<C
     None
 }
 
-/// Applies a statement about the client or its message. `others` are further words that are valid in its place.
+/// Applies a statement about the client or its message. `others` are further words that are valid
+/// in its place.
 fn fact(
     setting: &Setting<'_>,
     envelope: &mut Envelope,
@@ -156,12 +163,11 @@ fn fact(
     errors: &mut Errors,
 ) -> Option<()> {
     setting.only(&[], errors);
-    let owned = |expected, errors: &mut Errors| setting.text(expected, errors).map(str::to_owned);
     let client = &mut envelope.client;
     match setting.name {
         "client" => client.address = address(setting.value("an IP address", errors)?, errors)?,
         "server" => client.server = address(setting.value("an IP address", errors)?, errors),
-        "client-name" => client.name = owned("a host name", errors),
+        "client-name" => client.name = owned_text(setting, "a host name", errors),
         "port" => {
             let port = number(setting.value("a port", errors)?, u16::MAX.into(), errors)?;
             client.port = port.try_into().ok();
@@ -170,10 +176,10 @@ fn fact(
             client.service =
                 word(setting.value("a service", errors)?, "service", &Service::WORDS, errors)
         }
-        "user" => client.user = owned("the name of a user", errors),
+        "user" => client.user = owned_text(setting, "the name of a user", errors),
         "tls" => client.tls = setting.flag(errors),
-        "certificate" => client.certificate = owned("a host name", errors),
-        "helo" => envelope.helo = owned("a host name", errors),
+        "certificate" => client.certificate = owned_text(setting, "a host name", errors),
+        "helo" => envelope.helo = owned_text(setting, "a host name", errors),
         "from" => envelope.sender = bare(setting.text("an address, or <>", errors)?),
         "to" => {
             let all = setting.values.iter().filter_map(|entry| text(entry, "an address", errors));
@@ -208,7 +214,7 @@ fn fact(
     Some(())
 }
 
-fn verdict(setting: &Setting<'_>, errors: &mut Errors) -> Verdict {
+fn verdict(setting: &Setting<'_>, errors: &mut Errors) -> ExpectedVerdict {
     let class = match setting.name {
         "reject" => Class::Never,
         "defer" => Class::Later,
@@ -221,17 +227,14 @@ fn verdict(setting: &Setting<'_>, errors: &mut Errors) -> Verdict {
                 );
             }
             return match name {
-                "hold" => Verdict::Hold,
-                "discard" => Verdict::Discard,
-                _ => Verdict::Accept,
+                "hold" => ExpectedVerdict::Hold,
+                "discard" => ExpectedVerdict::Discard,
+                _ => ExpectedVerdict::Accept,
             };
         }
     };
     setting.only(&["text", "stage"], errors);
-    let written = |entry: &&KdlEntry| {
-        entry.value().as_string().map_or_else(|| entry.value().to_string(), str::to_owned)
-    };
-    let given = setting.values.iter().map(written).collect::<Vec<_>>().join(" ");
+    let given = setting.values.iter().copied().map(value_as_text).collect::<Vec<_>>().join(" ");
     let codes = Codes::parse(&given).filter(|codes| codes.class() == Some(class));
     if codes.is_none() && !given.is_empty() {
         let first = class as u8;
@@ -243,7 +246,7 @@ fn verdict(setting: &Setting<'_>, errors: &mut Errors) -> Verdict {
         );
     }
     let stage = setting.option("stage").and_then(|entry| word(entry, "stage", &STAGES, errors));
-    Verdict::Refuse {
+    ExpectedVerdict::Refuse {
         class,
         codes: codes.unwrap_or_default(),
         text: option(setting, "text", errors),
@@ -251,10 +254,10 @@ fn verdict(setting: &Setting<'_>, errors: &mut Errors) -> Verdict {
     }
 }
 
-fn final_address(setting: &Setting<'_>, errors: &mut Errors) -> Option<Final> {
+fn final_address(setting: &Setting<'_>, errors: &mut Errors) -> Option<ExpectedTarget> {
     let bounces = setting.name == "bounce";
     setting.only(if bounces { &[] } else { &["host", "router", "transport", "sender"] }, errors);
-    Some(Final {
+    Some(ExpectedTarget {
         address: bare(setting.text("an address", errors)?),
         bounces,
         host: option(setting, "host", errors),
@@ -267,9 +270,6 @@ fn final_address(setting: &Setting<'_>, errors: &mut Errors) -> Option<Final> {
 /// Adds a statement of the block `dns` to a zone.
 fn record(setting: &Setting<'_>, zone: &mut Zone, errors: &mut Errors) -> Option<()> {
     setting.only(&[], errors);
-    let name = |entry, errors: &mut Errors| {
-        text(entry, "a name", errors).map(|name| canonical(name.trim_end_matches('.')).into_owned())
-    };
     let (first, rest) = match (setting.name, setting.values.as_slice()) {
         (kind, _) if !RECORDS.contains(&kind) => {
             errors.unknown(setting.span, "kind of record", kind, RECORDS);
@@ -299,6 +299,21 @@ fn record(setting: &Setting<'_>, zone: &mut Zone, errors: &mut Errors) -> Option
     Some(())
 }
 
+/// Parses a name in the DNS into its canonical form.
+fn name(entry: &KdlEntry, errors: &mut Errors) -> Option<String> {
+    let name = text(entry, "a name", errors)?;
+    Some(canonical(name.trim_end_matches('.')).into_owned())
+}
+
+fn owned_text(setting: &Setting<'_>, expected: &str, errors: &mut Errors) -> Option<String> {
+    setting.text(expected, errors).map(str::to_owned)
+}
+
+/// Returns a string without its quotes, or the text of any other value, such as a reply code.
+fn value_as_text(entry: &KdlEntry) -> String {
+    entry.value().as_string().map_or_else(|| entry.value().to_string(), str::to_owned)
+}
+
 fn option(setting: &Setting<'_>, name: &str, errors: &mut Errors) -> Option<String> {
     text(setting.option(name)?, "a text", errors).map(str::to_owned)
 }
@@ -326,6 +341,7 @@ fn word<T: Copy>(
     found.map(|(_, value)| *value)
 }
 
+/// Removes the angle brackets around an address, if it has any.
 fn bare(address: &str) -> String {
     address
         .strip_prefix('<')

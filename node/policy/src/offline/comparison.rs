@@ -1,5 +1,5 @@
-//! Compares what two configurations do with the same mail. Both get the same assumed answers from the DNS and from
-//! other hosts, so every difference is due to the configurations.
+//! Compares what two configurations do with the same mail. Both get the same assumed answers from
+//! the DNS and from other hosts, so every difference is due to the configurations.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -39,8 +39,8 @@ impl Difference {
     }
 }
 
-/// Returns the final addresses that `new` routes differently. Recipients that fail with `old` have nothing to lose, and
-/// are left out.
+/// Returns the final addresses that `new` routes differently. Recipients that already fail with
+/// `old` are left out.
 pub async fn changed_targets(
     old: &Configuration,
     new: &Configuration,
@@ -70,7 +70,8 @@ fn differs(old: &RouteResult, new: &RouteResult) -> bool {
     }
 }
 
-/// Whether the same server is asked by the same client. A renamed router or another limit does not change its answer.
+/// Whether two destinations contact the same server in the same way. A renamed router or another
+/// limit does not change the server's answer.
 fn is_same_way(old: &Destination, new: &Destination) -> bool {
     old.protocol == new.protocol
         && hosts(old) == hosts(new)
@@ -87,6 +88,11 @@ fn hosts(destination: &Destination) -> BTreeSet<(&str, u16)> {
     destination.hosts.iter().map(|host| (host.name.as_str(), host.port)).collect()
 }
 
+/// Whether a refusal is permanent, and comes before `DATA`.
+fn rejects_envelope((stage, reply): &(Stage, Reply)) -> bool {
+    *stage != Stage::Predata && reply.code() >= 500
+}
+
 /// Two configurations that are asked the same questions.
 #[derive(Debug)]
 pub struct Comparison {
@@ -97,22 +103,23 @@ pub struct Comparison {
 impl Comparison {
     #[must_use]
     pub fn new(old: &Arc<Configuration>, new: &Arc<Configuration>) -> Self {
-        let simulator = |configuration| Simulator::new(Arc::clone(configuration), Arc::default());
-        Self { old: simulator(old), new: simulator(new) }
+        Self {
+            old: Simulator::new(Arc::clone(old), Arc::default()),
+            new: Simulator::new(Arc::clone(new), Arc::default()),
+        }
     }
 
-    /// Returns the permanent refusal up to `RCPT` that only the new configuration has. The envelope has at most one
-    /// recipient.
+    /// Returns the permanent refusal up to `RCPT` that only the new configuration has. The envelope
+    /// must have at most one recipient.
     pub async fn new_refusal(&self, envelope: &Envelope) -> Option<Reply> {
-        let counts =
-            |(stage, reply): &(Stage, Reply)| *stage != Stage::Predata && reply.code() >= 500;
-        let (_, reply) = self.new.refusal(envelope).await.filter(counts)?;
-        let was_refused = self.old.refusal(envelope).await.as_ref().is_some_and(counts);
-        (!was_refused).then_some(reply)
+        let (_, reply) = self.new.refusal(envelope).await.filter(rejects_envelope)?;
+        let was_refused = self.old.refusal(envelope).await.as_ref().is_some_and(rejects_envelope);
+        if was_refused { None } else { Some(reply) }
     }
 
-    /// Whether the new configuration makes a queued recipient wait, because its address has another owner. The old one
-    /// cannot show whether that is new: both have the history of accounts, which is recorded before the activation.
+    /// Whether the new configuration makes a queued recipient wait, because its address has another
+    /// owner. The old one cannot show whether that is new: both have the history of accounts, which
+    /// is recorded before the activation.
     pub async fn withholds(
         &self,
         context: &MessageContext<'_>,

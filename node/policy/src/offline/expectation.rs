@@ -13,7 +13,7 @@ use crate::{
 
 /// The expected result for every recipient of a case.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum ExpectedVerdict {
     Accept,
     Hold,
     Discard,
@@ -22,7 +22,7 @@ pub(super) enum Verdict {
 
 /// An expected final address. The parts that are `None` may be anything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Final {
+pub(super) struct ExpectedTarget {
     pub(super) address: String,
     pub(super) bounces: bool,
     /// `HOST`, `HOST:PORT` or `DOMAIN/mx`.
@@ -35,29 +35,31 @@ pub(super) struct Final {
 /// Everything that a case expects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Expectation {
-    pub(super) verdict: Verdict,
+    pub(super) verdict: ExpectedVerdict,
     /// If there are any, they are all final addresses of the message.
-    pub(super) finals: Vec<Final>,
+    pub(super) targets: Vec<ExpectedTarget>,
 }
 
 impl Expectation {
     /// Returns a sentence for each way in which an outcome differs. `given` are the recipients of
     /// the envelope.
     pub(super) fn failures(&self, given: &[String], outcome: &Outcome) -> Vec<String> {
-        let wrong = given.iter().zip(&outcome.recipients);
-        let wrong = wrong.filter(|(_, recipient)| !self.verdict.holds(recipient));
-        let said = |(address, recipient)| {
-            format!("expected {} for {address}, but it is {}", self.verdict, fate(recipient))
-        };
-        let mut failures: Vec<String> = wrong.map(said).collect();
-        if !failures.is_empty() || !matches!(self.verdict, Verdict::Accept | Verdict::Hold) {
+        let mut failures = Vec::new();
+        for (address, recipient) in given.iter().zip(&outcome.recipients) {
+            if !self.verdict.holds(recipient) {
+                let actual = fate(recipient);
+                failures
+                    .push(format!("expected {} for {address}, but it is {actual}", self.verdict));
+            }
+        }
+        if !failures.is_empty()
+            || !matches!(self.verdict, ExpectedVerdict::Accept | ExpectedVerdict::Hold)
+        {
             return failures;
         }
-        let is_of = |wanted: &Final, target: &Target| {
-            AddrSpec::new(&target.address).is_spelled_like(&wanted.address)
-        };
-        for wanted in &self.finals {
-            let mut found = outcome.targets().filter(|target| is_of(wanted, target)).peekable();
+
+        for wanted in &self.targets {
+            let mut found = outcome.targets().filter(|target| wanted.names(target)).peekable();
             match found.peek().copied() {
                 None => {
                     failures.push(format!("expected {wanted}, but nothing leads to this address"))
@@ -68,10 +70,13 @@ impl Expectation {
                 }
             }
         }
+
         for target in outcome.targets() {
-            let is_fine = match self.finals.as_slice() {
+            let is_fine = match self.targets.as_slice() {
                 [] => matches!(target.result, RouteResult::Deliver(_)),
-                finals => is_discarded(target) || finals.iter().any(|wanted| is_of(wanted, target)),
+                targets => {
+                    is_discarded(target) || targets.iter().any(|wanted| wanted.names(target))
+                }
             };
             if !is_fine {
                 failures.push(format!("not expected: {} {}", target.address, describe(target)));
@@ -81,7 +86,7 @@ impl Expectation {
     }
 }
 
-impl Verdict {
+impl ExpectedVerdict {
     fn holds(&self, recipient: &Recipient) -> bool {
         match (self, &recipient.fate) {
             (Self::Refuse { class, codes, text, stage }, Fate::Refused(at, reply)) => {
@@ -106,33 +111,48 @@ fn is_dropped(recipient: &Recipient) -> bool {
     recipient.targets().iter().filter(|target| target.copy.is_none()).all(is_discarded)
 }
 
-impl Final {
+impl ExpectedTarget {
+    fn names(&self, target: &Target) -> bool {
+        AddrSpec::new(&target.address).is_spelled_like(&self.address)
+    }
+
+    /// Whether a target with this address is routed as expected.
     fn holds(&self, target: &Target, outcome: &Outcome) -> bool {
-        let fits = |wanted: &Option<String>, found: &str| {
-            wanted.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(found))
-        };
         match &target.result {
             RouteResult::Fail(_) => self.bounces,
             RouteResult::Deliver(to) if !self.bounces && !is_discarded(target) => {
                 self.host.as_ref().is_none_or(|host| leads_to(to, target, host))
-                    && fits(&self.router, &to.router)
-                    && fits(&self.transport, &to.transport)
-                    && fits(&self.sender, target.errors_to.as_ref().unwrap_or(&outcome.sender))
+                    && fits(self.router.as_deref(), &to.router)
+                    && fits(self.transport.as_deref(), &to.transport)
+                    && fits(
+                        self.sender.as_deref(),
+                        target.errors_to.as_ref().unwrap_or(&outcome.sender),
+                    )
             }
             _ => false,
         }
     }
 }
 
+fn fits(wanted: Option<&str>, actual: &str) -> bool {
+    wanted.is_none_or(|wanted| wanted.eq_ignore_ascii_case(actual))
+}
+
 /// Whether one of the hosts of a destination has this name, as in a route.
 fn leads_to(to: &Destination, target: &Target, wanted: &str) -> bool {
-    let names = |host: &Host| {
+    let mut names = to.hosts.iter().flat_map(|host| route_names(host, target));
+    names.any(|name| name.eq_ignore_ascii_case(wanted))
+}
+
+/// Returns the ways in which a route can name one of a target's hosts.
+fn route_names(host: &Host, target: &Target) -> Vec<String> {
+    let mut names = vec![host.name.clone(), format!("{}:{}", host.name, host.port)];
+    if host.mx {
         let own = AddrSpec::new(&target.address).domain();
         let domain = assumed_mx(host).or(host.demands.gateway.as_deref()).unwrap_or(own);
-        let plain = [host.name.clone(), format!("{}:{}", host.name, host.port)];
-        plain.into_iter().chain(host.mx.then(|| format!("{domain}/mx"))).collect::<Vec<_>>()
-    };
-    to.hosts.iter().flat_map(names).any(|name| name.eq_ignore_ascii_case(wanted))
+        names.push(format!("{domain}/mx"));
+    }
+    names
 }
 
 fn fate(recipient: &Recipient) -> String {
@@ -153,11 +173,11 @@ fn details(target: &Target, outcome: &Outcome) -> String {
         return format!("it {}", describe(target));
     };
     let sender = target.errors_to.as_ref().unwrap_or(&outcome.sender);
-    let (router, transport) = (&to.router, &to.transport);
+    let Destination { router, transport, .. } = &**to;
     format!("it {} (router {router}, transport {transport}, sender <{sender}>)", describe(target))
 }
 
-impl std::fmt::Display for Verdict {
+impl std::fmt::Display for ExpectedVerdict {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (class, codes, text, stage) = match self {
             Self::Accept => return f.write_str("accept"),
@@ -173,7 +193,7 @@ impl std::fmt::Display for Verdict {
     }
 }
 
-impl std::fmt::Display for Final {
+impl std::fmt::Display for ExpectedTarget {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { address, bounces, host, router, transport, sender } = self;
         write!(f, "{} {address:?}", if *bounces { "bounce" } else { "deliver" })?;

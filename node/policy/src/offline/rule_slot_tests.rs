@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use super::{Content, Session};
 use crate::{
-    Configuration, Connection, Edit, Service, configuration::simulated::everybody_is_good,
+    Configuration, Connection, Edit, Service, configuration::simulated::permissive_context,
     files::POLICY,
 };
 
@@ -43,7 +43,7 @@ impl Site<'_> {
         let configuration = Configuration::from_files(&files).unwrap_or_else(|it| panic!("{it:?}"));
         let client = SocketAddr::from(([81, 2, 69, 7], 40_000));
         let connection = Connection::new(client, ([192, 0, 2, 1], 25).into(), Service::Smtp);
-        let context = everybody_is_good(client.ip());
+        let context = permissive_context(client.ip());
         let mut session = Session::new(&configuration, &context, connection);
         session.command("EHLO pc.home.example").await;
         for line in [format!("MAIL FROM:<{sender}>"), format!("RCPT TO:<{recipient}>")] {

@@ -19,7 +19,7 @@ use proptest::{
 use super::{Content, Session};
 use crate::{
     Configuration, Connection, Edit, Service,
-    configuration::simulated::{Good, everybody_is_good},
+    configuration::simulated::{Permissive, permissive_context},
     files::POLICY,
     language::template::{self, Scope, Template},
     route::{self, MessageContext, RouteResult, Target},
@@ -356,7 +356,7 @@ async fn session(case: &Case, value: &str, label: &str) -> Vec<Seen> {
     connection.is_esmtp = true;
     connection.client_name = Some(format!("{label}.client.example"));
     connection.authenticated = Some(quoted(value).into_owned());
-    let context = everybody_is_good(client.ip());
+    let context = permissive_context(client.ip());
     let mut session = Session::new(&case.configuration, &context, connection);
     for line in [format!("MAIL FROM:<{address}> SMTPUTF8"), format!("RCPT TO:<{address}>")] {
         let (reply, _) = session.command(&line).await;
@@ -383,7 +383,7 @@ async fn session(case: &Case, value: &str, label: &str) -> Vec<Seen> {
     let kind = Some(SenderKind::User);
     let context = MessageContext { sender: &address, kind, ..MessageContext::default() };
     let recipient = &mail.recipients[0].address;
-    let targets = route::route(case.configuration.routes(), &Good, &context, recipient).await;
+    let targets = route::route(case.configuration.routes(), &Permissive, &context, recipient).await;
     seen.extend(targets.iter().flat_map(seen_in));
     seen
 }

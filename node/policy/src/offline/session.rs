@@ -129,7 +129,6 @@ impl<'a> Session<'a> {
     async fn execute(&mut self, line: &[u8]) -> Result<Reply, Refusal> {
         let verb = command::verb(line);
         let in_transaction = self.mail.is_some();
-        let missing = || Refusal::Protocol(MailTransaction::missing());
         match Dialogue::parse(self, verb, line).await? {
             Command::Ehlo(name) | Command::Helo(name) => {
                 self.mail = None;
@@ -153,7 +152,7 @@ impl<'a> Session<'a> {
                 Ok(reply)
             }
             Command::Rcpt { recipient, parameters } => {
-                let mut mail = self.mail.take().ok_or_else(missing)?;
+                let mut mail = self.take_transaction()?;
                 let added = mail.add_recipient(self, recipient, parameters).await;
                 self.mail = Some(mail);
                 added
@@ -162,7 +161,7 @@ impl<'a> Session<'a> {
                 if let Some(reply) = self.mail.as_ref().and_then(|mail| mail.lacks_recipients()) {
                     return Err(Refusal::Protocol(reply));
                 }
-                let mut mail = self.mail.take().ok_or_else(missing)?;
+                let mut mail = self.take_transaction()?;
                 if let Err(reply) = mail.predata(self).await {
                     self.dialogue.connection.forget_message();
                     return Err(Refusal::Policy(reply));
@@ -183,6 +182,11 @@ impl<'a> Session<'a> {
                 Err(Refusal::Policy(Reply::new(502, reply::BAD_COMMAND, text)))
             }
         }
+    }
+
+    /// Takes the open transaction, or refuses a command that needs one.
+    fn take_transaction(&mut self) -> Result<Box<MailTransaction>, Refusal> {
+        self.mail.take().ok_or_else(|| Refusal::Protocol(MailTransaction::missing()))
     }
 
     /// Answers the end of a message.

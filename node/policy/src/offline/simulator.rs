@@ -24,7 +24,7 @@ use crate::{
         guess::{Guesses, Unknown},
     },
     clients::Clients,
-    configuration::simulated::Good,
+    configuration::simulated::Permissive,
     dns::Dns,
     rate::Rates,
     route::{self, MessageContext, Target, TriedRouter},
@@ -158,7 +158,7 @@ impl Simulator {
         let dns = Arc::new(OfflineDns { zone, guesses, faulty: Mutex::default() });
         let context = EvaluationContext {
             dns: Arc::clone(&dns) as _,
-            facts: Arc::new(Good),
+            facts: Arc::new(Permissive),
             callouts,
             rates: Rates::default().into(),
             clients: Clients::default(),
@@ -209,6 +209,7 @@ impl Simulator {
         let server =
             client.server.or_else(|| guesses.choose(Unknown::Server, 0, &self.servers).copied());
         let server = SocketAddr::new(server.unwrap_or(ANY_SERVER), port);
+
         let tls = client.tls
             || client.user.is_some()
             || client.certificate.is_some()
@@ -219,11 +220,12 @@ impl Simulator {
             names: vec![name.to_ascii_lowercase()],
             verification_error: None,
         });
+
         let given = self.dns.zone.records.names(client.address).await.unwrap_or_default();
         let mut connection = Connection::new(SocketAddr::new(client.address, 0), server, service);
         connection.client_name = client.name.clone().or_else(|| given.into_iter().next());
         connection.authenticated.clone_from(&client.user);
-        connection.tls = tls.then(|| "assumed".to_owned());
+        connection.tls = if tls { Some("assumed".to_owned()) } else { None };
         connection.certificate = certificate;
         connection.guesses = Some(Arc::clone(&self.dns.guesses));
         Session::new(&self.configuration, &self.context, connection)
@@ -271,6 +273,7 @@ impl Simulator {
             }
             Err(refusal) => Err(refusal),
         };
+
         let mut accepted: Vec<_> =
             recipients.iter_mut().filter(|to| !matches!(to.fate, Fate::Refused(..))).collect();
         let (mut mail, parts) = match decided {
@@ -280,6 +283,7 @@ impl Simulator {
                 return recipients;
             }
         };
+
         let all = std::mem::take(&mut mail.recipients);
         for Part { fate, groups, .. } in parts {
             mail.recipients = mail.groups.members(&all, &groups);
@@ -433,7 +437,6 @@ async fn send(
     envelope: &Envelope,
     recipients: &mut [Recipient],
 ) -> Result<(), (Stage, Reply)> {
-    let checked = |stage, reply: Reply| if reply.is_error() { Err((stage, reply)) } else { Ok(()) };
     checked(Stage::Connect, session.connect().await)?;
     let helo = envelope.helo.as_deref().unwrap_or(ANY_HELO);
     checked(Stage::Helo, session.command(&format!("EHLO {helo}")).await.0)?;
@@ -460,6 +463,11 @@ async fn send(
     checked(Stage::Predata, session.command("DATA").await.0)
 }
 
+/// Turns an error reply into the refusal of a stage.
+fn checked(stage: Stage, reply: Reply) -> Result<(), (Stage, Reply)> {
+    if reply.is_error() { Err((stage, reply)) } else { Ok(()) }
+}
+
 /// Guesses the answers of other hosts and of policy services. By default, they have no objection.
 struct Unasked(Arc<Guesses>);
 
@@ -467,8 +475,8 @@ struct Unasked(Arc<Guesses>);
 impl Callouts for Unasked {
     async fn ask(&self, question: Question<'_>) -> Answer {
         let subject = BuildHasherDefault::<DefaultHasher>::default().hash_one(question.address);
-        let text = || "the host was not asked offline".to_owned();
-        let all = [Answer::Yes, Answer::No(text()), Answer::Later(text())];
+        let text = "the host was not asked offline";
+        let all = [Answer::Yes, Answer::No(text.to_owned()), Answer::Later(text.to_owned())];
         self.0.choose(Unknown::Callout, subject as usize, &all).cloned().unwrap_or(Answer::Yes)
     }
 

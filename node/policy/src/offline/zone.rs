@@ -40,7 +40,7 @@ impl Zone {
 
 /// The ways in which a name can be of no use for mail.
 #[derive(Clone, Copy)]
-enum Fault {
+enum DnsFault {
     Missing,
     NoAnswer,
     NullMx,
@@ -56,13 +56,14 @@ pub(super) struct OfflineDns {
 }
 
 impl OfflineDns {
-    fn fault(&self, name: &str) -> Option<Fault> {
+    fn fault(&self, name: &str) -> Option<DnsFault> {
         self.faulty.locked().as_ref().filter(|faulty| faulty.eq_ignore_ascii_case(name))?;
         self.guesses
-            .choose(Unknown::Dns, 0, &[Fault::Missing, Fault::NoAnswer, Fault::NullMx])
+            .choose(Unknown::Dns, 0, &[DnsFault::Missing, DnsFault::NoAnswer, DnsFault::NullMx])
             .copied()
     }
 
+    /// Returns the guessed fault of a name, or else the zone's answer, or else the assumed one.
     fn answer<T>(
         &self,
         name: &str,
@@ -70,9 +71,9 @@ impl OfflineDns {
         assumed: impl FnOnce() -> Result<T, DnsError>,
     ) -> Result<T, DnsError> {
         match (self.fault(name), given) {
-            (Some(Fault::Missing), _) => Err(DnsError::NoName),
-            (Some(Fault::NoAnswer), _) => Err(DnsError::Temporary("SERVFAIL".to_owned())),
-            (Some(Fault::NullMx), _) => Err(DnsError::NoRecord),
+            (Some(DnsFault::Missing), _) => Err(DnsError::NoName),
+            (Some(DnsFault::NoAnswer), _) => Err(DnsError::Temporary("SERVFAIL".to_owned())),
+            (Some(DnsFault::NullMx), _) => Err(DnsError::NoRecord),
             (None, Err(DnsError::NoName)) if !self.zone.lacks(name) => assumed(),
             (None, given) => given,
         }
@@ -82,11 +83,13 @@ impl OfflineDns {
 #[async_trait]
 impl Dns for OfflineDns {
     async fn mx(&self, domain: &str) -> Result<Vec<Mx>, DnsError> {
-        if matches!(self.fault(domain), Some(Fault::NullMx)) {
+        if matches!(self.fault(domain), Some(DnsFault::NullMx)) {
             return Ok(vec![Mx { preference: 0, host: String::new() }]);
         }
-        let assumed = || Ok(vec![Mx { preference: 10, host: format!("{domain}{ASSUMED_MX}") }]);
-        self.answer(domain, self.zone.records.mx(domain).await, assumed)
+        let given = self.zone.records.mx(domain).await;
+        self.answer(domain, given, || {
+            Ok(vec![Mx { preference: 10, host: format!("{domain}{ASSUMED_MX}") }])
+        })
     }
 
     async fn addresses(&self, host: &str) -> Result<Vec<IpAddr>, DnsError> {
@@ -94,9 +97,9 @@ impl Dns for OfflineDns {
     }
 
     async fn names(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
+        let given = self.zone.records.names(address).await;
         // The assumed name does not lead back to the address, so the client stays unverified.
-        let assumed = || Ok(vec!["client.ptr.invalid".to_owned()]);
-        self.answer(&address.to_string(), self.zone.records.names(address).await, assumed)
+        self.answer(&address.to_string(), given, || Ok(vec!["client.ptr.invalid".to_owned()]))
     }
 
     async fn texts(&self, name: &str) -> Result<Vec<String>, DnsError> {
@@ -119,21 +122,24 @@ pub fn is_discarded(target: &Target) -> bool {
 /// Says where the mail for a final address goes, in words that can follow the address.
 #[must_use]
 pub fn describe(target: &Target) -> String {
-    let host = |host: &Host| match assumed_mx(host) {
-        Some(domain) if host.port == 25 => format!("the MX of {domain}"),
-        Some(domain) => format!("port {} at the MX of {domain}", host.port),
-        None => format!("{}:{}", host.name, host.port),
-    };
     match &target.result {
         _ if is_discarded(target) => "is discarded".to_owned(),
         RouteResult::Deliver(to) if to.hosts.is_empty() => {
             format!("goes to the transport {}", to.transport)
         }
         RouteResult::Deliver(to) => {
-            format!("goes to {}", to.hosts.iter().map(host).collect::<Vec<_>>().join(", "))
+            format!("goes to {}", to.hosts.iter().map(describe_host).collect::<Vec<_>>().join(", "))
         }
         RouteResult::Fail(why) => format!("bounces: {why}"),
         RouteResult::Defer(why) => format!("stays in the queue: {why}"),
         RouteResult::Expand(_) => "is expanded".to_owned(),
+    }
+}
+
+fn describe_host(host: &Host) -> String {
+    match assumed_mx(host) {
+        Some(domain) if host.port == 25 => format!("the MX of {domain}"),
+        Some(domain) => format!("port {} at the MX of {domain}", host.port),
+        None => format!("{}:{}", host.name, host.port),
     }
 }

@@ -1,4 +1,4 @@
-//! The events of one key on one node. Pure: the caller says what time it is.
+//! Counts the events of one key on one node. The caller supplies the time.
 //!
 //! A counter limits the events of its node twice. First, no node alone lets more through than the
 //! rate. Second, every event needs a token. The nodes own a fixed number of tokens for each key,
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use ppsw_base::NodeId;
 
 use super::{
-    Answer, Outcome, Rate,
+    Answer, Rate, RateOutcome,
     search::{Peers, Progress, Search},
 };
 
@@ -22,7 +22,7 @@ const SPARE: u64 = 4;
 /// §4.5.3.1.8), and its client may not wait for each reply.
 const BURST: f64 = 100.0;
 
-/// How long tokens may be borrowed. Who needs them longer asks again.
+/// How long tokens may be borrowed. A node that needs them for longer asks again.
 const LOAN_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The lender refills its tokens meanwhile, so a loan is short compared with the rate's time.
@@ -36,7 +36,7 @@ const EPSILON: f64 = 1e-6;
 
 /// The part of a limit that a node owns.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Part {
+pub(super) struct Quota {
     /// Tokens when nothing is used.
     tokens: f64,
     /// Tokens of all nodes.
@@ -45,11 +45,12 @@ pub(super) struct Part {
     scarce: bool,
 }
 
-impl Part {
+impl Quota {
     /// Returns the part of the node at `place`, from 0, of `nodes`. `seed` is the same on all nodes,
     /// and decides who gets the tokens that cannot be divided.
     pub(super) fn new(rate: Rate, nodes: u64, place: u64, seed: u64) -> Self {
-        let (times, nodes) = (u64::from(rate.times.get()), nodes.max(1));
+        let times = u64::from(rate.times.get());
+        let nodes = nodes.max(1);
         let all = if nodes == 1 { times } else { times + times / SPARE };
         let rank = place.wrapping_add(seed) % nodes;
         let tokens = all / nodes + u64::from(rank < all % nodes);
@@ -112,13 +113,13 @@ struct Loan {
 }
 
 impl Counter {
-    pub(super) fn new(rate: Rate, part: Part, now: Instant) -> Self {
+    pub(super) fn new(rate: Rate, quota: Quota, now: Instant) -> Self {
         Self {
             rate,
             at: now,
             used: 0.0,
             recent: 0.0,
-            tokens: part.tokens,
+            tokens: quota.tokens,
             extra_room: 0.0,
             loans: Vec::new(),
             active: None,
@@ -130,20 +131,31 @@ impl Counter {
         }
     }
 
-    /// Continues the counter of an earlier process. `None`: it has expired, or is damaged.
-    pub(super) fn restored(rate: Rate, part: Part, balance: Balance, now: Instant) -> Option<Self> {
+    /// Continues the counter of an earlier process, unless it has expired or is damaged.
+    pub(super) fn restored(
+        rate: Rate,
+        quota: Quota,
+        balance: Balance,
+        now: Instant,
+    ) -> Option<Self> {
         let Balance { age, used, recent, tokens, extra_room } = balance;
-        let is_count = |number: &f64| (0.0..=f64::from(u32::MAX)).contains(number);
-        if age >= rate.time || ![used, recent, tokens.abs(), extra_room].iter().all(is_count) {
+        let valid = 0.0..=f64::from(u32::MAX);
+        let is_intact = [used, recent, tokens.abs(), extra_room].iter().all(|n| valid.contains(n));
+        if age >= rate.time || !is_intact {
             return None;
         }
         let at = now.checked_sub(age).unwrap_or(now);
-        let blank = Self::new(rate, part, at);
+        let blank = Self::new(rate, quota, at);
         Some(Self { used, recent, tokens, extra_room, active: Some(at), known: true, ..blank })
     }
 
     /// Returns the balance for saving. With `only_changed`, it must have changed since the last time.
-    pub(super) fn save(&mut self, part: Part, only_changed: bool, now: Instant) -> Option<Balance> {
+    pub(super) fn save(
+        &mut self,
+        quota: Quota,
+        only_changed: bool,
+        now: Instant,
+    ) -> Option<Balance> {
         let has_changed = std::mem::take(&mut self.is_unsaved);
         if only_changed && !has_changed {
             return None;
@@ -156,21 +168,21 @@ impl Counter {
             used: self.used,
             recent: self.recent,
             tokens,
-            extra_room: self.extra_room.max(tokens - part.tokens),
+            extra_room: self.extra_room.max(tokens - quota.tokens),
         })
     }
 
     /// Counts an event if it is within the rate. Unless that is decided, try again a little later.
-    pub(super) fn charge(&mut self, part: Part, peers: &Peers, now: Instant) -> Progress {
-        self.advance(part, now);
+    pub(super) fn charge(&mut self, quota: Quota, peers: &Peers, now: Instant) -> Progress {
+        self.advance(quota, now);
         let progress = if self.used + 1.0 > self.times() + EPSILON {
-            Progress::Ended(Outcome::Over)
+            Progress::Ended(RateOutcome::Over)
         } else if self.take(now) {
-            Progress::Ended(Outcome::Within)
+            Progress::Ended(RateOutcome::Within)
         } else {
-            self.search(part, peers, now)
+            self.search(quota, peers, now)
         };
-        if progress == Progress::Ended(Outcome::Within) {
+        if progress == Progress::Ended(RateOutcome::Within) {
             self.count();
         }
         self.is_awaited = !matches!(progress, Progress::Ended(_));
@@ -185,13 +197,13 @@ impl Counter {
     }
 
     /// Takes back an event, as far as it still counts.
-    pub(super) fn refund(&mut self, part: Part, now: Instant) {
-        self.advance(part, now);
+    pub(super) fn refund(&mut self, quota: Quota, now: Instant) {
+        self.advance(quota, now);
         let event = self.used.min(1.0);
         self.used -= event;
         self.recent = (self.recent - event).max(0.0);
         self.tokens += event;
-        self.extra_room = self.extra_room.max(self.tokens - part.tokens);
+        self.extra_room = self.extra_room.max(self.tokens - quota.tokens);
         self.is_unsaved = true;
     }
 
@@ -217,9 +229,9 @@ impl Counter {
     }
 
     /// Looks for a token on the other nodes.
-    fn search(&mut self, part: Part, peers: &Peers, now: Instant) -> Progress {
+    fn search(&mut self, quota: Quota, peers: &Peers, now: Instant) -> Progress {
         if peers.is_empty() {
-            return Progress::Ended(Outcome::Over);
+            return Progress::Ended(RateOutcome::Over);
         }
         let lifetime = self.loan_time().min(ASK_PAUSE);
         // This much is left of a full burst when the rate allows the next event.
@@ -229,26 +241,26 @@ impl Counter {
         let progress = search.step(peers, threshold - self.recent, now);
         // The nodes with tokens do not answer. The first event of a key must not be refused for that,
         // so it is let through on credit, unless another node has had one.
-        if progress == Progress::Ended(Outcome::Unknown) && part.is_empty() && !self.known {
+        if progress == Progress::Ended(RateOutcome::Unknown) && quota.is_empty() && !self.known {
             self.known = true;
             self.tokens -= 1.0;
-            return Progress::Ended(Outcome::Within);
+            return Progress::Ended(RateOutcome::Within);
         }
         progress
     }
 
     /// Whether other nodes should be asked for tokens now, because events happen or are about to.
     /// True once for each request.
-    pub(super) fn asks(&mut self, part: Part, now: Instant) -> bool {
-        self.advance(part, now);
+    pub(super) fn asks(&mut self, quota: Quota, now: Instant) -> bool {
+        self.advance(quota, now);
         self.active = Some(now);
-        // What has to go back soon is replaced before.
+        // Loans that end soon do not count, so that they are replaced in time.
         let soon = now + self.loan_time() / 4;
         let lent = self.loans.iter().filter(|loan| soon < loan.until).map(|loan| loan.left);
         let here = self.tokens + f64::from(lent.sum::<u32>());
         let useful = (self.times() - self.used).min(BURST).floor();
         // Where tokens are scarce, nodes without any must hear that others use theirs.
-        let asks = (part.scarce || useful >= 1.0 && here < useful) && self.ask_at <= now;
+        let asks = (quota.scarce || useful >= 1.0 && here < useful) && self.ask_at <= now;
         if asks {
             self.ask_at = now + ASK_PAUSE;
         }
@@ -272,19 +284,19 @@ impl Counter {
     }
 
     /// Lends tokens to another node, if it `wants` some. `back` were lent to it before.
-    pub(super) fn lend(&mut self, part: Part, back: u32, wants: bool, now: Instant) -> Answer {
-        self.advance(part, now);
+    pub(super) fn lend(&mut self, quota: Quota, back: u32, wants: bool, now: Instant) -> Answer {
+        self.advance(quota, now);
         self.known = true;
-        self.refill(part, f64::from(back));
+        self.refill(quota, f64::from(back));
         self.is_unsaved |= back > 0;
-        if part.is_empty() {
+        if quota.is_empty() {
             // Remember this for the time of the rate.
             self.active = Some(now);
         }
         if !wants {
             return Answer { lent: 0, recent: self.recent };
         }
-        // Only half of them, because the next client may come here.
+        // Lend only half of the tokens, because the next client may come to this node.
         let spare = self.whole_tokens();
         let lent = if self.is_awaited { spare / 2 } else { spare.div_ceil(2) };
         self.tokens -= f64::from(lent);
@@ -292,17 +304,17 @@ impl Counter {
         Answer { lent, recent: self.recent }
     }
 
-    /// Takes tokens from another node, which owns `part`, as its answer to a request from the time
+    /// Takes tokens from another node, which owns `quota`, as its answer to a request from the time
     /// `asked`. Returns when they have to go back.
     pub(super) fn borrow(
         &mut self,
         from: NodeId,
-        part: Part,
+        quota: Quota,
         Answer { lent, recent }: Answer,
         asked: Instant,
         now: Instant,
     ) -> Option<Instant> {
-        self.known |= !part.is_empty();
+        self.known |= !quota.is_empty();
         // At a high rate, even a node that has run out can lend what has been refilled just now.
         if f64::from(lent) > self.events_in(now.saturating_duration_since(asked)) {
             self.search = None;
@@ -312,7 +324,7 @@ impl Counter {
         if lent == 0 {
             return None;
         }
-        // There may be more.
+        // The lender may have more, so it can be asked again at once.
         self.ask_at = now;
         self.is_unsaved = true;
         // Events on credit are paid first.
@@ -331,36 +343,37 @@ impl Counter {
     }
 
     /// Whether a new counter would behave the same.
-    pub(super) fn is_blank(&mut self, part: Part, now: Instant) -> bool {
-        self.advance(part, now);
-        let full = self.used == 0.0 && self.tokens >= part.tokens;
+    pub(super) fn is_blank(&mut self, quota: Quota, now: Instant) -> bool {
+        self.advance(quota, now);
+        let full = self.used == 0.0 && self.tokens >= quota.tokens;
         // A node without tokens must remember that others have used theirs.
-        let matters = part.is_empty() && self.was_active(self.rate.time, now);
-        self.loans.is_empty() && !matters && (full || part.is_empty())
+        let matters = quota.is_empty() && self.was_active(self.rate.time, now);
+        self.loans.is_empty() && !matters && (full || quota.is_empty())
     }
 
     /// Whether the counter is blank, and no session has prepared it for an event lately.
-    pub(super) fn is_obsolete(&mut self, part: Part, now: Instant) -> bool {
-        !self.was_active(self.rate.time, now) && self.is_blank(part, now)
+    pub(super) fn is_obsolete(&mut self, quota: Quota, now: Instant) -> bool {
+        !self.was_active(self.rate.time, now) && self.is_blank(quota, now)
     }
 
-    fn advance(&mut self, part: Part, now: Instant) {
+    /// Brings the counter up to `now`: events fade, and tokens are refilled.
+    fn advance(&mut self, quota: Quota, now: Instant) {
         let passed = now.saturating_duration_since(self.at);
         self.at = self.at.max(now);
         let events = self.events_in(passed);
         self.used = (self.used - events).max(0.0);
         self.recent *= (-events / self.times()).exp();
-        let refilled_here = events * part.tokens / part.all;
+        let refilled_here = events * quota.tokens / quota.all;
         self.extra_room = (self.extra_room - (events - refilled_here)).max(0.0);
-        self.refill(part, refilled_here);
+        self.refill(quota, refilled_here);
         // Events on credit are forgotten like all others.
         self.tokens = self.tokens.max(-self.used);
         self.known &= self.was_active(self.rate.time, now);
     }
 
     /// Adds tokens to the pool, as far as it has room.
-    fn refill(&mut self, part: Part, tokens: f64) {
-        self.tokens = (self.tokens + tokens).min(part.tokens + self.extra_room);
+    fn refill(&mut self, quota: Quota, tokens: f64) {
+        self.tokens = (self.tokens + tokens).min(quota.tokens + self.extra_room);
     }
 
     pub(super) fn rate(&self) -> Rate {

@@ -1,5 +1,5 @@
-//! Finds out whether a key has exceeded its rate when this node has no token left. Pure: the caller
-//! says what time it is.
+//! Finds out whether a key has exceeded its rate when this node has no token left. The caller
+//! supplies the time.
 //!
 //! The tokens may be on other nodes, on loan, or on their way between two nodes. So the search asks
 //! all other nodes in rounds, until they all keep answering with nothing. Even then, the tokens may
@@ -12,7 +12,7 @@ use std::{
 
 use ppsw_base::NodeId;
 
-use super::Outcome;
+use super::RateOutcome;
 
 /// The first round makes the other nodes return their loans, and the second or third finds these
 /// tokens with their owners. The rest allow for a busy node.
@@ -48,11 +48,12 @@ impl Peers {
 
     /// Whether an answer of this node can be expected.
     pub(super) fn is_responsive(&self, node: NodeId, now: Instant) -> bool {
-        let is_recent = |since: Instant| now < since + ANSWER_TIME_MAX;
-        self.0.get(&node).is_some_and(|since| since.is_none_or(is_recent))
+        let Some(waiting_since) = self.0.get(&node) else { return false };
+        waiting_since.is_none_or(|since| now < since + ANSWER_TIME_MAX)
     }
 }
 
+/// A search for the tokens of one counter.
 #[derive(Debug)]
 pub(super) struct Search {
     rounds: u8,
@@ -76,7 +77,7 @@ pub(super) enum Progress {
     /// The other nodes must be asked, and the event waits for them.
     Ask,
     Wait,
-    Ended(Outcome),
+    Ended(RateOutcome),
 }
 
 impl Search {
@@ -97,6 +98,7 @@ impl Search {
         self.expires < now
     }
 
+    /// Starts the next round once all answers are in, or ends the search after the last one.
     /// The rate is exceeded if the other nodes have had more than `room` recent events.
     pub(super) fn step(&mut self, peers: &Peers, room: f64, now: Instant) -> Progress {
         self.skip_silent(peers, now);
@@ -105,7 +107,7 @@ impl Search {
         }
         if self.rounds == ROUNDS {
             let is_over = !self.is_incomplete && self.recent > room;
-            return Progress::Ended(if is_over { Outcome::Over } else { Outcome::Unknown });
+            return Progress::Ended(if is_over { RateOutcome::Over } else { RateOutcome::Unknown });
         }
         self.rounds += 1;
         self.asked = now;

@@ -1,4 +1,4 @@
-//! All counters of a node, and its requests to other nodes. Pure: the caller says what time it is.
+//! All counters of a node, and its requests to other nodes. The caller supplies the time.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -8,8 +8,8 @@ use std::{
 use ppsw_base::NodeId;
 
 use super::{
-    Answer, CounterId, Outcome, Rate,
-    counter::{Balance, Counter, Part},
+    Answer, CounterId, Rate, RateOutcome,
+    counter::{Balance, Counter, Quota},
     search::{Peers, Progress},
 };
 use crate::sweep::sweep_before_growth;
@@ -83,14 +83,19 @@ impl Table {
     }
 
     /// Returns `None` if other nodes must answer first: then ask again a little later.
-    pub(super) fn charge(&mut self, rate: Rate, id: CounterId, now: Instant) -> Option<Outcome> {
-        let part = self.part(rate, id, self.place);
+    pub(super) fn charge(
+        &mut self,
+        rate: Rate,
+        id: CounterId,
+        now: Instant,
+    ) -> Option<RateOutcome> {
+        let quota = self.quota(rate, id, self.place);
         let Some((counter, peers)) = self.counter(rate, id, now) else {
             metrics::counter!("ppsw_rates_not_counted_total").increment(1);
-            return Some(Outcome::Within);
+            return Some(RateOutcome::Within);
         };
-        let progress = counter.charge(part, peers, now);
-        let runs_low = !peers.is_empty() && counter.asks(part, now);
+        let progress = counter.charge(quota, peers, now);
+        let runs_low = !peers.is_empty() && counter.asks(quota, now);
         if runs_low || progress == Progress::Ask {
             self.asking.push_back(id);
         }
@@ -105,16 +110,16 @@ impl Table {
     }
 
     pub(super) fn refund(&mut self, rate: Rate, id: CounterId, now: Instant) {
-        let part = self.part(rate, id, self.place);
+        let quota = self.quota(rate, id, self.place);
         if let Some(counter) = self.counters.get_mut(&id) {
-            counter.refund(part, now);
+            counter.refund(quota, now);
         }
     }
 
     pub(super) fn expect(&mut self, rate: Rate, id: CounterId, now: Instant) {
-        let part = self.part(rate, id, self.place);
+        let quota = self.quota(rate, id, self.place);
         if !self.peers.is_empty()
-            && self.counter(rate, id, now).is_some_and(|(counter, _)| counter.asks(part, now))
+            && self.counter(rate, id, now).is_some_and(|(counter, _)| counter.asks(quota, now))
         {
             self.asking.push_back(id);
         }
@@ -125,12 +130,9 @@ impl Table {
         !self.asking.is_empty() || self.loans.front().is_some_and(|(until, _)| *until <= now)
     }
 
+    /// Takes the pending requests for tokens, and the returns of loans that have ended.
     pub(super) fn requests(&mut self, now: Instant) -> Requests {
         let mut requests = Requests::new();
-        let mut add = |node, share| {
-            let empty = || Request { shares: Vec::new(), made: now };
-            requests.entry(node).or_insert_with(empty).shares.push(share);
-        };
         let asking = self.asking.len().min(REQUEST_MAX);
         for id in self.asking.drain(..asking) {
             let Some(counter) = self.counters.get(&id) else { continue };
@@ -138,14 +140,17 @@ impl Table {
                 // A node that hangs could lend tokens long after the request has been given up, and
                 // they would be lost. It is only asked whether it is back.
                 let wants = self.peers.is_responsive(node, now);
-                add(node, Share { rate: counter.rate(), id, back: 0, wants });
+                let share = Share { rate: counter.rate(), id, back: 0, wants };
+                add_share(&mut requests, node, share, now);
             }
         }
+
         for _ in 0..REQUEST_MAX {
             let Some((_, id)) = self.loans.pop_front_if(|(until, _)| *until <= now) else { break };
             let Some(counter) = self.counters.get_mut(&id) else { continue };
             for (node, back) in counter.give_back(now) {
-                add(node, Share { rate: counter.rate(), id, back, wants: false });
+                let share = Share { rate: counter.rate(), id, back, wants: false };
+                add_share(&mut requests, node, share, now);
             }
         }
         requests.keys().for_each(|node| self.peers.asked(*node, now));
@@ -153,11 +158,11 @@ impl Table {
     }
 
     pub(super) fn lend(&mut self, share: &Share, now: Instant) -> Answer {
-        let part = self.part(share.rate, share.id, self.place);
+        let quota = self.quota(share.rate, share.id, self.place);
         let Some((counter, _)) = self.counter(share.rate, share.id, now) else {
             return Answer::default();
         };
-        let answer = counter.lend(part, share.back, share.wants, now);
+        let answer = counter.lend(quota, share.back, share.wants, now);
         if share.wants && counter.recall(now) {
             self.loans.push_front((now, share.id));
         }
@@ -178,9 +183,9 @@ impl Table {
         }
         self.peers.answered(from);
         for (share, answer) in request.shares.iter().zip(answers).filter(|(share, _)| share.wants) {
-            let part = self.part(share.rate, share.id, place);
+            let quota = self.quota(share.rate, share.id, place);
             let Some(counter) = self.counters.get_mut(&share.id) else { continue };
-            if let Some(until) = counter.borrow(from, part, *answer, request.made, now) {
+            if let Some(until) = counter.borrow(from, quota, *answer, request.made, now) {
                 self.loans.push_back((until, share.id));
             }
         }
@@ -191,29 +196,29 @@ impl Table {
             self.counters.iter_mut().filter(|(_, counter)| counter.rate().time >= SAVED_TIME_MIN);
         let saved = lasting.filter_map(|(id, counter)| {
             let rate = counter.rate();
-            let part = part_of(rate, *id, &self.nodes, self.place);
-            Some(Saved { rate, id: *id, balance: counter.save(part, only_changed, now)? })
+            let quota = quota_of(rate, *id, &self.nodes, self.place);
+            Some(Saved { rate, id: *id, balance: counter.save(quota, only_changed, now)? })
         });
         saved.collect()
     }
 
     pub(super) fn restore(&mut self, Saved { rate, id, balance }: Saved, now: Instant) {
         self.counters.remove(&id);
-        let part = self.part(rate, id, self.place);
+        let quota = self.quota(rate, id, self.place);
         if self.counters.len() < COUNTERS_MAX
-            && let Some(counter) = Counter::restored(rate, part, balance, now)
+            && let Some(counter) = Counter::restored(rate, quota, balance, now)
         {
             self.counters.insert(id, counter);
         }
     }
 
     /// Returns what the node at `place` owns.
-    fn part(&self, rate: Rate, id: CounterId, place: usize) -> Part {
-        part_of(rate, id, &self.nodes, place)
+    fn quota(&self, rate: Rate, id: CounterId, place: usize) -> Quota {
+        quota_of(rate, id, &self.nodes, place)
     }
 
-    /// Returns a counter, which is created if there is none, and the nodes that it can ask. `None`:
-    /// there are too many counters.
+    /// Returns a counter, which is created if there is none, and the nodes that it can ask. Returns
+    /// `None` if there are too many counters.
     fn counter(
         &mut self,
         rate: Rate,
@@ -227,29 +232,34 @@ impl Table {
             }
         }
         sweep_before_growth(&mut self.counters, |id, counter| {
-            !counter.is_obsolete(part_of(counter.rate(), *id, &self.nodes, self.place), now)
+            !counter.is_obsolete(quota_of(counter.rate(), *id, &self.nodes, self.place), now)
         });
-        let part = self.part(rate, id, self.place);
-        let counter = self.counters.entry(id).or_insert_with(|| Counter::new(rate, part, now));
+        let quota = self.quota(rate, id, self.place);
+        let counter = self.counters.entry(id).or_insert_with(|| Counter::new(rate, quota, now));
         Some((counter, &self.peers))
     }
 
-    /// Removes the counters that nobody would miss.
+    /// Removes the counters that behave like new ones, at most once in [`SWEEP_PAUSE`].
     fn sweep(&mut self, now: Instant) {
         if self.swept.is_some_and(|swept| now < swept + SWEEP_PAUSE) {
             return;
         }
         self.swept = Some(now);
         self.counters.retain(|id, counter| {
-            !counter.is_blank(part_of(counter.rate(), *id, &self.nodes, self.place), now)
+            !counter.is_blank(quota_of(counter.rate(), *id, &self.nodes, self.place), now)
         });
     }
 }
 
-fn part_of(rate: Rate, id: CounterId, nodes: &[NodeId], place: usize) -> Part {
+fn add_share(requests: &mut Requests, node: NodeId, share: Share, now: Instant) {
+    let request = requests.entry(node).or_insert_with(|| Request { shares: Vec::new(), made: now });
+    request.shares.push(share);
+}
+
+fn quota_of(rate: Rate, id: CounterId, nodes: &[NodeId], place: usize) -> Quota {
     let [a, b, c, d, ..] = id;
     let seed = u32::from_be_bytes([a, b, c, d]);
-    Part::new(rate, nodes.len() as u64, place as u64, seed.into())
+    Quota::new(rate, nodes.len() as u64, place as u64, seed.into())
 }
 
 #[cfg(test)]
@@ -264,12 +274,15 @@ mod tests {
         let long = Rate::new(1, Duration::from_secs(86_400)).unwrap();
         let mut table = Table::default();
         let mut now = SystemClock.instant();
-        assert_eq!(table.charge(long, long.id("a"), now), Some(Outcome::Within));
+        assert_eq!(table.charge(long, long.id("a"), now), Some(RateOutcome::Within));
         for key in 0..5_000 {
             now += Duration::from_secs(1);
-            assert_eq!(table.charge(short, short.id(&key.to_string()), now), Some(Outcome::Within));
+            assert_eq!(
+                table.charge(short, short.id(&key.to_string()), now),
+                Some(RateOutcome::Within)
+            );
         }
         assert!(table.counters.len() < 500, "{}", table.counters.len());
-        assert_eq!(table.charge(long, long.id("a"), now), Some(Outcome::Over));
+        assert_eq!(table.charge(long, long.id("a"), now), Some(RateOutcome::Over));
     }
 }

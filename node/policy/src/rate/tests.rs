@@ -41,16 +41,16 @@ impl Cluster {
 
     /// Returns whether an event is let through.
     fn event(&mut self, node: usize, rate: Rate, key: &str) -> bool {
-        self.outcome(node, rate, key) == Outcome::Within
+        self.outcome(node, rate, key) == RateOutcome::Within
     }
 
-    fn outcome(&mut self, node: usize, rate: Rate, key: &str) -> Outcome {
+    fn outcome(&mut self, node: usize, rate: Rate, key: &str) -> RateOutcome {
         self.bursts(rate, key, &[(node, 1)])[0]
     }
 
     /// Runs sessions at the same time, each with its node and its number of events. A session pauses
     /// only when it has to wait. Returns the outcomes in the order in which they were decided.
-    fn bursts(&mut self, rate: Rate, key: &str, sessions: &[(usize, u32)]) -> Vec<Outcome> {
+    fn bursts(&mut self, rate: Rate, key: &str, sessions: &[(usize, u32)]) -> Vec<RateOutcome> {
         let mut sessions = sessions.to_vec();
         let mut outcomes = Vec::new();
         let mut last_outcome = self.now;
@@ -217,11 +217,11 @@ fn recipients_of_one_message_pass_without_a_pause() {
     cluster.pass(Duration::from_secs(3));
     cluster.pass(10 * MS);
     let since = cluster.now;
-    assert_eq!(cluster.bursts(rate, "b", &[(0, 25), (1, 25), (2, 25)]), [Outcome::Within; 75]);
+    assert_eq!(cluster.bursts(rate, "b", &[(0, 25), (1, 25), (2, 25)]), [RateOutcome::Within; 75]);
     assert_eq!(cluster.now, since);
 }
 
-fn count(outcomes: &[Outcome], wanted: Outcome) -> u32 {
+fn count(outcomes: &[RateOutcome], wanted: RateOutcome) -> u32 {
     outcomes.iter().map(|outcome| u32::from(*outcome == wanted)).sum()
 }
 
@@ -231,8 +231,8 @@ fn pipelined_recipients_get_the_whole_rate() {
         let mut cluster = Cluster::new(3, 2 * MS);
         let rate = rate(&format!("{times}/1h"));
         let outcomes = cluster.bursts(rate, "a", &[(0, times + 5)]);
-        assert_eq!(count(&outcomes, Outcome::Within), times);
-        assert_eq!(count(&outcomes, Outcome::Over), 5);
+        assert_eq!(count(&outcomes, RateOutcome::Within), times);
+        assert_eq!(count(&outcomes, RateOutcome::Over), 5);
     }
 }
 
@@ -242,7 +242,7 @@ fn client_that_is_over_the_rate_waits_only_once() {
     let rate = rate("60/1h");
     cluster.bursts(rate, "a", &[(0, 60), (1, 60)]);
     let since = cluster.now;
-    assert_eq!(cluster.bursts(rate, "a", &[(2, 200)]), [Outcome::Over; 200]);
+    assert_eq!(cluster.bursts(rate, "a", &[(2, 200)]), [RateOutcome::Over; 200]);
     assert!(cluster.now - since < 50 * MS, "{:?}", cluster.now - since);
 }
 
@@ -253,7 +253,7 @@ fn high_rate_is_exceeded_although_tokens_keep_coming() {
         let rate = rate(&format!("{times}/1s"));
         // No node exceeds the rate by itself.
         let outcomes = cluster.bursts(rate, "a", &[(0, times), (1, times), (2, times)]);
-        assert!(count(&outcomes, Outcome::Over) > times, "{times}");
+        assert!(count(&outcomes, RateOutcome::Over) > times, "{times}");
     }
 }
 
@@ -263,16 +263,22 @@ fn rate_is_unknown_while_its_rest_is_on_a_silent_node() {
     let rate = rate("60/1h");
     cluster.down.insert(2);
     let outcomes = cluster.bursts(rate, "a", &[(0, 60)]);
-    assert_eq!((count(&outcomes, Outcome::Within), count(&outcomes, Outcome::Unknown)), (50, 10));
+    assert_eq!(
+        (count(&outcomes, RateOutcome::Within), count(&outcomes, RateOutcome::Unknown)),
+        (50, 10)
+    );
     // Nobody waits for that node again.
     let since = cluster.now;
-    assert_eq!(count(&cluster.bursts(rate, "b", &[(0, 60)]), Outcome::Unknown), 10);
+    assert_eq!(count(&cluster.bursts(rate, "b", &[(0, 60)]), RateOutcome::Unknown), 10);
     assert!(cluster.now - since < 100 * MS, "{:?}", cluster.now - since);
 
     cluster.down.clear();
     cluster.pass(Duration::from_secs(2));
     let outcomes = cluster.bursts(rate, "a", &[(0, 11)]);
-    assert_eq!((count(&outcomes, Outcome::Within), count(&outcomes, Outcome::Over)), (10, 1));
+    assert_eq!(
+        (count(&outcomes, RateOutcome::Within), count(&outcomes, RateOutcome::Over)),
+        (10, 1)
+    );
 }
 
 #[test]
@@ -286,8 +292,8 @@ fn tokens_that_are_lost_in_a_restart_are_not_taken_for_events() {
             (0..times).for_each(|_| cluster.nodes[node].refund(rate, rate.id("a"), cluster.now));
             cluster.restart(node);
             let outcomes = cluster.bursts(rate, "a", &[((node + 1) % 3, times)]);
-            assert_eq!(count(&outcomes, Outcome::Over), 0, "{times} at node {node}");
-            unknown += count(&outcomes, Outcome::Unknown);
+            assert_eq!(count(&outcomes, RateOutcome::Over), 0, "{times} at node {node}");
+            unknown += count(&outcomes, RateOutcome::Unknown);
         }
         assert!(unknown > 0, "no token of {times} was lost");
     }
@@ -306,8 +312,8 @@ fn steady_stream_on_all_nodes_exceeds_the_rate() {
                 cluster.outcome(event % 3, rate, "a")
             })
             .collect();
-        let over = count(&outcomes, Outcome::Over);
-        let unknown = count(&outcomes, Outcome::Unknown);
+        let over = count(&outcomes, RateOutcome::Over);
+        let unknown = count(&outcomes, RateOutcome::Unknown);
         assert!(over > unknown, "{over} over and {unknown} unknown at {percent} % of {times}");
     }
 }
@@ -347,7 +353,7 @@ proptest! {
                 cluster.pass(5 * MS);
             }
             let outcomes = cluster.bursts(rate, "a", &sessions);
-            prop_assert!(outcomes.iter().all(|it| *it == Outcome::Within), "{outcomes:?}");
+            prop_assert!(outcomes.iter().all(|it| *it == RateOutcome::Within), "{outcomes:?}");
             cluster.pass(pause * MS);
         }
     }
@@ -394,8 +400,9 @@ fn small_rate_lets_an_event_through_although_a_node_is_down() {
 #[ignore = "slow"]
 fn known_keys_are_limited_although_the_table_is_full() {
     let (mut table, rate, now) = (Table::default(), rate("1/1h"), SystemClock.instant());
-    let mut over =
-        |key: usize, now| table.charge(rate, rate.id(&key.to_string()), now) == Some(Outcome::Over);
+    let mut over = |key: usize, now| {
+        table.charge(rate, rate.id(&key.to_string()), now) == Some(RateOutcome::Over)
+    };
     for key in 0..table::COUNTERS_MAX {
         assert!(!over(key, now));
     }
@@ -504,9 +511,9 @@ fn refunded_tokens_are_available_at_every_node() {
                 cluster.pass(Duration::from_secs(3));
             }
             let outcomes = cluster.bursts(rate, "a", &[((first + 1) % 3, times)]);
-            assert_eq!(count(&outcomes, Outcome::Within), times, "{times} at node {first}");
+            assert_eq!(count(&outcomes, RateOutcome::Within), times, "{times} at node {first}");
             let more = cluster.bursts(rate, "a", &[(first, times), ((first + 2) % 3, times)]);
-            assert!(count(&more, Outcome::Within) <= times / 4, "{times} at node {first}");
+            assert!(count(&more, RateOutcome::Within) <= times / 4, "{times} at node {first}");
         }
     }
 }
@@ -524,10 +531,10 @@ fn restart_neither_renews_a_rate_nor_loses_its_rest() {
             (0..nodes).for_each(|node| cluster.resume(node));
             cluster.pass(Duration::from_secs(10));
             let outcomes = cluster.bursts(rate, "a", &[(nodes - 1, times)]);
-            let passed = before + count(&outcomes, Outcome::Within);
+            let passed = before + count(&outcomes, RateOutcome::Within);
             let expected = times..=times + times / 4;
             assert!(expected.contains(&passed), "{passed} of {times} with {nodes} nodes");
-            assert_eq!(count(&outcomes, Outcome::Unknown), 0, "{times} with {nodes} nodes");
+            assert_eq!(count(&outcomes, RateOutcome::Unknown), 0, "{times} with {nodes} nodes");
         }
     }
 }
@@ -541,5 +548,9 @@ fn idle_connections_do_not_raise_the_limit() {
         cluster.pass(400 * MS);
     }
     let outcomes = cluster.bursts(rate, "a", &[(0, 60), (1, 60), (2, 60)]);
-    assert!(count(&outcomes, Outcome::Within) <= 80, "{}", count(&outcomes, Outcome::Within));
+    assert!(
+        count(&outcomes, RateOutcome::Within) <= 80,
+        "{}",
+        count(&outcomes, RateOutcome::Within)
+    );
 }

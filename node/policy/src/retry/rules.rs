@@ -37,23 +37,25 @@ struct Line {
 }
 
 impl RetryRules {
-    /// Returns the retry rule for an address. `None`: the policy has no `retry` block.
+    /// Returns the retry rule for an address, or `None` if the policy has no `retry` block.
     pub(crate) fn rule(
         &self,
         definitions: &Definitions,
         address: &str,
         error: &DeliveryError,
     ) -> Option<&RetryRule> {
-        let domain = AddrSpec::new(address).domain();
-        let fits = |line: &&Line| {
-            let listed = |list: &Option<List>, subject| {
-                list.as_ref().is_none_or(|list| definitions.holds(list, subject))
-            };
-            listed(&line.domains, Subject::Domain(domain))
-                && listed(&line.addresses, Subject::Address(address))
-                && (line.errors.is_empty() || line.errors.iter().any(|p| p.matches(error)))
-        };
-        self.lines.iter().find(fits).map(|line| &line.rule)
+        let line = self.lines.iter().find(|line| line.matches(definitions, address, error))?;
+        Some(&line.rule)
+    }
+}
+
+impl Line {
+    fn matches(&self, definitions: &Definitions, address: &str, error: &DeliveryError) -> bool {
+        let domain = Subject::Domain(AddrSpec::new(address).domain());
+        let address = Subject::Address(address);
+        self.domains.as_ref().is_none_or(|list| definitions.holds(list, domain))
+            && self.addresses.as_ref().is_none_or(|list| definitions.holds(list, address))
+            && (self.errors.is_empty() || self.errors.iter().any(|pattern| pattern.matches(error)))
     }
 }
 
@@ -92,14 +94,9 @@ fn line(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Line> {
     if let Err(error) = &rule {
         compiler.errors.at(entry.span(), error.to_string());
     }
-    let mut list = |name: &str, kind| {
-        setting.option(name).map(|entry| {
-            let mut items = Vec::new();
-            compiler.words(kind, entry, &mut items);
-            List { items }
-        })
-    };
-    let (domains, addresses) = (list("domains", Kind::Domains), list("addresses", Kind::Addresses));
+
+    let domains = list_option(setting, "domains", Kind::Domains, compiler);
+    let addresses = list_option(setting, "addresses", Kind::Addresses, compiler);
     let mut errors = Vec::new();
     if let Some(entry) = setting.option("errors") {
         let words = text(entry, "names of errors", &mut compiler.errors).unwrap_or_default();
@@ -113,6 +110,19 @@ fn line(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Line> {
         }
     }
     Some(Line { domains, addresses, errors, rule: rule.ok()? })
+}
+
+/// Compiles an option whose value is a list, if it is given.
+fn list_option(
+    setting: &Setting<'_>,
+    name: &str,
+    kind: Kind,
+    compiler: &mut Compiler<'_>,
+) -> Option<List> {
+    let entry = setting.option(name)?;
+    let mut items = Vec::new();
+    compiler.words(kind, entry, &mut items);
+    Some(List { items })
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
-//! BATV, bounce address tag validation (draft-levine-smtp-batv): `prvs=KDDDSSSSSS=local@domain` is `local@domain` with the
-//! number of a secret, the day on which the tag expires, and a signature.
+//! Bounce address tag validation (BATV, draft-levine-smtp-batv).
+//!
+//! The sender `local@domain` becomes `prvs=KDDDSSSSSS=local@domain`. `K` is the last digit of the
+//! secret's number, `DDD` is the day on which the tag expires, and `SSSSSS` is a signature.
 
 use data_encoding::HEXLOWER;
 use ppsw_mail::AddrSpec;
@@ -14,15 +16,23 @@ const DAYS: u64 = 1_000;
 
 const PREFIX: &str = "prvs=";
 
+/// The length of `KDDD`.
+const TAG_LENGTH: usize = 4;
+
+/// The number of bytes of the HMAC that make up the signature.
+const SIGNATURE_BYTES: usize = 3;
+
+/// Whether a local part looks tagged. The tag is not verified.
 pub(super) fn is_tagged(local: &str) -> bool {
-    rest(local).is_some()
+    strip_prefix(local).is_some()
 }
 
-fn rest(local: &str) -> Option<&str> {
+fn strip_prefix(local: &str) -> Option<&str> {
     let (start, rest) = local.split_at_checked(PREFIX.len())?;
-    start.eq_ignore_ascii_case(PREFIX).then_some(rest)
+    if start.eq_ignore_ascii_case(PREFIX) { Some(rest) } else { None }
 }
 
+/// Returns the tagged sender, or `None` if it has no domain or is tagged already.
 pub(super) fn encode(secret: &PathSecret, day: u64, sender: &str) -> Option<String> {
     let (local, _) = AddrSpec::new(sender).parts()?;
     if is_tagged(local) {
@@ -32,30 +42,35 @@ pub(super) fn encode(secret: &PathSecret, day: u64, sender: &str) -> Option<Stri
     Some(format!("{PREFIX}{tag}{}={sender}", signature(secret, &tag, sender)))
 }
 
-/// Returns the address without its tag.
+/// Returns the address without its tag, or `None` if the tag is malformed, expired or forged.
 pub(super) fn decode(
     secrets: &[PathSecret],
     day: u64,
     local: &str,
     domain: &str,
 ) -> Option<String> {
-    let (tag, local) = rest(local)?.split_once('=')?;
-    let (tag, signed) = tag.split_at_checked(4)?;
-    let (number, expires) = tag.split_at_checked(1)?;
-    let (number, expires): (u32, u64) = (number.parse().ok()?, expires.parse().ok()?);
-    // One more day, for a node whose clock is ahead.
-    if (expires + DAYS - day % DAYS) % DAYS > VALID_DAYS + 1 {
+    let (signed_tag, local) = strip_prefix(local)?.split_once('=')?;
+    let (tag, given_signature) = signed_tag.split_at_checked(TAG_LENGTH)?;
+    let (secret_digit, expiry_day) = tag.split_at_checked(1)?;
+    let secret_digit: u32 = secret_digit.parse().ok()?;
+    let expiry_day: u64 = expiry_day.parse().ok()?;
+
+    // Allow one more day, in case the clock of the node that made the tag is ahead.
+    let days_left = (expiry_day + DAYS - day % DAYS) % DAYS;
+    if days_left > VALID_DAYS + 1 {
         return None;
     }
+
     let address = format!("{local}@{domain}");
-    let is_genuine = |secret: &PathSecret| {
-        secret.number % 10 == number
-            && signature(secret, tag, &address).eq_ignore_ascii_case(signed)
-    };
-    secrets.iter().any(is_genuine).then_some(address)
+    for secret in secrets.iter().filter(|secret| secret.number % 10 == secret_digit) {
+        if signature(secret, tag, &address).eq_ignore_ascii_case(given_signature) {
+            return Some(address);
+        }
+    }
+    None
 }
 
 fn signature(secret: &PathSecret, tag: &str, address: &str) -> String {
     let signed = secret.sign(&format!("{tag}{address}"));
-    HEXLOWER.encode(&signed.as_ref()[..3])
+    HEXLOWER.encode(&signed.as_ref()[..SIGNATURE_BYTES])
 }

@@ -92,41 +92,50 @@ impl ReturnPaths {
         *self.0.secrets.write_locked() = secrets;
     }
 
-    /// Says whether the cluster has reached [`ESCAPING_LEVEL`].
+    /// Sets whether SRS may escape local parts. Allow it only once all nodes can decode them.
     pub fn allow_escaping(&self, allowed: bool) {
         self.0.may_escape.store(allowed, Ordering::Relaxed);
     }
 
-    /// Returns the sender for a forwarded message, in our own domain. `None`: it is such an address
-    /// already, or does not fit into one.
+    /// Returns the SRS sender in `domain` for a forwarded message. Returns `None` if the sender is
+    /// such an address already, or does not fit into one.
     ///
     /// The local part may exceed 64 octets. Few servers enforce that limit, while the original
-    /// sender would fail SPF at most.
+    /// sender would fail the SPF check of most servers.
     pub(crate) fn forwarded(&self, sender: &str, domain: &str) -> Option<String> {
         if Self::tag_kind(sender, Some(domain)) == Some(TagKind::Srs) {
             return None;
         }
-        // The domain becomes a piece of the local part, where it could not be converted any more.
+        // Convert the domain now, because that is impossible once it is inside the local part.
         let sender = &*preferably_ascii(sender);
         let may_escape = self.0.may_escape.load(Ordering::Relaxed);
-        self.kind(|secret, day| {
+        self.encode_with(|secret, day| {
             Some(format!("{}@{domain}", srs::encode(secret, day, sender, may_escape)?))
         })
     }
 
-    /// Returns the tagged form of the sender of one of our users. Mail also arrives without a tag,
-    /// so it is not worth a local part that is too long.
+    /// Adds a BATV tag to the sender address of one of our users. Returns `None` if the local part
+    /// would become too long, since the mail can be delivered without a tag.
     pub(crate) fn tagged(&self, sender: &str) -> Option<String> {
         // A host without SMTPUTF8 gets the domain in ASCII, and its bounce must match the signature.
         let sender = &*preferably_ascii(sender);
-        let tagged = self.kind(|secret, day| batv::encode(secret, day, sender))?;
-        (AddrSpec::new(&tagged).parts()?.0.len() <= LOCAL_PART_BYTES_MAX).then_some(tagged)
+        let tagged = self.encode_with(|secret, day| batv::encode(secret, day, sender))?;
+        let (local, _) = AddrSpec::new(&tagged).parts()?;
+        if local.len() > LOCAL_PART_BYTES_MAX {
+            return None;
+        }
+        Some(tagged)
     }
 
-    fn kind(&self, encode: impl Fn(&PathSecret, u64) -> Option<String>) -> Option<String> {
+    /// Calls `encode` with the newest secret and the current day, and returns its result if that
+    /// is a valid address.
+    fn encode_with(&self, encode: impl Fn(&PathSecret, u64) -> Option<String>) -> Option<String> {
         let secrets = self.0.secrets.read_locked();
         let encoded = encode(secrets.last()?, self.day())?;
-        (encoded.len() <= ADDRESS_BYTES_MAX && mailbox_fault(&encoded).is_none()).then_some(encoded)
+        if encoded.len() > ADDRESS_BYTES_MAX || mailbox_fault(&encoded).is_some() {
+            return None;
+        }
+        Some(encoded)
     }
 
     /// Returns the kind of tag that an address appears to have, without verifying it.
@@ -136,14 +145,16 @@ impl ReturnPaths {
         if batv::is_tagged(local) {
             return Some(TagKind::Batv);
         }
-        (srs::is_rewritten(local) && domain.eq_ignore_ascii_case(srs_domain?))
-            .then_some(TagKind::Srs)
+        if srs::is_rewritten(local) && domain.eq_ignore_ascii_case(srs_domain?) {
+            return Some(TagKind::Srs);
+        }
+        None
     }
 
-    /// Returns the original address. `None`: the tag is not ours, or has expired.
-    /// `srs_domain`: the domain of [`Self::forwarded`].
+    /// Returns the original of a tagged address, or `None` if the tag is not ours or has expired.
+    /// `srs_domain` is the domain that was given to [`Self::forwarded`].
     pub(crate) fn restore(&self, address: &str, srs_domain: Option<&str>) -> Option<String> {
-        // Nearly all addresses end here.
+        // Nearly all addresses have no tag, so check that before taking the lock.
         let kind = Self::tag_kind(address, srs_domain)?;
         let (local, domain) = AddrSpec::new(address).parts()?;
         let local = &*unquoted(local);

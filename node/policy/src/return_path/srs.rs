@@ -1,12 +1,16 @@
-//! SRS, the sender rewriting scheme: `SRS0=HASH=DAY=domain=local@us` stands for `local@domain`, and bounces to it come to
-//! us first. If the sender is such an address of another forwarder, `SRS1=HASH=forwarder==…@us` leads back to it.
+//! The sender rewriting scheme (SRS), which gives forwarded mail a sender in our own domain.
+//! Bounces then come to us, and we decode the address to pass them on. There are two forms:
 //!
-//! Some servers refuse senders with `/`, which is a digit of the hash. All nodes must compute the same hash, whatever
-//! their version, so the encoder avoids the digit by choosing another text to sign.
+//! - `SRS0=HASH=DAY=domain=local@us` stands for `local@domain`.
+//! - `SRS1=HASH=forwarder=PAYLOAD@us` stands for `SRS0PAYLOAD@forwarder`, an address that another
+//!   forwarder has made. The payload begins with a separator, and is opaque to us.
+//!
+//! The hash is in base64, but some servers refuse senders that contain `/`. The alphabet cannot
+//! change, because nodes of all versions must compute the same hash. Instead, the encoder backdates
+//! the address until its hash has no `/`.
 
-use std::{borrow::Cow, fmt::Write as _};
+use std::fmt::Write as _;
 
-use aws_lc_rs::hmac;
 use ppsw_mail::AddrSpec;
 
 use super::PathSecret;
@@ -17,28 +21,39 @@ const VALID_DAYS: u64 = 21;
 /// Days are counted modulo this number.
 const DAYS: u64 = 1 << 10;
 
-/// Days by which an address may be backdated. One hash in 16 has a `/`, so all of them have one for
-/// fewer than one sender in a billion.
+/// The most days by which an address is backdated. One hash in 16 contains a `/`, so fewer than one
+/// sender in a billion has no usable day.
 const BACKDATED_DAYS_MAX: u64 = 7;
 
 /// Follows the day if the local part is escaped as in RFC 3461 §4 (`+2F` for `/`).
 const ESCAPED: &str = "X";
 
+/// The characters that may follow `SRS0` or `SRS1`.
+const SEPARATORS: [char; 3] = ['=', '-', '+'];
+
 const BASE32: &[u8; 32] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
-const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+
+/// The number of bytes of the signature that make up the hash, as in other implementations.
+const HASH_BYTES: usize = 3;
 
 /// Whether a local part has the form of a rewritten sender.
 pub(super) fn is_rewritten(local: &str) -> bool {
-    after(local, "SRS0").or_else(|| after(local, "SRS1")).is_some()
+    strip_prefix(local, "SRS0").is_some() || strip_prefix(local, "SRS1").is_some()
 }
 
-/// Returns what follows a word, with its separator.
-fn after<'a>(local: &'a str, word: &str) -> Option<&'a str> {
-    let (start, rest) = local.split_at_checked(word.len())?;
-    (start.eq_ignore_ascii_case(word) && rest.starts_with(['=', '-', '+'])).then_some(rest)
+/// Removes a prefix, ignoring case. The rest must begin with a separator, which is kept.
+fn strip_prefix<'a>(local: &'a str, prefix: &str) -> Option<&'a str> {
+    let (start, rest) = local.split_at_checked(prefix.len())?;
+    if start.eq_ignore_ascii_case(prefix) && rest.starts_with(SEPARATORS) {
+        Some(rest)
+    } else {
+        None
+    }
 }
 
-/// Returns the new local part. `may_escape`: all nodes can decode escaped local parts.
+/// Returns the local part that stands for `sender`, or `None` if the sender has no domain.
+///
+/// Set `may_escape` only if all nodes can decode escaped local parts.
 pub(super) fn encode(
     secret: &PathSecret,
     day: u64,
@@ -46,37 +61,115 @@ pub(super) fn encode(
     may_escape: bool,
 ) -> Option<String> {
     let (local, domain) = AddrSpec::new(sender).parts()?;
-    let escapes = may_escape && local.contains(['/', '"']);
-    // The last forwarder must not become longer than the one before.
-    let earlier = after(local, "SRS0").map(|rest| (domain, rest));
-    let earlier = earlier.or_else(|| after(local, "SRS1").and_then(first_forwarder));
-    // This form has no day to vary. If it has a `/`, the other form stands for any address too.
-    if let Some(short) = earlier.map(|(host, rest)| further(secret, host, rest))
-        && !short.contains('/')
-    {
-        return Some(short);
+
+    // SRS1 names only the first forwarder, so that the address does not grow with every hop.
+    if let Some((forwarder, payload)) = first_forwarder(local, domain) {
+        let encoded = encode_srs1(secret, forwarder, payload);
+        // SRS1 cannot be backdated. To avoid a `/`, fall back on SRS0, which can wrap any address.
+        if !encoded.contains('/') {
+            return Some(encoded);
+        }
     }
-    let (form, local) = if escapes { (ESCAPED, escape(local)) } else { ("", local.to_owned()) };
-    let digit = |at: u64| char::from(BASE32[usize::try_from(at % 32).unwrap_or_default()]);
-    let dated = |back: u64| {
-        let day = (day + DAYS - back) % DAYS;
-        let text = format!("{}{}{form}={domain}={local}", digit(day / 32), digit(day));
-        (hash(secret, &text), text)
+
+    let address = if may_escape && local.contains(['/', '"']) {
+        format!("{ESCAPED}={domain}={}", escape(local))
+    } else {
+        ["=", domain, "=", local].concat()
     };
-    let clean = (0..=BACKDATED_DAYS_MAX).map(dated).find(|(hash, _)| !hash.contains('/'));
-    let (hash, text) = clean.unwrap_or_else(|| dated(0));
-    Some(format!("SRS0={hash}={text}"))
+    Some(encode_srs0(secret, day, &address))
 }
 
-/// Escapes `/`, and the characters that only a quoted local part may contain.
-fn escape(local: &str) -> String {
-    local.chars().fold(String::new(), |mut text, c| {
-        match c.is_ascii_alphanumeric() || !c.is_ascii() || "=-_.".contains(c) {
-            true => text.push(c),
-            false => _ = write!(text, "+{:02X}", u32::from(c)),
+/// Returns the first forwarder and its payload, if the sender has been rewritten before.
+fn first_forwarder<'a>(local: &'a str, domain: &'a str) -> Option<(&'a str, &'a str)> {
+    if let Some(payload) = strip_prefix(local, "SRS0") {
+        return Some((domain, payload));
+    }
+    let (_hash, text) = split_hash(strip_prefix(local, "SRS1")?)?;
+    text.split_once('=').filter(|(_, payload)| payload.starts_with(SEPARATORS))
+}
+
+/// Dates and signs `address`, which is the whole text that follows the day.
+fn encode_srs0(secret: &PathSecret, today: u64, address: &str) -> String {
+    for days_back in 0..=BACKDATED_DAYS_MAX {
+        let text = prepend_day(today + DAYS - days_back, address);
+        let hash = hash(secret, &text);
+        if !hash.contains('/') {
+            return format!("SRS0={hash}={text}");
         }
-        text
-    })
+    }
+
+    let text = prepend_day(today, address);
+    format!("SRS0={}={text}", hash(secret, &text))
+}
+
+fn encode_srs1(secret: &PathSecret, forwarder: &str, payload: &str) -> String {
+    let text = format!("{forwarder}={payload}");
+    format!("SRS1={}={text}", hash(secret, &srs1_signed_text(&text)))
+}
+
+/// Returns the text that SRS1 signs. The prefix keeps its hash from being valid for SRS0.
+fn srs1_signed_text(text: &str) -> String {
+    format!("SRS1={text}")
+}
+
+/// Returns the address that a local part stands for, unless it is malformed, forged or expired.
+pub(super) fn decode(secrets: &[PathSecret], day: u64, local: &str) -> Option<String> {
+    match strip_prefix(local, "SRS0") {
+        Some(payload) => decode_srs0(secrets, day, payload),
+        None => decode_srs1(secrets, strip_prefix(local, "SRS1")?),
+    }
+}
+
+fn decode_srs0(secrets: &[PathSecret], today: u64, payload: &str) -> Option<String> {
+    let (hash, text) = split_hash(payload)?;
+    if !is_valid_hash(secrets, text, hash) {
+        return None;
+    }
+
+    let (timestamp, address) = text.split_once('=')?;
+    let (day, marker) = timestamp.split_at_checked(2)?;
+    // Count from tomorrow, in case the clock of the node that made the address is ahead.
+    let age = (today + 1 + DAYS - parse_day(day)?) % DAYS;
+    if age > VALID_DAYS + 1 {
+        return None;
+    }
+
+    let (domain, local) = address.split_once('=')?;
+    if marker.is_empty() {
+        Some(format!("{local}@{domain}"))
+    } else if marker.eq_ignore_ascii_case(ESCAPED) {
+        Some(format!("{}@{domain}", unescape(local)?))
+    } else {
+        None
+    }
+}
+
+fn decode_srs1(secrets: &[PathSecret], after_prefix: &str) -> Option<String> {
+    let (hash, text) = split_hash(after_prefix)?;
+    if !is_valid_hash(secrets, &srs1_signed_text(text), hash) {
+        return None;
+    }
+    let (forwarder, payload) = text.split_once('=')?;
+    Some(format!("SRS0{payload}@{forwarder}"))
+}
+
+/// Splits `=HASH=TEXT` into the hash and the text. It may begin with any separator.
+fn split_hash(after_prefix: &str) -> Option<(&str, &str)> {
+    after_prefix.get(1..)?.split_once('=')
+}
+
+/// Escapes all ASCII characters but letters, digits and `=-_.`. This removes `/` and everything
+/// that would need quotes.
+fn escape(local: &str) -> String {
+    let mut escaped = String::new();
+    for c in local.chars() {
+        if c.is_ascii_alphanumeric() || !c.is_ascii() || "=-_.".contains(c) {
+            escaped.push(c);
+        } else {
+            let _ = write!(escaped, "+{:02X}", u32::from(c));
+        }
+    }
+    escaped
 }
 
 fn unescape(local: &str) -> Option<String> {
@@ -90,62 +183,30 @@ fn unescape(local: &str) -> Option<String> {
     Some(text)
 }
 
-fn further(secret: &PathSecret, forwarder: &str, rest: &str) -> String {
-    let text = format!("{forwarder}={rest}");
-    format!("SRS1={}={text}", hash(secret, &signed(&text, false)))
+/// Puts a day before `address`, as two digits of base32.
+fn prepend_day(day: u64, address: &str) -> String {
+    let day = usize::try_from(day % DAYS).unwrap_or_default();
+    let high = char::from(BASE32[day / BASE32.len()]);
+    let low = char::from(BASE32[day % BASE32.len()]);
+    format!("{high}{low}{address}")
 }
 
-/// Returns the text that is signed. The two forms must not be interchangeable.
-fn signed(text: &str, is_first: bool) -> Cow<'_, str> {
-    if is_first { Cow::Borrowed(text) } else { Cow::Owned(format!("SRS1={text}")) }
+fn parse_day(digits: &str) -> Option<u64> {
+    let [high, low] = *digits.as_bytes() else { return None };
+    u64::try_from(base32_value(high)? * BASE32.len() + base32_value(low)?).ok()
 }
 
-/// Splits `=HASH=forwarder=REST` into the forwarder and its part, which begins with a separator.
-fn first_forwarder(rest: &str) -> Option<(&str, &str)> {
-    let (_, rest) = rest.get(1..)?.split_once('=')?;
-    rest.split_once('=').filter(|(_, rest)| rest.starts_with(['=', '-', '+']))
+fn base32_value(digit: u8) -> Option<usize> {
+    BASE32.iter().position(|known| known.eq_ignore_ascii_case(&digit))
 }
 
-/// Returns the address that a local part stands for.
-pub(super) fn decode(secrets: &[PathSecret], day: u64, local: &str) -> Option<String> {
-    let (rest, is_first) = match after(local, "SRS0") {
-        Some(rest) => (rest, true),
-        None => (after(local, "SRS1")?, false),
-    };
-    let (found, text) = rest.get(1..)?.split_once('=')?;
-    // Some servers change the case of local parts.
-    let signed = signed(text, is_first);
-    if !secrets.iter().any(|secret| hash(secret, &signed).eq_ignore_ascii_case(found)) {
-        return None;
-    }
-    if !is_first {
-        let (host, rest) = text.split_once('=')?;
-        return Some(format!("SRS0{rest}@{host}"));
-    }
-    let (when, address) = text.split_once('=')?;
-    let digit = |digit: u8| BASE32.iter().position(|known| known.eq_ignore_ascii_case(&digit));
-    let (when, form) = when.split_at_checked(2)?;
-    let [high, low] = when.as_bytes() else { return None };
-    let made = u64::try_from(digit(*high)? * 32 + digit(*low)?).ok()?;
-    // A node whose clock is ahead may have made it tomorrow.
-    let age = (day + 1 + DAYS - made) % DAYS;
-    if age > VALID_DAYS + 1 {
-        return None;
-    }
-    let (domain, local) = address.split_once('=')?;
-    let local = match form {
-        "" => local.to_owned(),
-        _ if form.eq_ignore_ascii_case(ESCAPED) => unescape(local)?,
-        _ => return None,
-    };
-    Some(format!("{local}@{domain}"))
+/// Whether one of the secrets has made this hash. Case is ignored, because some servers change it.
+fn is_valid_hash(secrets: &[PathSecret], text: &str, given_hash: &str) -> bool {
+    secrets.iter().any(|secret| hash(secret, text).eq_ignore_ascii_case(given_hash))
 }
 
-/// Returns the first 24 bits of the signature, as other implementations do.
+/// Returns the start of the signature in base64.
 fn hash(secret: &PathSecret, text: &str) -> String {
-    let tag: hmac::Tag = secret.sign(text);
-    let bits =
-        tag.as_ref().iter().take(3).fold(0_usize, |bits, byte| bits << 8 | usize::from(*byte));
-    let digit = |shift: usize| char::from(BASE64[bits >> shift & 63]);
-    [18, 12, 6, 0].map(digit).iter().collect()
+    let signature = secret.sign(text);
+    data_encoding::BASE64.encode(&signature.as_ref()[..HASH_BYTES])
 }

@@ -27,7 +27,7 @@ pub(super) enum Replacer {
 }
 
 impl Replacer {
-    /// Returns the new address. `None`: the rule does not match.
+    /// Returns the new address, or `None` if the rule does not match.
     pub(super) fn apply(&self, found: &Match<'_>) -> Option<Result<NewAddress, Misfit>> {
         let definitions = found.definitions;
         match self {
@@ -46,9 +46,11 @@ impl Replacer {
                 let stays = *is_exempt
                     || *parent == domain
                     || definitions.holds(except, Subject::LocalPart(&unquoted(local)));
+                if stays {
+                    return None;
+                }
                 let domain = Some(parent.clone());
-                (!stays)
-                    .then(|| Ok(NewAddress { local: local.to_owned(), domain, ..<_>::default() }))
+                Some(Ok(NewAddress { local: local.to_owned(), domain, ..NewAddress::default() }))
             }
         }
     }
@@ -69,9 +71,6 @@ pub(super) fn masquerade(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> 
     let words = text(entry, "domains", &mut compiler.errors)?.split_whitespace().map(negation);
     let domains: Vec<(bool, String)> =
         words.map(|(is_exempt, domain)| (is_exempt, canonical(domain).into_owned())).collect();
-    let is_label = |label: &str| {
-        !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
-    };
     if domains.is_empty() || !domains.iter().all(|(_, domain)| domain.split('.').all(is_label)) {
         let what = "expected domains separated by spaces, like \"!lab.example.org example.org\"";
         compiler.errors.at(entry.span(), what);
@@ -81,4 +80,8 @@ pub(super) fn masquerade(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> 
         compiler.words(Kind::LocalParts, entry, &mut except.items);
     }
     Some(Replacer::Masquerade { domains, except })
+}
+
+fn is_label(label: &str) -> bool {
+    !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
 }

@@ -1,4 +1,7 @@
 //! Makes the account ids that messages carry, and finds the people for whom they stand.
+//!
+//! An address can pass from one person to another. An [`AccountId`] therefore pairs it with a time,
+//! and the [`History`] of the address tells who held it then.
 
 use ppsw_base::{AccountId, Owner};
 
@@ -25,6 +28,7 @@ impl Routes<'_> {
         self.mailbox_for_mail(address).map_or(Owner::Nobody, |mailbox| self.owner_at(mailbox))
     }
 
+    /// Returns the current owner of a mailbox, which is nobody if its holder has left.
     pub(crate) fn owner_at(&self, mailbox: Mailbox) -> Owner {
         let history = self.history(&mailbox.address);
         if !history.periods.is_empty() && self.holder(&mailbox).is_none() {
@@ -61,7 +65,7 @@ impl Routes<'_> {
     /// Returns the mailbox with this main address, if this person holds it.
     fn mailbox_of(&self, person: &str, address: &str) -> Option<Mailbox> {
         let mailbox = self.own_mailbox(address)?;
-        (self.holder(&mailbox)? == person).then_some(mailbox)
+        if self.holder(&mailbox)? == person { Some(mailbox) } else { None }
     }
 
     /// Returns the id of the person who gets the mail for an address now.
@@ -69,11 +73,11 @@ impl Routes<'_> {
         self.holder(&self.mailbox_for_mail(address)?)
     }
 
+    /// Returns the person who held the address of an account id at the time in that id.
     pub(crate) fn person_of(&self, id: &AccountId) -> Person {
         let history = self.history(&id.address);
-        let is_erased = |period: &Period| period.id == NOBODY && period.contains(id.since_ms);
         let person = match history.id_at(id.since_ms) {
-            Some(NOBODY) if history.periods.iter().any(is_erased) => return Person::Removed,
+            Some(NOBODY) if is_erased_at(&history.periods, id.since_ms) => return Person::Removed,
             Some(NOBODY) => None,
             Some(person) => self.heir(&history, id).or_else(|| Some(person.to_owned())),
             None if history.periods.is_empty() => self.recipient_id(&id.address),
@@ -86,18 +90,29 @@ impl Routes<'_> {
     /// became their alias. The mail that it got in between is theirs.
     fn heir(&self, history: &History, id: &AccountId) -> Option<String> {
         let renamed = history.period_ended_by_rename(&self.definitions.tables)?;
-        let is_later = renamed.until_ms <= id.since_ms;
-        is_later.then(|| self.recipient_id(&id.address)).flatten().filter(|it| *it == renamed.id)
+        if id.since_ms < renamed.until_ms {
+            return None;
+        }
+        self.recipient_id(&id.address).filter(|person| *person == renamed.id)
     }
 
     /// Returns the present main address of a person, unless they have left. `known` is one that they
     /// have had.
     pub(crate) fn present_address(&self, person: &str, known: &str) -> Option<String> {
         let tables = &self.definitions.tables;
-        let same = self.mailbox(known).filter(|it| self.holder(it).is_some_and(|id| id == person));
-        if same.is_some() || !tables.has(NAMES) {
-            return same.map(|mailbox| mailbox.address);
+        if let Some(mailbox) = self.mailbox(known)
+            && self.holder(&mailbox).is_some_and(|holder| holder == person)
+        {
+            return Some(mailbox.address);
+        }
+        if !tables.has(NAMES) {
+            return None;
         }
         History::addresses_of(tables, person).find(|it| self.mailbox_of(person, it).is_some())
     }
+}
+
+/// Whether the person who held an address at this time has been erased from its history.
+fn is_erased_at(periods: &[Period], at_ms: u64) -> bool {
+    periods.iter().any(|period| period.id == NOBODY && period.contains(at_ms))
 }

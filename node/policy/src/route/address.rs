@@ -1,4 +1,7 @@
 //! An address on its way through the routers.
+//!
+//! A redirection replaces an [`Address`] by its children, and becomes their [`Ancestor`]. Each
+//! router sees the address through a [`View`], which also fills the placeholders of its templates.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -31,7 +34,9 @@ pub(super) struct Address {
     pub(super) domain: String,
     /// Local part in lower case, without unnecessary quotes.
     pub(super) folded: String,
+    /// The address that was redirected to this one.
     pub(super) from: Option<Arc<Ancestor>>,
+    /// The envelope sender that an earlier router has set with `errors-to`.
     pub(super) errors_to: Option<Arc<str>>,
     /// Indexes of routers that are not asked again about this address.
     pub(super) skip: Vec<usize>,
@@ -39,7 +44,8 @@ pub(super) struct Address {
     pub(super) step: Option<usize>,
     /// Index of the router whose blind copy has led to this address.
     pub(super) blind: Option<usize>,
-    /// Its local part has a route that a client has supplied elsewhere than in the recipient.
+    /// The local part contains a source route (`%`, `!` or `@`) that the rules for recipients have
+    /// not seen, because it comes from another value of the client, such as the sender.
     pub(super) has_unchecked_route: bool,
 }
 
@@ -66,10 +72,10 @@ impl Address {
         {
             return None;
         }
-        Some(Self::of(local, domain))
+        Some(Self::from_parts(local, domain))
     }
 
-    fn of(local: &str, domain: &str) -> Self {
+    fn from_parts(local: &str, domain: &str) -> Self {
         Self {
             local: local.to_owned(),
             domain: canonical(domain).into_owned(),
@@ -83,7 +89,7 @@ impl Address {
         }
     }
 
-    /// Adds the history of an address that comes from recorded expansions. `ancestors`: the
+    /// Adds the history of an address that comes from recorded expansions. `ancestors` are the
     /// expanded addresses, oldest first.
     pub(super) fn expanded(mut self, ancestors: &[&str], routers: &[Router]) -> Self {
         if ancestors.is_empty() {
@@ -92,8 +98,10 @@ impl Address {
         // The records do not name the router. A router that expands once would expand the same
         // address again, and a router with `repeat-use=#false` has seen the address already. So
         // assume that all of these took it.
-        let taken = |router: &Router| router.expands_once() || !router.repeat_use;
-        let taken: Vec<usize> = (0..routers.len()).filter(|i| taken(&routers[*i])).collect();
+        let taken: Vec<usize> = (0..routers.len())
+            .filter(|&index| routers[index].expands_once() || !routers[index].repeat_use)
+            .collect();
+
         for text in ancestors {
             let depth = self.depth() + 1;
             let key = canonical_address(&AddrSpec::new(text).meaning()).to_ascii_lowercase();
@@ -142,8 +150,8 @@ impl Address {
     }
 
     /// Copies the address without its history, optionally with another domain.
-    pub(super) fn again(&self, domain: Option<&str>) -> Self {
-        Self::of(&self.local, domain.unwrap_or(&self.domain))
+    pub(super) fn without_history(&self, domain: Option<&str>) -> Self {
+        Self::from_parts(&self.local, domain.unwrap_or(&self.domain))
     }
 
     /// Number of redirections that led to this address.
@@ -211,7 +219,7 @@ impl Address {
     }
 }
 
-/// Returns the text of a recipient as a value.
+/// Returns the text of a recipient, marked as client input so that it cannot act as syntax.
 pub(super) fn as_value(address: &Address) -> Filled {
     Filled::of_address(&address.text(), Origin::of_recipient(Role::At))
 }

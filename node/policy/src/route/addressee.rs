@@ -10,7 +10,7 @@ use ppsw_mail::{AddrSpec, message::Status};
 
 use super::{
     account_id::Person,
-    resolver::{AddressResolver, ROUTE_CONCURRENT, alone},
+    resolver::{AddressResolver, ROUTE_CONCURRENT, direct_target},
     router::Routes,
     target::{Acceptance, QueuedRecipient, RouteResult, Target},
 };
@@ -30,39 +30,43 @@ enum Detour {
 
 impl AddressResolver<'_> {
     pub(super) async fn route_all(&self, recipients: &[QueuedRecipient<'_>]) -> Vec<Vec<Target>> {
-        let route = |index| self.to_owner(&recipients[index]);
-        concurrently(0..recipients.len(), ROUTE_CONCURRENT, route).await
+        let indexes = 0..recipients.len();
+        concurrently(indexes, ROUTE_CONCURRENT, |index| self.route_to_owner(&recipients[index]))
+            .await
     }
 
     /// Routes a queued recipient to the people for whom it was accepted.
-    async fn to_owner(&self, asked: &QueuedRecipient<'_>) -> Vec<Target> {
+    async fn route_to_owner(&self, recipient: &QueuedRecipient<'_>) -> Vec<Target> {
         let routes = self.routes;
-        let may_have_changed = |accepted: &Acceptance<'_>| {
-            *accepted.owner != Owner::Redirected && routes.definitions.tables.has(NAMES)
+        let Some(accepted) =
+            recipient.accepted.filter(|it| routes.may_have_changed_hands(it.owner))
+        else {
+            return self.route(recipient).await;
         };
-        let Some(accepted) = asked.accepted.filter(may_have_changed) else {
-            return self.route(asked).await;
-        };
+
         let owner = accepted.owner.account();
-        if let Some(detour) = owner.and_then(|id| routes.detour(asked.address, id, accepted)) {
+        if let Some(detour) = owner.and_then(|id| routes.detour(recipient.address, id, accepted)) {
             // Boxed, so that the future of every recipient does not grow.
-            return Box::pin(self.follow(&detour, &[asked.address.to_owned()])).await;
+            return Box::pin(self.follow(&detour, &[recipient.address.to_owned()])).await;
         }
+
         let mut targets: Vec<Target> = Vec::new();
         let mut followed: Vec<Vec<String>> = Vec::new();
-        for target in self.route(asked).await {
+        for target in self.route(recipient).await {
             let Some((path, detour)) = routes.detour_on_way(&target, accepted) else {
                 targets.push(target);
                 continue;
             };
             if !followed.contains(&path) {
-                for mut instead in Box::pin(self.follow(&detour, &path)).await {
-                    instead.errors_to = instead.errors_to.or_else(|| target.errors_to.clone());
-                    targets.push(instead);
+                for mut replacement in Box::pin(self.follow(&detour, &path)).await {
+                    replacement.errors_to =
+                        replacement.errors_to.or_else(|| target.errors_to.clone());
+                    targets.push(replacement);
                 }
                 followed.push(path);
             }
         }
+
         if !followed.is_empty() {
             // A group may name a renamed member by both addresses.
             let mut keys = HashSet::new();
@@ -73,10 +77,12 @@ impl AddressResolver<'_> {
 
     /// Returns the targets that take the place of the last address of a path.
     async fn follow(&self, detour: &Detour, path: &[String]) -> Vec<Target> {
-        let (mut targets, parents) = match (detour, path.split_last()) {
-            (Detour::Moved(address), _) => (self.route(&QueuedRecipient::new(address)).await, path),
-            (Detour::Withheld, Some((address, parents))) => (vec![withheld(address)], parents),
-            (Detour::Withheld, None) => return Vec::new(),
+        let (mut targets, parents) = match detour {
+            Detour::Moved(address) => (self.route(&QueuedRecipient::new(address)).await, path),
+            Detour::Withheld => {
+                let Some((address, parents)) = path.split_last() else { return Vec::new() };
+                (vec![withheld(address)], parents)
+            }
         };
         for target in &mut targets {
             target.parents.splice(..0, parents.iter().cloned());
@@ -85,43 +91,58 @@ impl AddressResolver<'_> {
     }
 }
 
-/// Like all reasons of queued mail, this one begins with its status code.
+/// Defers an address whose owner has left. The reason begins with its status code, as it must for
+/// queued mail.
 fn withheld(address: &str) -> Target {
     let result = RouteResult::Defer(format!("{} {HAS_LEFT}", Status::OWNER_CHANGED));
-    Target { status: Some(Status::OWNER_CHANGED), ..alone(address, result) }
+    Target { status: Some(Status::OWNER_CHANGED), ..direct_target(address, result) }
 }
 
 impl Routes<'_> {
-    /// Checks whether an address still leads to the person with this account id.
+    /// Whether the history of addresses must be consulted for mail with this recorded owner.
+    fn may_have_changed_hands(&self, owner: &Owner) -> bool {
+        *owner != Owner::Redirected && self.definitions.tables.has(NAMES)
+    }
+
+    /// Returns the detour for an address that no longer leads to the person with this account id.
     fn detour(&self, address: &str, id: &AccountId, accepted: Acceptance<'_>) -> Option<Detour> {
         let history = self.history(&id.address);
         if history.periods.is_empty() {
             return None;
         }
-        let now = self.recipient_id(address);
+
+        let current_owner = self.recipient_id(address);
         let present = match self.person_of(id) {
-            Person::Known(person) if now.as_ref() == Some(&person) => return None,
+            Person::Known(person) if current_owner.as_ref() == Some(&person) => return None,
             Person::Known(person) => self.present_address(&person, &id.address),
             Person::Removed => None,
             Person::Unknown => return None,
         };
-        let way = self.way_of(address);
-        let is_own_name = way.contains(&id.address);
+
+        let path = self.addresses_on_path(address);
+        let is_own_name = path.contains(&id.address);
         if let Some(present) = present {
             let is_renamed = present != id.address && (is_own_name || !self.is_routed(address));
-            let is_former_name = way.first().is_some_and(|name| self.was_renamed(name, &present));
-            return (is_renamed || is_former_name).then_some(Detour::Moved(present));
+            let is_former_name = path.first().is_some_and(|name| self.was_renamed(name, &present));
+            return if is_renamed || is_former_name { Some(Detour::Moved(present)) } else { None };
         }
-        let is_withheld = match is_own_name {
-            true if history.passes_mail_on(id.since_ms) => false,
-            true => now.is_some() && !self.has_successor(&id.address),
-            false => now.is_some() && way.iter().any(|name| self.is_lost_alias(name, accepted)),
+
+        // The person has left.
+        let is_withheld = if is_own_name {
+            !history.passes_mail_on(id.since_ms)
+                && current_owner.is_some()
+                && !self.has_successor(&id.address)
+        } else {
+            current_owner.is_some() && path.iter().any(|name| self.is_lost_alias(name, accepted))
         };
-        (is_withheld || self.is_changing_hands(&id.address)).then_some(Detour::Withheld)
+        if is_withheld || self.is_changing_hands(&id.address) {
+            return Some(Detour::Withheld);
+        }
+        None
     }
 
     /// Returns the addresses through which an address leads, with and without their suffixes.
-    pub(crate) fn way_of(&self, address: &str) -> Vec<String> {
+    pub(crate) fn addresses_on_path(&self, address: &str) -> Vec<String> {
         let mailbox = self.mailbox(address).map(|mailbox| mailbox.address);
         let hops = self.trail(address).hops;
         hops.iter().flat_map(|hop| self.forms(&hop.address.key())).chain(mailbox).collect()
@@ -142,7 +163,7 @@ impl Routes<'_> {
     }
 
     /// Whether the administrator has passed a leaver's mail on, with an alias for exactly their main
-    /// address. A catch-all appoints nobody.
+    /// address. A catch-all does not count.
     fn has_successor(&self, leaver: &str) -> bool {
         self.is_alias(leaver) && self.own_mailbox(leaver).is_none()
     }
@@ -175,23 +196,39 @@ impl Routes<'_> {
         target: &Target,
         accepted: Acceptance<'_>,
     ) -> Option<(Vec<String>, Detour)> {
-        // An expansion is recorded first, and its addresses then come here themselves.
+        // The members of an expansion are checked later, when they are routed as recipients.
         if target.is_blind || matches!(target.result, RouteResult::Expand(_)) {
             return None;
         }
-        let path = || target.parents.iter().chain([&target.address]);
-        let first = AddrSpec::new(path().next()?).local();
-        path().enumerate().find_map(|(depth, address)| {
-            let is_addressed = AddrSpec::new(address).local().eq_ignore_ascii_case(first);
-            let mut forms = self.forms(address).into_iter();
-            let id =
-                forms.find_map(|main| self.former_owner(address, main, accepted, is_addressed))?;
-            let detour = self.detour(address, &id, accepted)?;
-            let now = self.recipient_id(address).map(Person::Known);
-            let is_recorded =
-                accepted.owner.account().is_some_and(|id| Some(self.person_of(id)) == now);
-            (!is_recorded).then(|| (path().take(depth + 1).cloned().collect(), detour))
-        })
+
+        let path = target.parents.iter().chain([&target.address]);
+        let original_local = AddrSpec::new(path.clone().next()?).local();
+        for (depth, address) in path.clone().enumerate() {
+            let is_addressed = AddrSpec::new(address).local().eq_ignore_ascii_case(original_local);
+            if let Some(detour) = self.detour_at_hop(address, accepted, is_addressed) {
+                return Some((path.take(depth + 1).cloned().collect(), detour));
+            }
+        }
+        None
+    }
+
+    /// Returns the detour for one address of a path, unless it leads to the recorded owner anyway.
+    /// `is_addressed` says whether it has the local part that the sender has used.
+    fn detour_at_hop(
+        &self,
+        address: &str,
+        accepted: Acceptance<'_>,
+        is_addressed: bool,
+    ) -> Option<Detour> {
+        let mut forms = self.forms(address).into_iter();
+        let id = forms.find_map(|main| self.former_owner(address, main, accepted, is_addressed))?;
+        let detour = self.detour(address, &id, accepted)?;
+
+        let current_owner = self.recipient_id(address).map(Person::Known);
+        if accepted.owner.account().is_some_and(|id| Some(self.person_of(id)) == current_owner) {
+            return None;
+        }
+        Some(detour)
     }
 
     /// Returns whoever had the address `main` when a message arrived, unless they still have it. If

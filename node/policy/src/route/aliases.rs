@@ -2,8 +2,8 @@
 
 use super::{
     address::{Address, View, as_value},
-    ask::{Outcome, Product, declines, fails, misfits},
-    hosts::Found,
+    ask::{RouterOutcome, RouterOutput, declines, fails, misfits},
+    hosts::HostOutcome,
     redirect::Item,
     resolver::AddressResolver,
     router::Router,
@@ -19,7 +19,7 @@ impl AddressResolver<'_> {
         mapping: &Mapping,
         view: &View<'_>,
         taken: &[usize],
-    ) -> Outcome {
+    ) -> RouterOutcome {
         let qualify = self.domain_of_targets(router, view);
         let addresses = match mapping.apply(view, as_value(view.address).span()) {
             None => return declines("its tables have no such entry"),
@@ -31,22 +31,28 @@ impl AddressResolver<'_> {
             return declines("the entry is empty");
         }
         if self.trusts(router) {
-            return self.found(router, None, view, taken, Found::Hosts(Vec::new()));
+            return self.outcome_for_hosts(
+                router,
+                None,
+                view,
+                taken,
+                HostOutcome::Hosts(Vec::new()),
+            );
         }
         let from = view.address.ancestor(taken);
         let mut children = Vec::new();
         for new in addresses {
             let text = new.text(qualify);
-            // The new addresses are not rewritten: Postfix, too, does that only before it looks up aliases.
+            // As in Postfix, addresses are rewritten only before their aliases are looked up.
             let child = Address::new(&text, qualify);
             let Some(child) = child.filter(|_| Item::Address(&text).fault(false).is_none()) else {
-                return Outcome::Defer(format!(
+                return RouterOutcome::Defer(format!(
                     "5.3.5 {text:?} in the data of router {}",
                     router.name
                 ));
             };
             children.push(self.target(router, child, &from));
         }
-        Outcome::Take(Product::Children(children))
+        RouterOutcome::Take(RouterOutput::Children(children))
     }
 }

@@ -1,4 +1,7 @@
 //! Asks a single router about an address.
+//!
+//! The router's conditions are tested first. If they hold, its action yields a [`RouterOutcome`].
+//! In this module, `taken` lists the indexes of the routers that have taken the address so far.
 
 use std::{borrow::Cow, collections::HashSet, pin::pin, sync::Arc};
 
@@ -11,7 +14,7 @@ use ppsw_mail::{
 use super::{
     address::{Address, Ancestor, View},
     destination::{Destination, Host, LongLines, Program, Protocol, Tls},
-    hosts::{Found, RouteOptions, Search},
+    hosts::{HostOutcome, RouteOptions, Search},
     notes::Lookups,
     redirect::Redirection,
     resolver::AddressResolver,
@@ -34,49 +37,49 @@ pub(super) const UNROUTEABLE: &str = "Unrouteable address";
 const ROUTE_SHOWN_MAX: usize = 8;
 
 /// The result of a router for an address.
-pub(super) enum Outcome {
-    Take(Product),
+pub(super) enum RouterOutcome {
+    Take(RouterOutput),
     Fail(String),
     Defer(String),
     /// The next router is asked, except after `no-more`.
     Decline {
         why: Cow<'static, str>,
         /// If no router takes the address, the sender gets this reason.
-        said: bool,
+        is_for_sender: bool,
     },
     /// The next router is asked, or the one in `pass-router`.
     Pass(String),
 }
 
 /// The new addresses or the final result that a router makes from an address.
-pub(super) enum Product {
+pub(super) enum RouterOutput {
     Children(Vec<Address>),
     Final(RouteResult),
 }
 
-/// Describes the result of a router for people.
-pub(super) fn shown(product: &Product, unseen: bool) -> String {
+/// Describes the output of a router for a route trace.
+pub(super) fn describe_output(output: &RouterOutput, unseen: bool) -> String {
     let copy = if unseen { " a copy" } else { "" };
-    match product {
-        Product::Children(children) => {
+    match output {
+        RouterOutput::Children(children) => {
             let some = children.iter().take(ROUTE_SHOWN_MAX).map(Address::text);
             let more = children.len().saturating_sub(ROUTE_SHOWN_MAX);
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
             format!("redirects{copy} to {}{more}", some.collect::<Vec<_>>().join(", "))
         }
-        Product::Final(result) if unseen => format!("takes a copy: {result}"),
-        Product::Final(result) => result.to_string(),
+        RouterOutput::Final(result) if unseen => format!("takes a copy: {result}"),
+        RouterOutput::Final(result) => result.to_string(),
     }
 }
 
-/// Fails an address because of a value that does not fit.
-pub(super) fn misfits(misfit: &Misfit) -> Outcome {
-    Outcome::Fail(misfit.reason())
+/// Fails an address because a value from the client is not allowed where a template puts it.
+pub(super) fn misfits(misfit: &Misfit) -> RouterOutcome {
+    RouterOutcome::Fail(misfit.reason())
 }
 
 /// Fails an address with the text after `:fail:`.
-pub(super) fn fails(Wording(text): Wording) -> Outcome {
-    Outcome::Fail(if text.is_empty() { UNROUTEABLE.to_owned() } else { text })
+pub(super) fn fails(Wording(text): Wording) -> RouterOutcome {
+    RouterOutcome::Fail(if text.is_empty() { UNROUTEABLE.to_owned() } else { text })
 }
 
 /// Returns the table that a template names. A value that does not fit names none.
@@ -84,8 +87,8 @@ fn table_name(name: &Template<TableName>, view: &View<'_>) -> Option<String> {
     Some(name.value(view)?.ok()?.0)
 }
 
-pub(super) fn declines(why: &'static str) -> Outcome {
-    Outcome::Decline { why: Cow::Borrowed(why), said: false }
+pub(super) fn declines(why: &'static str) -> RouterOutcome {
+    RouterOutcome::Decline { why: Cow::Borrowed(why), is_for_sender: false }
 }
 
 impl AddressResolver<'_> {
@@ -147,8 +150,8 @@ impl AddressResolver<'_> {
                 is_approved == *wanted
             }
             Precondition::Spam(wanted) => view.context.is_spam == *wanted,
-            Precondition::Fraction(of) => {
-                view.context.id.is_some_and(|id| super::resolver::sample(id, *of))
+            Precondition::Fraction(one_in) => {
+                view.context.id.is_some_and(|id| super::resolver::is_sampled(id, *one_in))
             }
             Precondition::Lookup { negated, text } => {
                 view.definitions.look_up(text, view).is_some_and(|text| found(&text)) != *negated
@@ -167,24 +170,23 @@ impl AddressResolver<'_> {
                 let parent = parent.value(view).and_then(Result::ok);
                 let parent = parent.map(|it| it.text(&view.definitions.options.qualify_domain));
                 let last = view.address.parent();
-                matches!((parent, last), (Some(a), Some(b)) if AddrSpec::new(&a).is_same(b))
+                parent.zip(last).is_some_and(|(parent, last)| AddrSpec::new(&parent).is_same(last))
             }
         }
     }
 
-    /// Asks a router whose conditions hold. `taken`: the routers that have taken the address,
-    /// including this one.
+    /// Asks a router whose conditions hold. `taken` must include this router already.
     pub(super) async fn ask(
         &self,
         index: usize,
         router: &Router,
         view: &View<'_>,
         taken: &[usize],
-    ) -> Outcome {
+    ) -> RouterOutcome {
         match &router.action {
             Action::Fail { message } => match message.value(view) {
-                Some(Ok(Wording(text))) => Outcome::Fail(text),
-                _ => Outcome::Fail(UNROUTEABLE.to_owned()),
+                Some(Ok(Wording(text))) => RouterOutcome::Fail(text),
+                _ => RouterOutcome::Fail(UNROUTEABLE.to_owned()),
             },
             Action::Redirect { .. } => self.redirect(router, view, taken),
             Action::Manual { route, transport, randomize, not_found, ignore_hosts, .. } => {
@@ -196,16 +198,22 @@ impl AddressResolver<'_> {
                 let route_options = RouteOptions { randomize: *randomize, not_found: *not_found };
                 let search = self.search(view, *transport, ignore_hosts);
                 let found = self
-                    .shared(index, router, &route.text, pin!(search.manual(&route, route_options)))
+                    .shared_search(
+                        index,
+                        router,
+                        &route.text,
+                        pin!(search.manual(&route, route_options)),
+                    )
                     .await;
-                self.found(router, Some(*transport), view, taken, found)
+                self.outcome_for_hosts(router, Some(*transport), view, taken, found)
             }
             Action::Dns(options) => {
                 let search = self.search(view, options.transport, &options.ignore_hosts);
                 let domain = &view.address.domain;
-                let found =
-                    self.shared(index, router, domain, pin!(search.by_dns(domain, options))).await;
-                self.found(router, Some(options.transport), view, taken, found)
+                let found = self
+                    .shared_search(index, router, domain, pin!(search.by_dns(domain, options)))
+                    .await;
+                self.outcome_for_hosts(router, Some(options.transport), view, taken, found)
             }
             Action::Aliases(mapping) => self.aliases(router, mapping, view, taken),
             // Boxed, so that routing without this router does not pay for the size of its future.
@@ -219,7 +227,7 @@ impl AddressResolver<'_> {
             },
             // This router is only for verification, so it needs no destination.
             Action::Accept { transport: None } => {
-                self.found(router, None, view, taken, Found::Hosts(Vec::new()))
+                self.outcome_for_hosts(router, None, view, taken, HostOutcome::Hosts(Vec::new()))
             }
             Action::Accept { transport: Some(transport) } => {
                 let none = List::default();
@@ -230,13 +238,14 @@ impl AddressResolver<'_> {
                     Some(hosts) => {
                         self.search(view, index, &none).manual(hosts, route_options).await
                     }
-                    None => Found::Hosts(Vec::new()),
+                    None => HostOutcome::Hosts(Vec::new()),
                 };
-                self.found(router, Some(index), view, taken, found)
+                self.outcome_for_hosts(router, Some(index), view, taken, found)
             }
         }
     }
 
+    /// Prepares a search for the hosts of the transport with this index.
     pub(super) fn search<'b>(
         &'b self,
         view: &View<'b>,
@@ -251,7 +260,7 @@ impl AddressResolver<'_> {
         }
     }
 
-    /// Returns what a redirection makes of an address. `None`: a table or an entry is missing.
+    /// Returns what a redirection makes of an address, or `None` if a table or an entry is missing.
     fn redirection(&self, to: &To, view: &View<'_>) -> Option<Result<Redirection, Misfit>> {
         match to {
             To::Text(template) => template.value(view),
@@ -268,7 +277,13 @@ impl AddressResolver<'_> {
         }
     }
 
-    pub(super) fn redirect(&self, router: &Router, view: &View<'_>, taken: &[usize]) -> Outcome {
+    /// Asks a `redirect` router.
+    pub(super) fn redirect(
+        &self,
+        router: &Router,
+        view: &View<'_>,
+        taken: &[usize],
+    ) -> RouterOutcome {
         let Action::Redirect { ref to, allow_fail, .. } = router.action else {
             return declines("it is not a redirection");
         };
@@ -279,7 +294,7 @@ impl AddressResolver<'_> {
             Some(Ok(Redirection::Blackhole)) => self.discarded(router, view),
             Some(Ok(Redirection::Fail(text))) if allow_fail => fails(text),
             Some(Ok(Redirection::Fail(_) | Redirection::Forbidden(_))) => {
-                Outcome::Defer(format!("bad item in the data of router {}", router.name))
+                RouterOutcome::Defer(format!("bad item in the data of router {}", router.name))
             }
         }
     }
@@ -291,30 +306,31 @@ impl AddressResolver<'_> {
         view: &View<'_>,
         taken: &[usize],
         addresses: &[NewAddress],
-    ) -> Outcome {
+    ) -> RouterOutcome {
         let name = &router.name;
         let is_list = matches!(router.action, Action::Redirect { to: To::Lines(_), .. });
         let checks_ancestor =
             matches!(router.action, Action::Redirect { check_ancestor: true, .. });
         let qualify = self.domain_of_targets(router, view);
         let from = view.address.ancestor(taken);
+
         let mut children = Vec::new();
         let mut members = HashSet::new();
         for new in addresses {
             let text = self.with_suffix(router, view, new.text(qualify));
             if text.len() > limits::ROUTE_ADDRESS_BYTES_MAX {
                 let max = limits::ROUTE_ADDRESS_BYTES_MAX;
-                return Outcome::Defer(format!(
+                return RouterOutcome::Defer(format!(
                     "router {name} makes an address of more than {max} bytes: probably a loop"
                 ));
             }
             let Some(child) = Address::new(&text, qualify) else {
-                return Outcome::Defer(format!("{text:?} in the data of router {name}"));
+                return RouterOutcome::Defer(format!("{text:?} in the data of router {name}"));
             };
             let mut child = match self.rewritten(child) {
                 Ok(child) => child,
                 // The other members must not lose their mail, and an administrator can correct this.
-                Err(misfit) if is_list => return Outcome::Defer(misfit.to_string()),
+                Err(misfit) if is_list => return RouterOutcome::Defer(misfit.to_string()),
                 Err(misfit) => return misfits(&misfit),
             };
             child.has_unchecked_route = new.adds_route;
@@ -323,29 +339,34 @@ impl AddressResolver<'_> {
                 continue;
             }
             if checks_ancestor && view.address.has_ancestor(&child) {
-                child = view.address.again(None);
+                child = view.address.without_history(None);
             }
             children.push(self.target(router, child, &from));
             if children.len() > limits::ROUTE_CHILDREN_MAX {
                 let max = limits::ROUTE_CHILDREN_MAX;
-                return Outcome::Defer(format!("5.2.4 more than {max} addresses in router {name}"));
+                return RouterOutcome::Defer(format!(
+                    "5.2.4 more than {max} addresses in router {name}"
+                ));
             }
         }
+
         if children.is_empty() {
             return declines("the entry is empty");
         }
         if !(self.expands && router.expands_once()) {
-            return Outcome::Take(Product::Children(children));
+            return RouterOutcome::Take(RouterOutput::Children(children));
         }
-        // The record has only the addresses, so this is the last chance to tell where a route came from.
+
+        // A recorded expansion does not say where a source route came from, so check that now.
         if let Some(misfit) = children.iter().find_map(|child| self.strangers_route(child, view)) {
             return misfits(&misfit);
         }
         let texts = children.iter().map(Address::text).collect();
-        Outcome::Take(Product::Final(RouteResult::Expand(texts)))
+        RouterOutcome::Take(RouterOutput::Final(RouteResult::Expand(texts)))
     }
 
-    /// Applies `keep-suffix` to a new address. Another site may not know suffixes, and would refuse the mail.
+    /// Applies `keep-suffix` to a new address in a user domain. Another site may not know suffixes,
+    /// and would refuse the mail.
     fn with_suffix(&self, router: &Router, view: &View<'_>, address: String) -> String {
         let is_wanted = matches!(router.action, Action::Redirect { keeps_suffix: true, .. });
         let spec = AddrSpec::new(&address);
@@ -353,8 +374,7 @@ impl AddressResolver<'_> {
             return address;
         }
         // A client could otherwise put a route into the local part.
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "+-_=.".contains(c);
-        if !view.suffix.chars().all(is_plain) {
+        if !view.suffix.chars().all(|c| c.is_ascii_alphanumeric() || "+-_=.".contains(c)) {
             return address;
         }
         let local = [&*unquoted(spec.local()), view.suffix].concat();
@@ -392,54 +412,64 @@ impl AddressResolver<'_> {
         Ok(rewriting.and_then(|rewriting| Address::new(&rewriting.new, qualify)).unwrap_or(address))
     }
 
-    /// Converts the result of a search for hosts.
-    pub(super) fn found(
+    /// Turns the result of a search for hosts into the outcome of the router.
+    pub(super) fn outcome_for_hosts(
         &self,
         router: &Router,
         transport: Option<usize>,
         view: &View<'_>,
         taken: &[usize],
-        found: Found,
-    ) -> Outcome {
+        found: HostOutcome,
+    ) -> RouterOutcome {
         match found {
-            Found::Hosts(hosts) => match self.destination(router, transport, view, hosts) {
-                Ok(Some(to)) => Outcome::Take(Product::Final(RouteResult::Deliver(Box::new(to)))),
-                Ok(None) => Outcome::Defer(format!(
+            HostOutcome::Hosts(hosts) => match self.destination(router, transport, view, hosts) {
+                Ok(Some(to)) => {
+                    RouterOutcome::Take(RouterOutput::Final(RouteResult::Deliver(Box::new(to))))
+                }
+                Ok(None) => RouterOutcome::Defer(format!(
                     "5.3.5 a table has no entry for the command of router {}",
                     router.name
                 )),
                 Err(misfit) => misfits(&misfit),
             },
             // The sender would leave as it is, and no other host could reply to it.
-            Found::Widened(_) if self.is_sender && view.address.from.is_none() => {
+            HostOutcome::Widened(_) if self.is_sender && view.address.from.is_none() => {
                 declines("the domain of a sender is not widened")
             }
-            Found::Widened(domain) => {
+            HostOutcome::Widened(domain) => {
                 let routers = &self.routes.routing.routers;
                 let from = view.address.ancestor(taken);
-                let child = view.address.again(Some(&domain)).child_of(&from, routers);
-                Outcome::Take(Product::Children(vec![child]))
+                let child = view.address.without_history(Some(&domain)).child_of(&from, routers);
+                RouterOutcome::Take(RouterOutput::Children(vec![child]))
             }
-            Found::Own(why) => match router.own_host {
-                OwnHost::Defer => Outcome::Defer(why),
-                OwnHost::Fail => Outcome::Fail(why),
-                OwnHost::Pass => Outcome::Pass(why),
+            HostOutcome::Own(why) => match router.own_host {
+                OwnHost::Defer => RouterOutcome::Defer(why),
+                OwnHost::Fail => RouterOutcome::Fail(why),
+                OwnHost::Pass => RouterOutcome::Pass(why),
             },
-            Found::None(why) => Outcome::Decline { why: why.into(), said: false },
-            Found::Nowhere(why) => Outcome::Decline { why: why.into(), said: true },
-            Found::Fail(why) => Outcome::Fail(why),
-            Found::Defer(why) => Outcome::Defer(why),
-            Found::Later(why) if router.pass_on_timeout => Outcome::Pass(why),
-            Found::Later(why) => Outcome::Defer(why),
-            Found::Pass(why) => Outcome::Pass(why),
+            HostOutcome::NotFound(why) => {
+                RouterOutcome::Decline { why: why.into(), is_for_sender: false }
+            }
+            HostOutcome::NoMailHost(why) => {
+                RouterOutcome::Decline { why: why.into(), is_for_sender: true }
+            }
+            HostOutcome::Fail(why) => RouterOutcome::Fail(why),
+            HostOutcome::Defer(why) => RouterOutcome::Defer(why),
+            HostOutcome::TemporaryFailure(why) if router.pass_on_timeout => {
+                RouterOutcome::Pass(why)
+            }
+            HostOutcome::TemporaryFailure(why) => RouterOutcome::Defer(why),
+            HostOutcome::Pass(why) => RouterOutcome::Pass(why),
         }
     }
 
     /// Takes an address in order to drop its mail.
-    pub(super) fn discarded(&self, router: &Router, view: &View<'_>) -> Outcome {
-        let mut outcome = self.found(router, None, view, &[], Found::Hosts(Vec::new()));
-        if let Outcome::Take(Product::Final(RouteResult::Deliver(to))) = &mut outcome {
-            (to.protocol, to.transport) = (Protocol::Discard, "discard".to_owned());
+    pub(super) fn discarded(&self, router: &Router, view: &View<'_>) -> RouterOutcome {
+        let mut outcome =
+            self.outcome_for_hosts(router, None, view, &[], HostOutcome::Hosts(Vec::new()));
+        if let RouterOutcome::Take(RouterOutput::Final(RouteResult::Deliver(to))) = &mut outcome {
+            to.protocol = Protocol::Discard;
+            to.transport = "discard".to_owned();
         }
         outcome
     }
@@ -449,8 +479,11 @@ impl AddressResolver<'_> {
     fn strangers_route(&self, address: &Address, view: &View<'_>) -> Option<Misfit> {
         // A verification does not know yet who sends the message, and must not refuse our own clients.
         let is_stranger = view.context.kind.map_or(!self.verify, |it| it == SenderKind::Stranger);
+        if !address.has_unchecked_route || !is_stranger {
+            return None;
+        }
         let slot = "a local part for a stranger, because its %, ! or @ may be taken for a route";
-        (address.has_unchecked_route && is_stranger).then(|| Misfit::new(&address.local, slot))
+        Some(Misfit::new(&address.local, slot))
     }
 
     /// Checks the final address just before a transport gets it.
@@ -480,11 +513,13 @@ impl AddressResolver<'_> {
         if let Some(transport) = transport.filter(|_| !router.is_content_filter()) {
             self.check_final(transport, view)?;
         }
+
         let mut program = None;
         if let Some(command) = transport.and_then(|transport| transport.command.as_ref()) {
             let Some(words) = words(command, view) else { return Ok(None) };
             program = Some(program_of(command, words?, view));
         }
+
         let mut client = transport.map(|transport| transport.client.clone()).unwrap_or_default();
         if router.is_content_filter() {
             client.is_content_filter = true;
@@ -494,10 +529,14 @@ impl AddressResolver<'_> {
             // A filter has few processes, and an idle connection would occupy one.
             client.connection_max_messages = 1;
         }
+
         let mut hosts = client.socket.as_deref().map_or(hosts, |path| vec![Host::of_socket(path)]);
         if let Some(patterns) = &client.tls_match {
-            hosts.iter_mut().for_each(|host| host.require_names(patterns, &view.address.domain));
+            for host in &mut hosts {
+                host.require_names(patterns, &view.address.domain);
+            }
         }
+
         Ok(Some(Destination {
             router: router.name.clone(),
             transport: transport.map_or_else(String::new, |transport| transport.name.clone()),

@@ -27,35 +27,49 @@ enum Pattern {
     Fixed(CertificateName),
 }
 
+impl Pattern {
+    fn parse(word: &str) -> Option<Self> {
+        match word {
+            "hostname" => Some(Self::Host),
+            "nexthop" => Some(Self::NextHop),
+            "dot-nexthop" => Some(Self::BelowNextHop),
+            _ => match word.strip_prefix('.') {
+                Some(parent) => Some(Self::Fixed(CertificateName::Below(parse_domain(parent)?))),
+                None => Some(Self::Fixed(CertificateName::Exact(parse_domain(word)?))),
+            },
+        }
+    }
+
+    fn name(&self, host: &str, next_hop: &str) -> CertificateName {
+        match self {
+            Self::Host => CertificateName::Exact(host.to_owned()),
+            Self::NextHop => CertificateName::Exact(canonical(next_hop).into_owned()),
+            Self::BelowNextHop => CertificateName::Below(canonical(next_hop).into_owned()),
+            Self::Fixed(name) => name.clone(),
+        }
+    }
+}
+
+fn parse_domain(name: &str) -> Option<String> {
+    if is_domain(name) { Some(canonical(name).into_owned()) } else { None }
+}
+
 /// The value of `tls-match`, in the notation of Postfix's `smtp_tls_secure_cert_match`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NamePatterns(Vec<Pattern>);
 
 impl NamePatterns {
+    /// Parses patterns that are separated by spaces or colons.
     pub(crate) fn parse(text: &str) -> Result<Self, BadNames> {
-        let domain = |name: &str| is_domain(name).then(|| canonical(name).into_owned());
-        let pattern = |word: &str| {
-            Some(match (word, word.strip_prefix('.')) {
-                ("hostname", _) => Pattern::Host,
-                ("nexthop", _) => Pattern::NextHop,
-                ("dot-nexthop", _) => Pattern::BelowNextHop,
-                (_, Some(parent)) => Pattern::Fixed(CertificateName::Below(domain(parent)?)),
-                (_, None) => Pattern::Fixed(CertificateName::Exact(domain(word)?)),
-            })
-        };
         let words = text.split([' ', ':']).filter(|word| !word.is_empty());
-        let patterns: Option<Vec<_>> = words.map(pattern).collect();
-        let patterns = patterns.filter(|all| (1..=NAMES_MAX).contains(&all.len()));
-        patterns.map(Self).ok_or_else(|| BadNames(text.to_owned()))
+        match words.map(Pattern::parse).collect::<Option<Vec<_>>>() {
+            Some(patterns) if (1..=NAMES_MAX).contains(&patterns.len()) => Ok(Self(patterns)),
+            _ => Err(BadNames(text.to_owned())),
+        }
     }
 
+    /// Returns the acceptable names for `host`, which was found by looking up `next_hop`.
     pub(super) fn names(&self, host: &str, next_hop: &str) -> Vec<CertificateName> {
-        let name = |pattern: &Pattern| match pattern {
-            Pattern::Host => CertificateName::Exact(host.to_owned()),
-            Pattern::NextHop => CertificateName::Exact(canonical(next_hop).into_owned()),
-            Pattern::BelowNextHop => CertificateName::Below(canonical(next_hop).into_owned()),
-            Pattern::Fixed(name) => name.clone(),
-        };
-        self.0.iter().map(name).collect()
+        self.0.iter().map(|pattern| pattern.name(host, next_hop)).collect()
     }
 }

@@ -10,7 +10,7 @@ use futures::FutureExt;
 use ppsw_mail::{AddrSpec, message::Status};
 
 use super::{
-    hosts::{Found, RouteOptions, Search},
+    hosts::{HostOutcome, RouteOptions, Search},
     manual_route::ManualRoute,
     notes::Lookups,
     redirect::{is_blackhole, is_plain, items},
@@ -44,9 +44,12 @@ struct Entry<'a> {
 /// stores.
 const ROUTES_KNOWN_MAX: usize = 10_000;
 
+/// Stands in for the domain of a table that does not belong to one.
+const NO_DOMAIN: &str = "domain.invalid";
+
 /// The way in which a router uses a table.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Use {
+enum TableUse {
     /// The values are addresses.
     Redirects { allow_fail: bool },
     /// The values are routes.
@@ -70,8 +73,9 @@ impl Routes<'_> {
                 }
                 Action::Manual { route, .. } => {
                     let route = route.literal().map(ManualRoute::written);
-                    let fault = route.and_then(|route| self.route_fault(router, &route));
-                    fault.into_iter().for_each(|what| faults.add(line, what));
+                    if let Some(fault) = route.and_then(|route| self.route_fault(router, &route)) {
+                        faults.add(line, fault);
+                    }
                 }
                 _ => {}
             }
@@ -114,8 +118,9 @@ impl Routes<'_> {
         if looked_at(&format!("lists/{name}/history")) && !looked_at(POLICY) {
             return None;
         }
-        let exists = |name: &str| self.definitions.tables.has(&format!("lists/{name}/members"));
-        Some(TableError { file: path.to_owned(), line: 1, what: clash(name, exists)? })
+        let tables = &self.definitions.tables;
+        let what = clash(name, |other| tables.has(&format!("lists/{other}/members")))?;
+        Some(TableError { file: path.to_owned(), line: 1, what })
     }
 
     /// Checks the settings or the bans of a list. Returns false for any other table.
@@ -152,33 +157,39 @@ impl Routes<'_> {
         if table == sts::TABLE {
             sts::faults(&self.definitions.tables).for_each(|(line, what)| faults.add(line, what));
         }
-        self.odd_nets(table, faults);
+        self.network_faults(table, faults);
         self.value_faults(table, |line, what| faults.add(line, what));
+
+        if self.definitions.tables.lines(table).is_some() {
+            self.line_faults(table, faults);
+        } else {
+            self.entry_faults(table, faults);
+        }
+    }
+
+    /// Checks a table whose lines are addresses.
+    fn line_faults(&self, table: &str, faults: &mut Faults) {
+        let allow_fail = self.routing.routers.iter().any(|router| {
+            matches!(&router.action, Action::Redirect { to: To::Lines(_), allow_fail: true, .. })
+        });
+        for (text, line) in self.definitions.tables.numbered_lines(table) {
+            faults.addresses(line, text, allow_fail);
+        }
+    }
+
+    /// Checks the values of a map for each way in which the routers use it.
+    fn entry_faults(&self, table: &str, faults: &mut Faults) {
         let parts: Vec<&str> = table.split('/').collect();
         let (is_aliases, domain) = match *parts.as_slice() {
             ["domains", domain, "aliases"] => (true, domain),
-            _ => (false, "domain.invalid"),
+            _ => (false, NO_DOMAIN),
         };
-        if self.definitions.tables.lines(table).is_some() {
-            let fails = |router: &Router| {
-                matches!(
-                    &router.action,
-                    Action::Redirect { to: To::Lines(_), allow_fail: true, .. }
-                )
-            };
-            let allow_fail = self.routing.routers.iter().any(fails);
-            for (text, line) in self.definitions.tables.numbered_lines(table) {
-                faults.addresses(line, text, allow_fail);
-            }
-            return;
-        }
         let uses = self.uses(table, domain);
-        let redirects = uses.iter().filter_map(|(_, usage)| match usage {
-            Use::Redirects { allow_fail } => Some(*allow_fail),
-            _ => None,
-        });
-        let allow_fail = redirects.clone().any(|allow_fail| allow_fail);
-        if is_aliases || redirects.count() > 0 {
+
+        let redirects = uses.iter().any(|(_, usage)| matches!(usage, TableUse::Redirects { .. }));
+        let allow_fail =
+            uses.iter().any(|(_, usage)| *usage == TableUse::Redirects { allow_fail: true });
+        if is_aliases || redirects {
             for (key, value, line) in self.definitions.tables.entries(table) {
                 if value.is_empty() && is_aliases {
                     faults
@@ -187,25 +198,17 @@ impl Routes<'_> {
                 faults.redirection(line, value, allow_fail);
             }
         }
-        if let Some((router, _)) = uses.iter().find(|(_, usage)| *usage == Use::Routes) {
-            let mut good: HashSet<&str> = HashSet::new();
-            for (_, value, line) in self.definitions.tables.entries(table) {
-                if is_plain_route(value) || good.contains(value) {
-                    continue;
-                }
-                match self.route_fault(router, &ManualRoute::written(value)) {
-                    Some(what) => faults.add(line, what),
-                    None if good.len() < ROUTES_KNOWN_MAX => drop(good.insert(value)),
-                    None => {}
-                }
-            }
+
+        if let Some((router, _)) = uses.iter().find(|(_, usage)| *usage == TableUse::Routes) {
+            self.route_table_faults(router, table, faults);
         }
-        for (router, _) in uses.iter().filter(|(_, usage)| *usage == Use::Part) {
+
+        for (router, _) in uses.iter().filter(|(_, usage)| *usage == TableUse::Part) {
             for (key, _, line) in self.definitions.tables.entries(table) {
                 if faults.found.iter().any(|fault| fault.line == line) {
                     continue;
                 }
-                let facts = MadeUp::of(&self.definitions.tables, key, domain);
+                let facts = MadeUpFacts::new(&self.definitions.tables, key, domain);
                 for what in self.result_faults(router, &facts) {
                     faults.add(line, what);
                 }
@@ -213,8 +216,23 @@ impl Routes<'_> {
         }
     }
 
+    /// Checks a table whose values are the routes of `router`.
+    fn route_table_faults(&self, router: &Router, table: &str, faults: &mut Faults) {
+        let mut valid_routes: HashSet<&str> = HashSet::new();
+        for (_, value, line) in self.definitions.tables.entries(table) {
+            if is_plain_route(value) || valid_routes.contains(value) {
+                continue;
+            }
+            if let Some(fault) = self.route_fault(router, &ManualRoute::written(value)) {
+                faults.add(line, fault);
+            } else if valid_routes.len() < ROUTES_KNOWN_MAX {
+                valid_routes.insert(value);
+            }
+        }
+    }
+
     /// Finds errors in the addresses or the route that a router makes from made-up facts.
-    fn result_faults(&self, router: &Router, facts: &MadeUp<'_>) -> Vec<String> {
+    fn result_faults(&self, router: &Router, facts: &MadeUpFacts<'_>) -> Vec<String> {
         match &router.action {
             Action::Redirect { to: To::Text(to), allow_fail, .. } => match to.value(facts) {
                 Some(Ok(redirection)) => redirection.faults(*allow_fail),
@@ -229,9 +247,9 @@ impl Routes<'_> {
     }
 
     /// Finds malformed networks in a table that contains networks.
-    fn odd_nets(&self, table: &str, faults: &mut Faults) {
-        let is_net = |key: &str| looks_like_net(key) && net(key).is_some();
-        let has_nets = self.definitions.tables.entries(table).any(|(key, ..)| is_net(key));
+    fn network_faults(&self, table: &str, faults: &mut Faults) {
+        let mut entries = self.definitions.tables.entries(table);
+        let has_nets = entries.any(|(key, ..)| looks_like_net(key) && net(key).is_some());
         if !has_nets {
             return;
         }
@@ -253,7 +271,7 @@ impl Routes<'_> {
     }
 
     /// Returns the routers that take their data from a table, with the way in which they use it.
-    fn uses(&self, table: &str, domain: &str) -> Vec<(&Router, Use)> {
+    fn uses(&self, table: &str, domain: &str) -> Vec<(&Router, TableUse)> {
         let Some((key, ..)) =
             self.definitions.tables.entries(table).find(|(_, value, _)| !value.is_empty())
         else {
@@ -266,30 +284,31 @@ impl Routes<'_> {
 
     /// Finds out how a router uses the table of an entry. Returns `None` if it does not use the
     /// table.
-    fn usage(&self, router: &Router, entry: &Entry<'_>) -> Option<Use> {
-        let facts = MadeUp::of(&self.definitions.tables, entry.key, entry.domain);
+    fn usage(&self, router: &Router, entry: &Entry<'_>) -> Option<TableUse> {
+        let facts = MadeUpFacts::new(&self.definitions.tables, entry.key, entry.domain);
         let (pieces, as_whole) = match &router.action {
             Action::Redirect { to: To::Text(to), allow_fail, .. } => {
                 to.value(&facts);
-                (to.pieces(), Use::Redirects { allow_fail: *allow_fail })
+                (to.pieces(), TableUse::Redirects { allow_fail: *allow_fail })
             }
             Action::Manual { route, .. } => {
                 route.value(&facts);
-                (route.pieces(), Use::Routes)
+                (route.pieces(), TableUse::Routes)
             }
             _ => return None,
         };
         // The router may look up something else in this table, so compare the key too.
-        let asked = facts.asked.into_inner();
-        let at = asked.iter().position(|(table, key)| table == entry.table && key == entry.key)?;
+        let lookups = facts.lookups.into_inner();
+        let at =
+            lookups.iter().position(|(table, key)| table == entry.table && key == entry.key)?;
         // An earlier lookup only provides the key for the last one.
         let is_whole = match pieces {
             [Piece::Table { key, .. } | Piece::Search { key, .. }] => {
-                at + 1 == asked.len() && !key.table_names().contains(&entry.table)
+                at + 1 == lookups.len() && !key.table_names().contains(&entry.table)
             }
             _ => false,
         };
-        Some(if is_whole { as_whole } else { Use::Part })
+        Some(if is_whole { as_whole } else { TableUse::Part })
     }
 
     /// Returns the reason why a route can have no hosts, whatever the DNS answers.
@@ -305,7 +324,7 @@ impl Routes<'_> {
         let route_options = RouteOptions { randomize: false, not_found: NotFound::Ignore };
         // The search waits only for the DNS, and `FixedDns` answers at once.
         match search.manual(route, route_options).now_or_never()? {
-            Found::Later(why) => {
+            HostOutcome::TemporaryFailure(why) => {
                 let (_, why) = Status::split(&why);
                 Some(format!("{why}; write HOST, HOST:PORT, [IPv6]:PORT or DOMAIN/mx"))
             }
@@ -353,35 +372,35 @@ fn path_of(table: &str) -> String {
 
 /// Whether a route consists only of host names, as most do. Such a route needs no check.
 fn is_plain_route(route: &str) -> bool {
-    let word = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
-    route.bytes().all(|byte| word(byte) || matches!(byte, b' ' | b'\t' | b','))
+    route.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_. \t,".contains(&byte))
 }
 
 /// Made-up facts about an address that match the key of a table.
-struct MadeUp<'a> {
+struct MadeUpFacts<'a> {
     tables: &'a Tables,
     local: &'a str,
     domain: &'a str,
     address: String,
-    asked: RefCell<Vec<(String, String)>>,
+    /// The table and the key of each lookup so far.
+    lookups: RefCell<Vec<(String, String)>>,
 }
 
-impl<'a> MadeUp<'a> {
+impl<'a> MadeUpFacts<'a> {
     /// A key may be a domain, a local part or an address. Routers that ask for any of these get the
     /// key.
-    fn of(tables: &'a Tables, key: &'a str, domain: &'a str) -> Self {
+    fn new(tables: &'a Tables, key: &'a str, domain: &'a str) -> Self {
         let (local, domain) = match AddrSpec::new(key).parts() {
             Some(parts) => parts,
             // The aliases of a domain are looked up by local part, in the table of the domain.
-            None if domain == "domain.invalid" => (key, key),
+            None if domain == NO_DOMAIN => (key, key),
             None => (key, domain),
         };
         let address = if key.contains('@') { key.to_owned() } else { format!("{local}@{domain}") };
-        Self { tables, local, domain, address, asked: RefCell::default() }
+        Self { tables, local, domain, address, lookups: RefCell::default() }
     }
 }
 
-impl Facts for MadeUp<'_> {
+impl Facts for MadeUpFacts<'_> {
     fn placeholder(&self, field: Placeholder) -> Cow<'_, str> {
         Cow::Borrowed(match field {
             Placeholder::Domain | Placeholder::SenderDomain | Placeholder::QualifyDomain => {
@@ -402,7 +421,7 @@ impl Facts for MadeUp<'_> {
     }
 
     fn looked_up(&self, table: &str, key: &str, _: Option<&str>) {
-        self.asked.borrow_mut().push((table.to_owned(), key.to_owned()));
+        self.lookups.borrow_mut().push((table.to_owned(), key.to_owned()));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Finds values that cannot work in the tables of `aliases`, `nexthop` and `map`.
 
 use super::{
-    next_hop::syntax::{self, BadValue, Way},
+    next_hop::syntax::{self, BadValue, Disposition},
     redirect::{is_plain, items},
     router::{Action, Routes},
 };
@@ -23,7 +23,7 @@ enum Values {
 }
 
 impl Routes<'_> {
-    /// Reports the line and the fault of each such value in a table.
+    /// Calls `report` with the line and the fault of each unusable value in a table.
     pub(super) fn value_faults(&self, table: &str, mut report: impl FnMut(usize, String)) {
         let tables = &self.definitions.tables;
         let is_patterns = tables.is_patterns(table);
@@ -47,6 +47,7 @@ impl Routes<'_> {
         }
     }
 
+    /// Returns the ways in which routers and rewriting rules interpret the values of a table.
     fn meanings(&self, table: &str) -> Vec<Values> {
         let mut searches: Vec<(Option<&Search>, Values)> = Vec::new();
         for router in &self.routing.routers {
@@ -63,6 +64,7 @@ impl Routes<'_> {
         }
         searches
             .extend(self.rewrites.searches().map(|search| (Some(search), Values::Replacements)));
+
         let mut meanings = Vec::new();
         for (search, meaning) in searches {
             let uses =
@@ -74,6 +76,7 @@ impl Routes<'_> {
         meanings
     }
 
+    /// Checks the syntax of a value in one of the tables of a `nexthop` router.
     fn route_values(&self, meaning: Values, value: &str) -> Result<(), BadValue> {
         let transports = &self.routing.transports;
         match meaning {
@@ -81,8 +84,10 @@ impl Routes<'_> {
             Values::NextHops => syntax::hops(value.into()).map(drop),
             Values::RoutesOfSenders if value.eq_ignore_ascii_case("dunno") => Ok(()),
             _ => match syntax::entry(value.into(), transports)? {
-                (Some(Way::Transport(index)), _) if transports[index].command.is_some() => Ok(()),
-                (Some(Way::Transport(_)) | None, hops) => syntax::hops(hops).map(drop),
+                (Some(Disposition::Transport(index)), _) if transports[index].command.is_some() => {
+                    Ok(())
+                }
+                (Some(Disposition::Transport(_)) | None, hops) => syntax::hops(hops).map(drop),
                 _ => Ok(()),
             },
         }
@@ -90,7 +95,7 @@ impl Routes<'_> {
 }
 
 /// Checks a value that should have from 1 to `most` addresses.
-fn address_fault(key: &str, value: &str, most: usize) -> Option<String> {
+fn address_fault(key: &str, value: &str, max: usize) -> Option<String> {
     if is_plain(value) {
         return None;
     }
@@ -104,9 +109,7 @@ fn address_fault(key: &str, value: &str, most: usize) -> Option<String> {
     });
     fault.or_else(|| match targets.len() {
         0 => Some(format!("{key:?} has no address; add one, or remove the line")),
-        count if count > most => {
-            Some(format!("{key:?} has {count} addresses; rewriting needs one"))
-        }
+        count if count > max => Some(format!("{key:?} has {count} addresses; rewriting needs one")),
         _ => None,
     })
 }

@@ -44,6 +44,7 @@ const KINDS: [&str; 6] = ["redirect", "manualroute", "dnslookup", "accept", "fai
 /// Stands for several routers, see [`lists`].
 const LISTS: &str = "lists";
 
+/// The options that every kind of router has.
 const COMMON: [&str; 28] = [
     "domains",
     "local-parts",
@@ -110,7 +111,7 @@ pub(crate) fn compile(
 ) -> Routing {
     let mut routing = Routing::default();
     let mut names = HashMap::new();
-    for node in inner(transports) {
+    for node in children(transports) {
         if let Some(transport) = transport(node, compiler) {
             if names.insert(transport.name.clone(), routing.transports.len()).is_some() {
                 let what = format!("transport {:?} is defined twice", transport.name);
@@ -119,57 +120,66 @@ pub(crate) fn compile(
             routing.transports.push(transport);
         }
     }
-    if inner(routers).iter().any(|node| node.name().value() == LISTS) {
+    if children(routers).iter().any(|node| node.name().value() == LISTS) {
         if let Some(taken) = names.insert(lists::TRANSPORT.to_owned(), routing.transports.len()) {
             let what = format!(
                 "a `lists` router needs this name: rename the transport {:?}",
                 lists::TRANSPORT
             );
-            let span = inner(transports).get(taken).map(|node| node.name().span());
+            let span = children(transports).get(taken).map(|node| node.name().span());
             compiler.errors.at(span.unwrap_or_else(|| SourceSpan::from(0)), what);
         }
         routing.transports.push(Transport::new(lists::TRANSPORT, Protocol::List, 0));
     }
-    let sets = TableSets::of(inner(routers), compiler);
+
+    let sets = TableSets::of(children(routers), compiler);
     let mut references = Vec::new();
-    for written in inner(routers) {
-        let made = match written.name().value() {
-            LISTS => lists::routers(written, names.get(lists::TRANSPORT).copied(), compiler),
+    for statement in children(routers) {
+        let compiled = match statement.name().value() {
+            LISTS => lists::routers(statement, names.get(lists::TRANSPORT).copied(), compiler),
             table_sets::WORD => None,
-            _ => router(written, &names, &routing.transports, &sets, compiler).map(
-                |(router, named)| {
-                    references.push((routing.routers.len(), named));
-                    vec![router]
-                },
-            ),
+            _ => {
+                let compiled = router(statement, &names, &routing.transports, &sets, compiler);
+                let Some((router, named)) = compiled else { continue };
+                references.push((routing.routers.len(), named));
+                Some(vec![router])
+            }
         };
-        for router in made.into_iter().flatten() {
-            if routing.routers.iter().any(|known| known.name == router.name) {
-                let what = format!("router {:?} is defined twice", router.name);
-                compiler.errors.at(written.name().span(), what);
-            }
-            if router.is_content_filter() && !routing.routers.iter().all(Router::is_content_filter)
-            {
-                let what = "routers with content-filter must come before all others";
-                compiler.errors.at(written.name().span(), what);
-            }
-            if let Some(what) = changes::misplaced_mark(&router, &routing.transports) {
-                compiler.errors.warn(written.name().span(), what);
-            }
+        for router in compiled.into_iter().flatten() {
+            check_next_router(&router, &routing, statement.name().span(), compiler);
             routing.routers.push(router);
         }
     }
+
     for (index, named) in references {
         named.resolve(index, &mut routing.routers, compiler);
     }
     routing
 }
 
+/// Checks a router against the transports and the routers that precede it.
+fn check_next_router(
+    router: &Router,
+    routing: &Routing,
+    span: SourceSpan,
+    compiler: &mut Compiler<'_>,
+) {
+    if routing.routers.iter().any(|known| known.name == router.name) {
+        compiler.errors.at(span, format!("router {:?} is defined twice", router.name));
+    }
+    if router.is_content_filter() && !routing.routers.iter().all(Router::is_content_filter) {
+        compiler.errors.at(span, "routers with content-filter must come before all others");
+    }
+    if let Some(warning) = changes::misplaced_mark(router, &routing.transports) {
+        compiler.errors.warn(span, warning);
+    }
+}
+
 fn kinds() -> impl Iterator<Item = &'static str> {
     KINDS.into_iter().chain(tabled::KINDS.map(|(kind, _)| kind)).chain([table_sets::WORD])
 }
 
-fn inner(node: Option<&KdlNode>) -> &[KdlNode] {
+fn children(node: Option<&KdlNode>) -> &[KdlNode] {
     node.and_then(KdlNode::children).map_or(&[], KdlDocument::nodes)
 }
 
@@ -185,12 +195,13 @@ fn transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Transport> {
             return None;
         }
     };
-    let mut made = Transport::new(compiler.name(node)?, protocol, port);
+    let mut compiled = Transport::new(compiler.name(node)?, protocol, port);
     if protocol == Protocol::Pipe {
-        made.command = Some(command::compile(node, compiler)?);
-        return Some(made);
+        compiled.command = Some(command::compile(node, compiler)?);
+        return Some(compiled);
     }
-    let mut said = client::TransportOptions::default();
+
+    let mut options = client::TransportOptions::default();
     let mut has_port = false;
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
@@ -198,18 +209,18 @@ fn transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Transport> {
             "port" => {
                 let entry = setting.value("a port", &mut compiler.errors)?;
                 let port = number(entry, u64::from(u16::MAX), &mut compiler.errors)?;
-                made.port = u16::try_from(port).unwrap_or(made.port);
+                compiled.port = u16::try_from(port).unwrap_or(compiled.port);
                 has_port = true;
             }
-            "strip-nul" => made.strip_nul = setting.flag(&mut compiler.errors),
-            "randomize" => made.randomize = setting.flag(&mut compiler.errors),
+            "strip-nul" => compiled.strip_nul = setting.flag(&mut compiler.errors),
+            "randomize" => compiled.randomize = setting.flag(&mut compiler.errors),
             "tls" => {
                 let text = setting.text("never, may, must or verify", &mut compiler.errors)?;
                 match text {
-                    "never" => made.tls = Tls::Never,
-                    "may" => made.tls = Tls::May,
-                    "must" => made.tls = Tls::Must,
-                    "verify" => made.tls = Tls::Verify,
+                    "never" => compiled.tls = Tls::Never,
+                    "may" => compiled.tls = Tls::May,
+                    "must" => compiled.tls = Tls::Must,
+                    "verify" => compiled.tls = Tls::Verify,
                     other => {
                         let known = ["never", "may", "must", "verify"];
                         compiler.errors.unknown(setting.span, "tls", other, known);
@@ -217,26 +228,28 @@ fn transport(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Transport> {
                 }
             }
             "hosts" => {
-                made.hosts = setting.text("hosts", &mut compiler.errors).map(ManualRoute::written);
+                compiled.hosts =
+                    setting.text("hosts", &mut compiler.errors).map(ManualRoute::written);
             }
             "forward-from" if protocol != Protocol::Smtp => {
                 compiler.errors.at(setting.span, "forward-from is only for smtp transports");
             }
             name if changes::WORDS.contains(&name) => {
-                changes::set(said.changes(), &setting, compiler)?
+                changes::set(options.changes(), &setting, compiler)?
             }
-            name if client::WORDS.contains(&name) => said.set(&setting, compiler)?,
+            name if client::WORDS.contains(&name) => options.set(&setting, compiler)?,
             other => {
                 let known = TRANSPORT.into_iter().chain(client::WORDS).chain(changes::WORDS);
                 compiler.errors.unknown(setting.span, "option", other, known);
             }
         }
     }
-    made.client = said.options(node, made.tls, compiler)?;
-    if made.client.implicit_tls && protocol == Protocol::Smtp && !has_port {
-        made.port = client::IMPLICIT_TLS_PORT;
+
+    compiled.client = options.finish(node, compiled.tls, compiler)?;
+    if compiled.client.implicit_tls && protocol == Protocol::Smtp && !has_port {
+        compiled.port = client::IMPLICIT_TLS_PORT;
     }
-    Some(made)
+    Some(compiled)
 }
 
 /// The options of a router, before they are checked against its kind.
@@ -273,22 +286,32 @@ struct References {
 impl References {
     /// Gives the router with this index the indexes of the others.
     fn resolve(self, index: usize, routers: &mut [Router], compiler: &mut Compiler<'_>) {
-        let mut find = |reference: Option<(String, SourceSpan)>, range: Range<usize>, what| {
-            let (name, span) = reference?;
-            let found = range.clone().find(|other| routers[*other].name == name);
-            if found.is_none() {
-                let known = range.map(|other| routers[other].name.as_str());
-                compiler.errors.unknown(span, what, &name, known);
-            }
-            found
-        };
-        let pass_router = find(self.pass_router, index + 1..routers.len(), "router below this one");
-        let targets_skip = find(self.targets_skip, 0..index, "router above this one");
-        routers[index].pass_router = pass_router;
-        routers[index].targets_skip = targets_skip;
+        let below = index + 1..routers.len();
+        routers[index].pass_router =
+            find_router(self.pass_router, routers, below, "router below this one", compiler);
+        routers[index].targets_skip =
+            find_router(self.targets_skip, routers, 0..index, "router above this one", compiler);
     }
 }
 
+/// Returns the index of the named router. Reports an error if it is not in `range`.
+fn find_router(
+    reference: Option<(String, SourceSpan)>,
+    routers: &[Router],
+    range: Range<usize>,
+    expected: &str,
+    compiler: &mut Compiler<'_>,
+) -> Option<usize> {
+    let (name, span) = reference?;
+    let found = range.clone().find(|index| routers[*index].name == name);
+    if found.is_none() {
+        let known = range.map(|index| routers[index].name.as_str());
+        compiler.errors.unknown(span, expected, &name, known);
+    }
+    found
+}
+
+/// Compiles one router. `transports` maps the name of each transport to its index in `all`.
 fn router(
     node: &KdlNode,
     transports: &HashMap<String, usize>,
@@ -308,49 +331,52 @@ fn router(
             None
         })?,
     };
+
     let name = compiler.name(node)?.to_owned();
     let place = place(node, &compiler.errors);
     let mut router = Router::new(name, place, Action::Accept { transport: None });
-    let mut parts = RouterOptions::default();
-    let mut written = tabled::Written { kind, span, sets, settings: Vec::new() };
+    let mut options = RouterOptions::default();
+    let mut statement = tabled::TabledRouter { kind, span, sets, settings: Vec::new() };
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
         if own.contains(&setting.name)
             && tabled::WORDS.contains(&setting.name)
             && kind != "redirect"
         {
-            written.settings.push(setting);
+            statement.settings.push(setting);
         } else if own.contains(&setting.name) {
-            special(&setting, &mut parts, compiler);
+            specific_option(&setting, &mut options, compiler);
         } else if COMMON.contains(&setting.name) {
-            common(&setting, &mut router, &mut parts, transports, compiler);
+            common_option(&setting, &mut router, &mut options, transports, compiler);
         } else {
             let known = own.iter().copied().chain(COMMON);
             let kind = format!("option of {kind}");
             compiler.errors.unknown(setting.span, &kind, setting.name, known);
         }
     }
-    let prefixes = std::mem::take(&mut parts.prefixes);
-    let suffixes = std::mem::take(&mut parts.suffixes);
+
+    let prefixes = std::mem::take(&mut options.prefixes);
+    let suffixes = std::mem::take(&mut options.suffixes);
     if !prefixes.is_empty() || !suffixes.is_empty() {
-        router.affix = Some(Affix { prefixes, suffixes, optional: parts.affix_optional });
+        router.affix = Some(Affix { prefixes, suffixes, optional: options.affix_optional });
     }
-    if parts.one_time && router.unseen {
+    if options.one_time && router.unseen {
         // The expansion would replace the address, but `unseen` must leave it unchanged.
         compiler.errors.at(span, "one-time and unseen are mutually exclusive");
     }
-    let protocol = parts.transport.and_then(|index| all.get(index)).map(|it| it.protocol);
+    let protocol = options.transport.and_then(|index| all.get(index)).map(|it| it.protocol);
     let has_server = matches!(protocol, Some(Protocol::Smtp | Protocol::Lmtp));
     if router.is_content_filter() && (router.unseen || !has_server) {
         compiler.errors.at(span, "content-filter needs an smtp or lmtp transport, and no unseen");
     }
-    router.keeps_domain = parts.keeps_domain;
-    let references = std::mem::take(&mut parts.references);
+
+    router.keeps_domain = options.keeps_domain;
+    let references = std::mem::take(&mut options.references);
     if tabled::options(kind).is_some() {
-        return written.complete(&mut router, parts, compiler).map(|()| (router, references));
+        return statement.complete(&mut router, options, compiler).map(|()| (router, references));
     }
     let verify_only = router.verify_only;
-    match action(kind, parts, verify_only, all) {
+    match action(kind, options, verify_only, all) {
         Ok(action) => router.action = action,
         Err(missing) => compiler.errors.at(span, format!("{kind} needs {missing}")),
     }
@@ -360,96 +386,98 @@ fn router(
 /// Creates the action of a router. An error names the missing option.
 fn action(
     kind: &str,
-    parts: RouterOptions,
+    options: RouterOptions,
     verify_only: bool,
     transports: &[Transport],
 ) -> Result<Action, &'static str> {
-    let transport = parts.transport.ok_or("transport=");
+    let transport = options.transport.ok_or("transport=");
     Ok(match kind {
         "redirect" => Action::Redirect {
-            to: parts.to.ok_or("to= or to-lines=")?,
-            allow_fail: parts.allow_fail,
-            check_ancestor: parts.check_ancestor,
-            one_time: parts.one_time,
-            keeps_suffix: parts.keeps_suffix,
+            to: options.to.ok_or("to= or to-lines=")?,
+            allow_fail: options.allow_fail,
+            check_ancestor: options.check_ancestor,
+            one_time: options.one_time,
+            keeps_suffix: options.keeps_suffix,
         },
         "manualroute" => Action::Manual {
-            route: parts.route.ok_or("route=")?,
+            route: options.route.ok_or("route=")?,
             transport: transport?,
-            randomize: parts.randomize,
-            not_found: parts.not_found.unwrap_or(NotFound::Defer),
-            ignore_hosts: parts.ignore_hosts,
-            same_domain_copy: parts.same_domain_copy,
+            randomize: options.randomize,
+            not_found: options.not_found.unwrap_or(NotFound::Defer),
+            ignore_hosts: options.ignore_hosts,
+            same_domain_copy: options.same_domain_copy,
         },
         "dnslookup" => Action::Dns(DnsLookup {
-            mx_domains: parts.mx_domains,
-            widen: parts.widen,
-            ignore_hosts: parts.ignore_hosts,
-            same_domain_copy: parts.same_domain_copy,
+            mx_domains: options.mx_domains,
+            widen: options.widen,
+            ignore_hosts: options.ignore_hosts,
+            same_domain_copy: options.same_domain_copy,
             transport: transport?,
         }),
-        "fail" => Action::Fail { message: parts.message.ok_or("message=")? },
+        "fail" => Action::Fail { message: options.message.ok_or("message=")? },
         _ => {
-            let takes = |index: &usize| {
-                let transport = &transports[*index];
-                transport.hosts.is_some()
-                    || transport.command.is_some()
-                    || transport.client.socket.is_some()
-                    || transport.protocol == Protocol::List
-            };
-            if !verify_only && !parts.transport.as_ref().is_some_and(takes) {
+            let has_destination =
+                options.transport.is_some_and(|index| has_own_destination(&transports[index]));
+            if !verify_only && !has_destination {
                 return Err("verify-only, or a transport that has hosts or a command");
             }
-            Action::Accept { transport: parts.transport }
+            Action::Accept { transport: options.transport }
         }
     })
 }
 
+/// Whether a transport can deliver without getting hosts from a router.
+fn has_own_destination(transport: &Transport) -> bool {
+    transport.hosts.is_some()
+        || transport.command.is_some()
+        || transport.client.socket.is_some()
+        || transport.protocol == Protocol::List
+}
+
 /// Compiles an option that all kinds of routers have.
-fn common(
+fn common_option(
     setting: &Setting<'_>,
     router: &mut Router,
-    parts: &mut RouterOptions,
+    options: &mut RouterOptions,
     transports: &HashMap<String, usize>,
     compiler: &mut Compiler<'_>,
 ) {
-    let said = setting.place(&compiler.errors).text;
+    let source_text = setting.place(&compiler.errors).text;
     match setting.name {
         "domains" => {
             let list = compiler.list_of(ListKind::Domains, setting);
-            router.conditions.push((Precondition::Domains(list), said));
+            router.conditions.push((Precondition::Domains(list), source_text));
         }
         "local-parts" => {
             let list = compiler.list_of(ListKind::LocalParts, setting);
-            router.conditions.push((Precondition::LocalParts(list), said));
+            router.conditions.push((Precondition::LocalParts(list), source_text));
         }
         "senders" => {
             let list = compiler.list_of(ListKind::Addresses, setting);
-            router.conditions.push((Precondition::Senders(list), said));
+            router.conditions.push((Precondition::Senders(list), source_text));
         }
         "fraction" => {
             let entry = setting.value("a number", &mut compiler.errors);
-            let of = entry.and_then(|entry| number(entry, FRACTION_MAX, &mut compiler.errors));
-            match of {
+            match entry.and_then(|entry| number(entry, FRACTION_MAX, &mut compiler.errors)) {
                 Some(0) => compiler.errors.at(setting.span, "expected a number of at least 1"),
-                of => {
-                    let test = of.map(|of| (Precondition::Fraction(of), said));
-                    router.conditions.extend(test);
+                Some(one_in) => {
+                    router.conditions.push((Precondition::Fraction(one_in), source_text))
                 }
+                None => {}
             }
         }
         "local-part-prefix" => {
-            parts
+            options
                 .prefixes
                 .extend(affixes(setting, compiler).iter().map(|word| Prefix::parse(word)));
         }
-        "local-part-suffix" => parts.suffixes.extend(suffixes(setting, compiler)),
+        "local-part-suffix" => options.suffixes.extend(suffixes(setting, compiler)),
         "content-filter" => {
             if setting.flag(&mut compiler.errors) {
-                router.conditions.push((Precondition::AwaitsFilter, said));
+                router.conditions.push((Precondition::AwaitsFilter, source_text));
             }
         }
-        "affix-optional" => parts.affix_optional = setting.flag(&mut compiler.errors),
+        "affix-optional" => options.affix_optional = setting.flag(&mut compiler.errors),
         "verify-only" => router.verify_only = setting.flag(&mut compiler.errors),
         "no-verify" => router.no_verify = setting.flag(&mut compiler.errors),
         "no-more" => router.no_more = setting.flag(&mut compiler.errors),
@@ -458,32 +486,34 @@ fn common(
         "pass-on-timeout" => router.pass_on_timeout = setting.flag(&mut compiler.errors),
         "pass-router" => {
             let name = setting.text("a router's name", &mut compiler.errors);
-            parts.references.pass_router = name.map(|name| (name.to_owned(), setting.span));
+            options.references.pass_router = name.map(|name| (name.to_owned(), setting.span));
         }
         "self" => {
             const KNOWN: [(&str, OwnHost); 3] =
                 [("defer", OwnHost::Defer), ("fail", OwnHost::Fail), ("pass", OwnHost::Pass)];
-            router.own_host = way(setting, KNOWN, compiler).unwrap_or(OwnHost::Defer);
+            router.own_host = choice(setting, KNOWN, compiler).unwrap_or(OwnHost::Defer);
         }
         "errors-to" => router.errors_to = template(setting, compiler),
         "cannot-route-message" => router.cannot_route = template(setting, compiler),
-        "message" => parts.message = template(setting, compiler),
+        "message" => options.message = template(setting, compiler),
         "transport" => {
             let Some(name) = setting.text("a transport's name", &mut compiler.errors) else {
                 return;
             };
-            parts.transport = transports.get(name).copied();
-            if parts.transport.is_none() {
+            options.transport = transports.get(name).copied();
+            if options.transport.is_none() {
                 let known: Vec<&str> = transports.keys().map(String::as_str).collect();
                 compiler.errors.unknown(setting.span, "transport", name, known);
             }
         }
-        _ => router.conditions.extend(precondition(setting, compiler).map(|test| (test, said))),
+        _ => router
+            .conditions
+            .extend(precondition(setting, compiler).map(|test| (test, source_text))),
     }
 }
 
 /// Compiles an option that must be one of the `known` words.
-fn way<T: Copy, const N: usize>(
+fn choice<T: Copy, const N: usize>(
     setting: &Setting<'_>,
     known: [(&str, T); N],
     compiler: &mut Compiler<'_>,
@@ -537,21 +567,25 @@ fn template<M: Meaning>(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> O
 }
 
 /// Compiles an option that only one kind of router has.
-fn special(setting: &Setting<'_>, parts: &mut RouterOptions, compiler: &mut Compiler<'_>) {
+fn specific_option(
+    setting: &Setting<'_>,
+    options: &mut RouterOptions,
+    compiler: &mut Compiler<'_>,
+) {
     match setting.name {
-        "to" => parts.to = template(setting, compiler).map(To::Text),
-        "to-lines" => parts.to = template(setting, compiler).map(To::Lines),
-        "allow-fail" => parts.allow_fail = setting.flag(&mut compiler.errors),
-        "keep-suffix" => parts.keeps_suffix = setting.flag(&mut compiler.errors),
-        "check-ancestor" => parts.check_ancestor = setting.flag(&mut compiler.errors),
-        "keep-domain" => parts.keeps_domain = setting.flag(&mut compiler.errors),
+        "to" => options.to = template(setting, compiler).map(To::Text),
+        "to-lines" => options.to = template(setting, compiler).map(To::Lines),
+        "allow-fail" => options.allow_fail = setting.flag(&mut compiler.errors),
+        "keep-suffix" => options.keeps_suffix = setting.flag(&mut compiler.errors),
+        "check-ancestor" => options.check_ancestor = setting.flag(&mut compiler.errors),
+        "keep-domain" => options.keeps_domain = setting.flag(&mut compiler.errors),
         "targets-skip" => {
             let name = setting.text("a router's name", &mut compiler.errors);
-            parts.references.targets_skip = name.map(|name| (name.to_owned(), setting.span));
+            options.references.targets_skip = name.map(|name| (name.to_owned(), setting.span));
         }
-        "route" => parts.route = template(setting, compiler),
+        "route" => options.route = template(setting, compiler),
         "randomize" => {
-            parts.randomize =
+            options.randomize =
                 setting.values.first().is_none_or(|entry| flag(entry, &mut compiler.errors));
         }
         "host-find-failed" => {
@@ -562,17 +596,17 @@ fn special(setting: &Setting<'_>, parts: &mut RouterOptions, compiler: &mut Comp
                 ("pass", NotFound::Pass),
                 ("ignore", NotFound::Ignore),
             ];
-            parts.not_found = way(setting, KNOWN, compiler);
+            options.not_found = choice(setting, KNOWN, compiler);
         }
-        "one-time" => parts.one_time = setting.flag(&mut compiler.errors),
-        "same-domain-copy" => parts.same_domain_copy = setting.flag(&mut compiler.errors),
-        "mx-domains" => parts.mx_domains = compiler.list_of(ListKind::Domains, setting),
-        "ignore-hosts" => parts.ignore_hosts = compiler.list_of(ListKind::Hosts, setting),
+        "one-time" => options.one_time = setting.flag(&mut compiler.errors),
+        "same-domain-copy" => options.same_domain_copy = setting.flag(&mut compiler.errors),
+        "mx-domains" => options.mx_domains = compiler.list_of(ListKind::Domains, setting),
+        "ignore-hosts" => options.ignore_hosts = compiler.list_of(ListKind::Hosts, setting),
         _ => {
             for entry in &setting.values {
                 if let Some(words) = text(entry, "domains", &mut compiler.errors) {
                     let words = words.split_whitespace().map(|word| canonical(word).into_owned());
-                    parts.widen.extend(words);
+                    options.widen.extend(words);
                 }
             }
         }

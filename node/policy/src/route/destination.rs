@@ -46,6 +46,7 @@ impl Host {
         self.demands.gateway.as_deref().unwrap_or(own)
     }
 
+    /// Sets the names of which the host's certificate must have one, for the mail of `domain`.
     pub(super) fn require_names(&mut self, patterns: &NamePatterns, domain: &str) {
         self.demands.names = Some(Arc::new(patterns.names(&self.name, self.next_hop(domain))));
     }
@@ -94,7 +95,7 @@ impl Demands {
         if !self.dane.records.is_empty() {
             return Some("DANE");
         }
-        (self.sts == Sts::Enforced).then_some("MTA-STS")
+        if self.sts == Sts::Enforced { Some("MTA-STS") } else { None }
     }
 
     /// Returns the level of TLS for the host, given that of the transport.
@@ -102,7 +103,7 @@ impl Demands {
     pub fn raise(&self, tls: Tls) -> Tls {
         match self.sts {
             Sts::Enforced => Tls::Verify,
-            // Whoever publishes records offers TLS (RFC 7672 §2.2).
+            // Publishing TLSA records commits a host to TLS (RFC 7672 §2.2).
             _ if !self.dane.records.is_empty() => tls.max(Tls::Must),
             _ => tls,
         }
@@ -114,9 +115,9 @@ impl Demands {
 pub struct Program {
     /// The program and its arguments. No shell is involved.
     pub words: Vec<String>,
-    /// The user that runs the program, as `USER` or `UID:GID`. `None`: the user of this process.
+    /// The user that runs the program, as `USER` or `UID:GID`. The default is that of this process.
     pub user: Option<String>,
-    /// The node that runs it. `None`: the one that delivers.
+    /// The node that runs it. The default is the one that delivers.
     pub via: Option<String>,
     pub timeout: Duration,
     /// Maximum number of output bytes that are kept.
@@ -169,7 +170,7 @@ pub struct ClientOptions {
     /// Fail 8-bit content if the host does not offer `8BITMIME` (RFC 6152 §3), instead of sending
     /// it anyway. It is never converted to 7 bits, because that breaks DKIM and S/MIME signatures.
     pub eight_bit_strict: bool,
-    /// Deliver mail that needs `SMTPUTF8` to a host without it. `None`: only by LMTP.
+    /// Deliver mail that needs `SMTPUTF8` to a host without it. By default, only LMTP does.
     pub downgrades_utf8: Option<bool>,
     /// Use `BDAT` if the host offers it (RFC 3030).
     pub chunking: bool,

@@ -4,7 +4,7 @@ use ppsw_base::SenderKind;
 
 use super::{
     address::{Address, View},
-    ask::{Outcome, Product, declines, misfits},
+    ask::{RouterOutcome, RouterOutput, declines, misfits},
     resolver::{AddressResolver, Forwards},
     router::Routes,
     target::{MessageContext, QueuedRecipient},
@@ -32,6 +32,7 @@ pub(crate) async fn leads_to(
 }
 
 impl AddressResolver<'_> {
+    /// Returns the account of an address and its forwarding, if one applies to this message.
     pub(super) fn forwarding_of(&self, view: &View<'_>) -> Option<(Account, Forwarding)> {
         let routes = self.routes;
         let is_for_mailbox = view.context.kind == Some(SenderKind::Notice)
@@ -43,44 +44,58 @@ impl AddressResolver<'_> {
         {
             return None;
         }
+
         let address = view.address.text();
         let record = routes.record_at(&address)?;
         let forwarding = record.forwarding?;
         let account = routes.owner_of(&routes.mailbox_for_mail(&address)?.address)?;
-        // An alias comes here again as the address to which it leads.
+
+        // Ignore aliases of the user. This router is asked again about the address they lead to.
         let is_own = view.local.to_lowercase().starts_with(routes.mailbox(&address)?.local());
         let is_lost = routes.has_lost_deputy(&forwarding.address, record.deputy.as_deref());
-        (is_own && !is_lost).then_some((account, forwarding))
+        if !is_own || is_lost {
+            return None;
+        }
+        Some((account, forwarding))
     }
 
+    /// Redirects an address to its forwarding address, and also to itself if the user keeps a copy.
     pub(super) async fn forward(
         &self,
         (account, forwarding): (Account, Forwarding),
         view: &View<'_>,
         taken: &[usize],
-    ) -> Outcome {
+    ) -> RouterOutcome {
         // A forwarding must not keep the address of a removed user alive.
         if !self.routes.is_routed(&view.address.text()) {
             return declines("the address of this user does not exist any more");
         }
         let qualify = &self.routes.definitions.options.qualify_domain;
         let Some(target) = Address::new(&forwarding.address, qualify) else {
-            return Outcome::Defer("5.3.5 the forwarding address of this user is invalid".into());
+            return RouterOutcome::Defer(
+                "5.3.5 the forwarding address of this user is invalid".into(),
+            );
         };
         let target = match self.rewritten(target) {
             Ok(target) => target,
             Err(misfit) => return misfits(&misfit),
         };
-        // The page refuses loops, but an alias can change afterwards.
+
+        // The web page refuses loops, but an alias can change afterwards.
         if self.forwards == Forwards::UnlessLooping
             && Box::pin(leads_to(self.routes, self.dns, view.context, &target.text(), &account))
                 .await
         {
             return declines("the forwarding address leads back to this user");
         }
-        let (from, routers) = (view.address.ancestor(taken), &self.routes.routing.routers);
-        let copy = forwarding.keeps_copy.then(|| view.address.again(None));
+
+        let from = view.address.ancestor(taken);
+        let routers = &self.routes.routing.routers;
+        let copy =
+            if forwarding.keeps_copy { Some(view.address.without_history(None)) } else { None };
         let children = [target].into_iter().chain(copy);
-        Outcome::Take(Product::Children(children.map(|it| it.child_of(&from, routers)).collect()))
+        RouterOutcome::Take(RouterOutput::Children(
+            children.map(|it| it.child_of(&from, routers)).collect(),
+        ))
     }
 }

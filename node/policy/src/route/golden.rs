@@ -32,13 +32,16 @@ fn configuration() -> Arc<Configuration> {
     let mover = crate::accounts::Account::of_record("mover");
     files.insert(mover.table(), b"mover: forward=spqr8@hermes.cam.ac.uk,no\n".to_vec());
     let policy = files.get_mut("policy.kdl").unwrap();
-    let block =
-        |start: &str| LIST_PROGRAM.split_once(start).unwrap().1.split_once("\n}").unwrap().0;
     *policy = String::from_utf8_lossy(policy)
         .replace("lists \"lists\" domains=\"lists.cam.ac.uk\"", block("\nrouters {"))
         .replace("\ntransports {", &format!("\ntransports {{{}", block("\ntransports {")))
         .into_bytes();
     Configuration::from_files(&files).unwrap_or_else(|errors| panic!("{errors:?}"))
+}
+
+/// Returns the content of the block of [`LIST_PROGRAM`] that begins with `start`.
+fn block(start: &str) -> &'static str {
+    LIST_PROGRAM.split_once(start).unwrap().1.split_once("\n}").unwrap().0
 }
 
 /// Loads the DNS records of `golden/world.txt`.
@@ -61,7 +64,8 @@ fn world() -> FixedDns {
 
 /// Splits a line into address, sender and personality.
 fn case(line: &str) -> (&str, &str, &str) {
-    let (mut sender, mut personality) = ("", "mx");
+    let mut sender = "";
+    let mut personality = "mx";
     let mut rest = line;
     while let Some((before, word)) = rest.rsplit_once(' ') {
         if let Some(from) = word.strip_prefix("from=") {
@@ -103,8 +107,10 @@ fn example_has_no_faults() {
 
 #[tokio::test]
 async fn addresses_are_routed_as_recorded() {
-    let (configuration, dns) = (configuration(), world());
-    let (mut actual, mut addresses) = (String::new(), 0);
+    let configuration = configuration();
+    let dns = world();
+    let mut actual = String::new();
+    let mut addresses = 0;
     // For each router, whether it took an address, and whether it left one to others.
     let mut took: BTreeMap<String, BTreeSet<bool>> = BTreeMap::new();
     for line in CASES.lines().filter(|line| !line.starts_with(' ')) {

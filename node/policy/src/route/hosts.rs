@@ -22,22 +22,22 @@ use crate::{
 
 /// The result of a search for hosts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum HostOutcome {
     Hosts(Vec<Host>),
     /// The domain does not exist, but with a suffix of `widen` it does. Route that domain instead.
     Widened(String),
     /// The best host is this machine.
     Own(String),
     /// The host or domain does not exist.
-    None(String),
+    NotFound(String),
     /// The domain cannot receive mail. If no other router takes the address, the sender gets this
     /// reason.
-    Nowhere(String),
+    NoMailHost(String),
     Fail(String),
     /// A host does not exist, and the router defers in this case.
     Defer(String),
     /// The DNS did not answer.
-    Later(String),
+    TemporaryFailure(String),
     Pass(String),
 }
 
@@ -58,15 +58,15 @@ pub(super) struct RouteOptions {
 }
 
 /// The hosts for one word of a manual route.
-enum Piece {
+enum WordHosts {
     /// Hosts with addresses, sorted by preference, and whether this machine is a backup MX behind
     /// them.
     Hosts(Vec<Host>, bool),
     /// The best host is this machine.
     Own,
-    NotThere(String),
+    NotFound(String),
     /// The DNS did not answer. The other words may still have hosts.
-    Later(String),
+    TemporaryFailure(String),
     Invalid(String),
 }
 
@@ -75,73 +75,81 @@ const OWN_MX: &str = "5.4.6 lowest numbered MX record points to local host";
 
 impl Search<'_> {
     /// Finds the hosts of a manual route.
-    pub(super) async fn manual(&self, route: &ManualRoute, manner: RouteOptions) -> Found {
+    pub(super) async fn manual(&self, route: &ManualRoute, options: RouteOptions) -> HostOutcome {
         let pieces = join_all(route.words.iter().map(|word| self.word(word, route.source))).await;
-        let mut later = None;
+        let mut temporary_failure = None;
         let mut hosts: Vec<Host> = Vec::new();
         for piece in pieces {
             match piece {
-                Piece::Hosts(more, is_backup) => {
+                WordHosts::Hosts(mut more, is_backup) => {
                     // Hosts of a later word come after the existing ones. Among themselves, they
                     // keep their groups of equal preference.
-                    let behind = hosts.last().map_or(0, |host| host.preference.saturating_add(1));
-                    let known = |host: &Host| {
-                        hosts.iter().any(|h| h.name == host.name && h.port == host.port)
-                    };
-                    let mut more: Vec<Host> = more.into_iter().filter(|h| !known(h)).collect();
-                    rank(&mut more, behind);
+                    let next_rank =
+                        hosts.last().map_or(0, |host| host.preference.saturating_add(1));
+                    more.retain(|new| {
+                        !hosts.iter().any(|old| old.name == new.name && old.port == new.port)
+                    });
+                    rank(&mut more, next_rank);
                     hosts.extend(more);
                     // A fallback relay would send the mail back to the backup MX.
                     if is_backup {
                         break;
                     }
                 }
-                Piece::Own if hosts.is_empty() && later.is_none() => {
-                    return Found::Own(OWN_ADDRESS.to_owned());
+                WordHosts::Own if hosts.is_empty() && temporary_failure.is_none() => {
+                    return HostOutcome::Own(OWN_ADDRESS.to_owned());
                 }
                 // As with MX records, drop the hosts after this machine: they would send the mail
                 // back.
-                Piece::Own => break,
-                Piece::NotThere(host) => {
+                WordHosts::Own => break,
+                WordHosts::NotFound(host) => {
                     let why = format!("5.4.4 lookup of host {host:?} failed");
-                    match manner.not_found {
+                    match options.not_found {
                         NotFound::Ignore => {}
-                        NotFound::Defer => return Found::Defer(why),
-                        NotFound::Fail => return Found::Fail(why),
-                        NotFound::Decline => return Found::None(why),
-                        NotFound::Pass => return Found::Pass(why),
+                        NotFound::Defer => return HostOutcome::Defer(why),
+                        NotFound::Fail => return HostOutcome::Fail(why),
+                        NotFound::Decline => return HostOutcome::NotFound(why),
+                        NotFound::Pass => return HostOutcome::Pass(why),
                     }
                 }
-                Piece::Later(why) => later = later.or(Some(why)),
-                Piece::Invalid(why) => return Found::Later(why),
+                WordHosts::TemporaryFailure(why) => {
+                    temporary_failure = temporary_failure.or(Some(why))
+                }
+                WordHosts::Invalid(why) => return HostOutcome::TemporaryFailure(why),
             }
         }
-        if let Some(why) = later.filter(|_| hosts.is_empty()) {
-            return Found::Later(why);
+
+        if let Some(why) = temporary_failure.filter(|_| hosts.is_empty()) {
+            return HostOutcome::TemporaryFailure(why);
         }
         if hosts.is_empty() {
             let route = &route.text;
-            return Found::Defer(format!("5.4.4 no host of the route {route:?} has an address"));
+            return HostOutcome::Defer(format!(
+                "5.4.4 no host of the route {route:?} has an address"
+            ));
         }
-        if manner.randomize || self.transport.randomize {
+        if options.randomize || self.transport.randomize {
             hosts.iter_mut().for_each(|host| host.preference = 0);
         }
-        Found::Hosts(hosts)
+        HostOutcome::Hosts(hosts)
     }
 
-    async fn word(&self, word: &Word, source: Source) -> Piece {
+    /// Finds the hosts for one word of a manual route.
+    async fn word(&self, word: &Word, source: Source) -> WordHosts {
         let Word { text: word, target } = word;
         let (mut wanted, port, domain) = match target {
             Some(RouteTarget::Domain(domain)) => match self.lookups.mx(domain).await {
                 Ok(found) => (found, self.transport.port, Some(domain)),
-                Err(DnsError::Temporary(why)) => return Piece::Later(format!("{domain}: {why}")),
-                Err(_) => return Piece::NotThere(word.clone()),
+                Err(DnsError::Temporary(why)) => {
+                    return WordHosts::TemporaryFailure(format!("{domain}: {why}"));
+                }
+                Err(_) => return WordHosts::NotFound(word.clone()),
             },
             Some(RouteTarget::Host(host, port)) => {
                 let wanted = vec![Mx { preference: 0, host: host.clone() }];
                 (wanted, port.unwrap_or(self.transport.port), None)
             }
-            None => return Piece::Invalid(format!("5.3.5 {word:?} in a route is not a host")),
+            None => return WordHosts::Invalid(format!("5.3.5 {word:?} in a route is not a host")),
         };
         wanted.retain(|mx| !mx.host.is_empty());
         wanted.sort_by_key(|mx| mx.preference);
@@ -150,50 +158,59 @@ impl Search<'_> {
         let source = if domain.is_some() { Source::Dns } else { source };
         let mut resolved = self.resolve(wanted, port, domain.is_some(), source).await;
         let gateway = domain.map(|domain| domain.trim_end_matches('.').to_ascii_lowercase());
-        resolved.hosts.iter_mut().for_each(|host| host.demands.gateway.clone_from(&gateway));
-        match (resolved.hosts.is_empty(), resolved.own, resolved.later) {
-            (true, Some(_), _) => Piece::Own,
-            (true, None, Some(why)) => Piece::Later(why),
-            (true, None, None) => Piece::NotThere(domain.unwrap_or(word).clone()),
-            (false, own, _) => Piece::Hosts(resolved.hosts, own.is_some()),
+        for host in &mut resolved.hosts {
+            host.demands.gateway.clone_from(&gateway);
+        }
+
+        if !resolved.hosts.is_empty() {
+            WordHosts::Hosts(resolved.hosts, resolved.own.is_some())
+        } else if resolved.own.is_some() {
+            WordHosts::Own
+        } else if let Some(why) = resolved.temporary_failure {
+            WordHosts::TemporaryFailure(why)
+        } else {
+            WordHosts::NotFound(domain.unwrap_or(word).clone())
         }
     }
 
     /// Finds the hosts of a domain by its MX records. If it has none, uses its address records (RFC
     /// 5321 §5.1).
-    pub(super) async fn by_dns(&self, domain: &str, options: &DnsLookup) -> Found {
+    pub(super) async fn by_dns(&self, domain: &str, options: &DnsLookup) -> HostOutcome {
         if domain.starts_with('[') {
             return self.literal(domain);
         }
         match self.domain(domain, &options.mx_domains, self.transport.port).await {
-            Found::None(why) => {
+            HostOutcome::NotFound(why) => {
                 for suffix in &options.widen {
                     let wide = format!("{domain}.{suffix}");
                     match self.domain(&wide, &options.mx_domains, self.transport.port).await {
-                        Found::Hosts(_) | Found::Own(_) => return Found::Widened(wide),
-                        Found::None(_) => {}
+                        HostOutcome::Hosts(_) | HostOutcome::Own(_) => {
+                            return HostOutcome::Widened(wide);
+                        }
+                        HostOutcome::NotFound(_) => {}
                         found => return found,
                     }
                 }
-                Found::None(why)
+                HostOutcome::NotFound(why)
             }
             found => found,
         }
     }
 
-    fn literal(&self, domain: &str) -> Found {
+    /// Returns the host of a domain literal such as `[192.0.2.1]`.
+    fn literal(&self, domain: &str) -> HostOutcome {
         let allowed = self.definitions.options.allow_domain_literals;
         let Some(address) = domain_literal(domain).filter(|_| allowed) else {
-            return Found::None("domain literals are not supported".to_owned());
+            return HostOutcome::NotFound("domain literals are not supported".to_owned());
         };
         let is_ignored = self.is_in_ignore_hosts(&address);
         if !is_ignored && self.is_own(address, self.transport.port) {
-            return Found::Own(OWN_ADDRESS.to_owned());
+            return HostOutcome::Own(OWN_ADDRESS.to_owned());
         }
         if is_ignored || !self.transport.client.ip_family.allows(address) {
-            return Found::None(format!("no mail is sent to {domain}"));
+            return HostOutcome::NotFound(format!("no mail is sent to {domain}"));
         }
-        Found::Hosts(vec![Host {
+        HostOutcome::Hosts(vec![Host {
             name: domain.to_owned(),
             addresses: vec![address],
             port: self.transport.port,
@@ -203,37 +220,46 @@ impl Search<'_> {
         }])
     }
 
-    pub(super) async fn domain(&self, domain: &str, mx_domains: &List, port: u16) -> Found {
+    /// Finds the hosts of exactly this domain. If it is in `mx_domains`, it must have an MX record.
+    pub(super) async fn domain(&self, domain: &str, mx_domains: &List, port: u16) -> HostOutcome {
         let (mut mx, has_mx) = match self.lookups.mx(domain).await {
             Ok(mx) => (mx, true),
             Err(DnsError::NoRecord) => {
                 if self.definitions.holds(mx_domains, Subject::Domain(domain)) {
-                    return Found::None("the domain has no MX record".to_owned());
+                    return HostOutcome::NotFound("the domain has no MX record".to_owned());
                 }
                 (vec![Mx { preference: 0, host: domain.to_owned() }], false)
             }
-            Err(DnsError::NoName) => return Found::None("no such domain".to_owned()),
-            Err(DnsError::Temporary(why)) => return Found::Later(format!("host lookup: {why}")),
+            Err(DnsError::NoName) => return HostOutcome::NotFound("no such domain".to_owned()),
+            Err(DnsError::Temporary(why)) => {
+                return HostOutcome::TemporaryFailure(format!("host lookup: {why}"));
+            }
         };
         mx.retain(|mx| !mx.host.is_empty());
         if mx.is_empty() {
-            return Found::Nowhere(format!("5.1.10 {domain} does not accept mail (null MX)"));
+            return HostOutcome::NoMailHost(format!(
+                "5.1.10 {domain} does not accept mail (null MX)"
+            ));
         }
         mx.sort_by_key(|mx| mx.preference);
         mx.truncate(limits::MX_HOSTS_MAX);
+
         let resolved = self.resolve(mx, port, has_mx, Source::Dns).await;
-        match (resolved.hosts.is_empty(), resolved.own, resolved.later) {
-            (false, ..) => Found::Hosts(resolved.hosts),
-            // This machine is the best host.
-            (true, Some(Own { first: true }), _) => {
-                Found::Own(if has_mx { OWN_MX } else { OWN_ADDRESS }.to_owned())
-            }
-            (true, _, Some(why)) => Found::Later(why),
-            (true, Some(_), None) => Found::Own(OWN_MX.to_owned()),
-            (true, None, None) if has_mx => {
-                Found::Nowhere("all relevant MX records point to non-existent hosts".to_owned())
-            }
-            (true, None, None) => Found::None("the host has no address".to_owned()),
+        if !resolved.hosts.is_empty() {
+            HostOutcome::Hosts(resolved.hosts)
+        } else if matches!(resolved.own, Some(OwnRank { is_best: true })) {
+            let why = if has_mx { OWN_MX } else { OWN_ADDRESS };
+            HostOutcome::Own(why.to_owned())
+        } else if let Some(why) = resolved.temporary_failure {
+            HostOutcome::TemporaryFailure(why)
+        } else if resolved.own.is_some() {
+            HostOutcome::Own(OWN_MX.to_owned())
+        } else if has_mx {
+            HostOutcome::NoMailHost(
+                "all relevant MX records point to non-existent hosts".to_owned(),
+            )
+        } else {
+            HostOutcome::NotFound("the host has no address".to_owned())
         }
     }
 
@@ -250,7 +276,11 @@ impl Search<'_> {
         })
         .await;
         let best = answers.iter().map(|(mx, _)| mx.preference).min().unwrap_or_default();
-        let (mut hosts, mut later, mut own): (Vec<Host>, _, Option<u16>) = (Vec::new(), None, None);
+
+        let mut hosts: Vec<Host> = Vec::new();
+        let mut temporary_failure = None;
+        // The best preference with which this machine is listed.
+        let mut own: Option<u16> = None;
         for (Mx { preference, host: name }, found) in answers {
             if self.is_local_name(&name) || self.definitions.server.is_named(&name, port, by_mx) {
                 own = Some(own.map_or(preference, |own| own.min(preference)));
@@ -272,14 +302,14 @@ impl Search<'_> {
                         hosts.push(Host { name, addresses, port, preference, mx, demands });
                     }
                 }
-                Err(DnsError::Temporary(why)) => later = Some(format!("{name}: {why}")),
+                Err(DnsError::Temporary(why)) => temporary_failure = Some(format!("{name}: {why}")),
                 Err(DnsError::NoName | DnsError::NoRecord) => {}
             }
         }
         if let Some(own) = own {
             hosts.retain(|host| host.preference < own);
         }
-        Resolved { hosts, own: own.map(|own| Own { first: own == best }), later }
+        Resolved { hosts, own: own.map(|own| OwnRank { is_best: own == best }), temporary_failure }
     }
 
     /// Whether this address belongs to the service, on whichever node, or this node listens on it.
@@ -303,29 +333,31 @@ impl Search<'_> {
 struct Resolved {
     hosts: Vec<Host>,
     /// This machine was among the hosts.
-    own: Option<Own>,
+    own: Option<OwnRank>,
     /// Reason of a temporary DNS failure that may hide further hosts.
-    later: Option<String>,
+    temporary_failure: Option<String>,
 }
 
-struct Own {
-    /// No host is better.
-    first: bool,
+/// The position of this machine among the hosts of a domain.
+struct OwnRank {
+    /// No host has a better preference.
+    is_best: bool,
 }
 
 /// Limits the addresses of a host to `most`. Keeps their order, and some of each family, because a
 /// node may have a route to only one family.
-fn shorten(addresses: &mut Vec<IpAddr>, most: usize) {
-    let four = addresses.iter().filter(|address| address.is_ipv4()).count();
-    let six = addresses.len() - four;
-    let (mut four, mut six) = (most - six.min(most / 2), most - four.min(most / 2));
+fn shorten(addresses: &mut Vec<IpAddr>, max: usize) {
+    let ipv4_count = addresses.iter().filter(|address| address.is_ipv4()).count();
+    let ipv6_count = addresses.len() - ipv4_count;
+    let mut ipv4_room = max - ipv6_count.min(max / 2);
+    let mut ipv6_room = max - ipv4_count.min(max / 2);
     addresses.retain(|address| {
-        let room = if address.is_ipv4() { &mut four } else { &mut six };
-        let kept = *room > 0;
+        let room = if address.is_ipv4() { &mut ipv4_room } else { &mut ipv6_room };
+        let has_room = *room > 0;
         *room = room.saturating_sub(1);
-        kept
+        has_room
     });
-    addresses.truncate(most);
+    addresses.truncate(max);
 }
 
 /// Replaces the preferences of MX records by consecutive numbers from `first`.

@@ -1,4 +1,7 @@
 //! Finds the mailbox for which a name or an address stands, whoever holds it at present.
+//!
+//! The mailbox is one of the addresses on the [`Trail`] of redirections. *Namesakes* are addresses
+//! with the same local part in different user domains. They may or may not be the same person.
 
 use ppsw_mail::{AddrSpec, canonical_user};
 
@@ -21,12 +24,13 @@ pub(crate) struct Mailbox {
     pub(crate) is_routed: bool,
     /// Mail can be delivered to it, and not only redirected.
     pub(crate) is_store: bool,
+    /// The table entries that name the mailbox.
     keys: Vec<TableKey>,
 }
 
 impl Mailbox {
-    /// Removes the suffix that the entries lack. Without entries, `anna-maria` may be a name of its
-    /// own, so only a `+` begins a suffix.
+    /// Creates the mailbox of an address, without its suffix. The longest key gives the local part.
+    /// If there is none, only `+` begins a suffix, since `anna-maria` may be a name of its own.
     fn new(address: &Address, keys: Vec<TableKey>) -> Self {
         let listed = keys.iter().map(|it| AddrSpec::new(&it.key).local()).max_by_key(|it| it.len());
         let plain = address.folded.split('+').next().unwrap_or_default();
@@ -77,15 +81,18 @@ impl Routes<'_> {
             return name;
         }
         let all = self.namesakes(&name);
-        let is_taken = |address: &&String| {
-            all.len() == 1
-                || !History::of(&self.definitions.tables, address).periods.is_empty()
-                || self.mailbox_on(&self.trail(address)).is_some_and(|it| it.local() == name)
-        };
-        let found = all.iter().find(is_taken).or_else(|| all.iter().find(|it| self.is_routed(it)));
+        let taken = all.iter().find(|address| all.len() == 1 || self.has_had_owner(address, &name));
+        let found = taken.or_else(|| all.iter().find(|address| self.is_routed(address)));
         found.or_else(|| all.first()).cloned().unwrap_or_default()
     }
 
+    /// Whether an address has a history, or leads to a mailbox with this local part.
+    fn has_had_owner(&self, address: &str, local: &str) -> bool {
+        !History::of(&self.definitions.tables, address).periods.is_empty()
+            || self.mailbox_on(&self.trail(address)).is_some_and(|mailbox| mailbox.local() == local)
+    }
+
+    /// Whether the routers accept an address, as far as that is known without the DNS.
     pub(crate) fn is_routed(&self, address: &str) -> bool {
         !matches!(self.trail(address).end, End::Unknown)
     }
@@ -93,16 +100,23 @@ impl Routes<'_> {
     /// Returns the mailbox of a name or an address.
     pub(crate) fn mailbox(&self, name: &str) -> Option<Mailbox> {
         let address = self.qualified(name);
-        let mailbox = self.mailbox_on(&self.trail(&address)).or_else(|| {
-            let (local, domain) = AddrSpec::new(&address).parts()?;
-            let has_login = self.is_user_domain(domain)
-                && (self.has_login(&address)
-                    || self.has_login(local) && self.qualified(local) == address);
-            has_login.then(|| Mailbox::of_login(address.clone()))
-        })?;
-        // These would make the addresses of the user into patterns, or into other addresses.
-        let is_odd = |c: char| c.is_whitespace() || c.is_control() || "*@\"<>,".contains(c);
-        (!mailbox.local().is_empty() && !mailbox.local().contains(is_odd)).then_some(mailbox)
+        let mailbox =
+            self.mailbox_on(&self.trail(&address)).or_else(|| self.login_only_mailbox(&address))?;
+        if mailbox.local().is_empty() || mailbox.local().contains(is_unsafe_in_name) {
+            return None;
+        }
+        Some(mailbox)
+    }
+
+    /// Returns the mailbox of an address that is known only from the table of passwords.
+    fn login_only_mailbox(&self, address: &str) -> Option<Mailbox> {
+        let (local, domain) = AddrSpec::new(address).parts()?;
+        if !self.is_user_domain(domain) {
+            return None;
+        }
+        let has_login =
+            self.has_login(address) || (self.has_login(local) && self.qualified(local) == address);
+        if has_login { Some(Mailbox::of_login(address.to_owned())) } else { None }
     }
 
     /// Returns the mailbox whose main address this is.
@@ -110,18 +124,15 @@ impl Routes<'_> {
         self.mailbox(address).filter(|it| it.address == address)
     }
 
-    /// Whether a final address is a mailbox itself, or its place on a mail store.
+    /// Whether the final address `last` is the mailbox `main`, or its address on a mail store.
     pub(crate) fn is_same_mailbox(&self, main: &str, last: &str) -> bool {
-        let name = |address: &str| {
-            let local = AddrSpec::new(address).local();
-            local.split('+').next().unwrap_or_default().to_lowercase()
-        };
         if self.is_user_domain(&AddrSpec::new(last).canonical_domain()) {
             let mailbox = self.mailbox_for_mail(last);
-            return name(last) == name(main) || mailbox.is_some_and(|it| it.address == main);
+            return base_name(last) == base_name(main)
+                || mailbox.is_some_and(|it| it.address == main);
         }
         let hops = self.trail(main).hops;
-        hops.iter().any(|hop| name(&hop.address.key()) == name(last))
+        hops.iter().any(|hop| base_name(&hop.address.key()) == base_name(last))
     }
 
     /// Returns the first person on a trail, or else its last address in a user domain.
@@ -136,46 +147,65 @@ impl Routes<'_> {
                 End::Redirected(_) => {}
             }
             let mailbox = Mailbox::new(address, self.hidden_mailbox(address));
-            let is_namesake =
-                |other: &Address| other.folded == address.folded || other.folded == mailbox.local();
-            let is_own = match (own.peek(), &trail.end) {
-                (Some((_, next)), _) if is_namesake(next) => {
-                    let target = format!("{}@{}", mailbox.local(), next.domain);
-                    mailbox.is_listed_with_domain()
-                        || target != mailbox.address
-                            && self.has_login(&mailbox.address)
-                            && self.has_login(&target)
-                }
-                (_, End::Unknown) => mailbox.is_store,
-                _ if self.is_person(&mailbox) => true,
-                (Some(_), _) => false,
-                (None, End::Redirected(members)) => members.iter().any(is_namesake),
-                (None, End::Delivered(_)) => true,
-            };
-            if is_own {
+            let next = own.peek().map(|(_, next)| *next);
+            if self.is_main_address(address, &mailbox, next, &trail.end) {
                 return Some(mailbox);
             }
         }
         None
     }
 
+    /// Whether a redirected address is a person's main address, and not just an alias. `next` is
+    /// the following address of the trail that is in a user domain.
+    fn is_main_address(
+        &self,
+        address: &Address,
+        mailbox: &Mailbox,
+        next: Option<&Address>,
+        end: &End,
+    ) -> bool {
+        if let Some(next) = next
+            && is_namesake(next, address, mailbox)
+        {
+            let target = format!("{}@{}", mailbox.local(), next.domain);
+            return mailbox.is_listed_with_domain()
+                || (target != mailbox.address
+                    && self.has_login(&mailbox.address)
+                    && self.has_login(&target));
+        }
+
+        match end {
+            End::Unknown => mailbox.is_store,
+            _ if self.is_person(mailbox) => true,
+            _ if next.is_some() => false,
+            End::Redirected(members) => {
+                members.iter().any(|member| is_namesake(member, address, mailbox))
+            }
+            End::Delivered(_) => true,
+        }
+    }
+
     /// Whether a redirected address is more than an alias. Versions before 0.4.0 have let an alias
     /// store choices, and nothing tells whether its target is the same person.
     fn is_person(&self, mailbox: &Mailbox) -> bool {
-        let tables = &self.definitions.tables;
-        let is_old_account = || {
-            let mut others = self.namesakes(mailbox.local()).into_iter();
-            Account::of_record(mailbox.local()).has_record(tables)
-                && others.all(|address| {
-                    let trail = self.trail(&address);
-                    let is_store = trail.hops.len() == 1 && matches!(trail.end, End::Delivered(_));
-                    !is_store && History::of(tables, &address).periods.is_empty()
-                })
-        };
         mailbox.is_store
             || self.has_login(&mailbox.address)
             || self.has_login(mailbox.local())
-            || is_old_account()
+            || self.has_unclaimed_record(mailbox.local())
+    }
+
+    /// Whether choices are stored under a local part, although no address with that local part is
+    /// delivered directly or has a history.
+    fn has_unclaimed_record(&self, local: &str) -> bool {
+        let tables = &self.definitions.tables;
+        if !Account::of_record(local).has_record(tables) {
+            return false;
+        }
+        self.namesakes(local).iter().all(|address| {
+            let trail = self.trail(address);
+            let is_store = trail.hops.len() == 1 && matches!(trail.end, End::Delivered(_));
+            !is_store && History::of(tables, address).periods.is_empty()
+        })
     }
 
     /// Whether nothing but the record of an older version keeps an alias apart from its target.
@@ -225,21 +255,40 @@ impl Routes<'_> {
         })
     }
 
+    /// Returns the ways in which the tables know a mailbox now.
     pub(crate) fn standing(&self, mailbox: &Mailbox) -> AccountPresence {
         let has_login = self.login_entry(&mailbox.address).is_some();
         AccountPresence { has_login, has_address: mailbox.is_routed, has_mailbox: mailbox.is_store }
     }
 
-    /// Whether a person has stayed. While a table lists their mailbox, a password is only a credential.
+    /// Whether the person whom the tables knew as `before` is still here. Losing the password does
+    /// not count as leaving while a table lists their mailbox.
     pub(crate) fn still_has(&self, mailbox: &Mailbox, mut before: AccountPresence) -> bool {
         before.has_login &= !(before.has_mailbox && mailbox.is_listed());
         self.knows_as_before(mailbox, before)
     }
 
-    /// Whether the tables know a person in all the ways in which they did. A password may move to a login server.
+    /// Whether the tables know a person in all the ways in which they did. A missing password is
+    /// ignored if it may have moved to a login server.
     pub(crate) fn knows_as_before(&self, mailbox: &Mailbox, mut before: AccountPresence) -> bool {
         let now = self.standing(mailbox);
         before.has_login &= now.has_login || !self.definitions.options.has_login_server();
         now.is_still_present(before)
     }
+}
+
+/// Whether a character would turn a user's addresses into patterns, or into other addresses.
+fn is_unsafe_in_name(c: char) -> bool {
+    c.is_whitespace() || c.is_control() || "*@\"<>,".contains(c)
+}
+
+/// Returns the local part of an address in lower case, without its `+` suffix.
+fn base_name(address: &str) -> String {
+    let local = AddrSpec::new(address).local();
+    local.split('+').next().unwrap_or_default().to_lowercase()
+}
+
+/// Whether `other` has the local part of an address or of its mailbox.
+fn is_namesake(other: &Address, address: &Address, mailbox: &Mailbox) -> bool {
+    other.folded == address.folded || other.folded == mailbox.local()
 }

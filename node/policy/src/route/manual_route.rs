@@ -15,10 +15,11 @@ use crate::{
 /// The hosts that a policy or a table names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ManualRoute {
-    /// The whole route, for people and as a key.
+    /// The whole route, as shown in messages and used as a cache key.
     pub(super) text: String,
     pub(super) source: Source,
     pub(super) words: Vec<Word>,
+    /// The host names that contain a value from the client.
     pub(crate) open_names: Vec<OpenName>,
 }
 
@@ -38,7 +39,7 @@ pub(super) enum RouteTarget {
 }
 
 impl ManualRoute {
-    /// Reads a route without values.
+    /// Parses a route that the administrator has written in full, with no values from the client.
     pub(super) fn written(text: &str) -> Self {
         let mut route = Self::empty(text);
         for word in text.split(SEPARATORS) {
@@ -121,8 +122,12 @@ fn host_port(word: &str) -> Option<(String, Option<u16>)> {
         Some((host, port)) => (host, Some(port.strip_prefix(':').unwrap_or(port).parse().ok()?)),
         None => (word, None),
     };
-    let good = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_');
-    (!host.is_empty() && host.bytes().all(good)).then(|| (host.to_ascii_lowercase(), port))
+    let is_name =
+        host.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_'));
+    if host.is_empty() || !is_name {
+        return None;
+    }
+    Some((host.to_ascii_lowercase(), port))
 }
 
 #[cfg(test)]

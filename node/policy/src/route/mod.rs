@@ -96,8 +96,8 @@ pub async fn route_recipients_until(
     resolver.route_all(recipients).await
 }
 
-/// Like [`route`], but also returns a route trace. `verify`: ask the routers as a verification
-/// does.
+/// Like [`route`], but also returns a route trace. With `verify`, the routers are asked as in a
+/// verification.
 pub async fn explain(
     routes: Routes<'_>,
     dns: &dyn Dns,

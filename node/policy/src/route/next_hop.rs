@@ -7,12 +7,12 @@ pub(super) mod syntax;
 
 use ppsw_mail::message::Status;
 
-use self::syntax::{BadValue, Hop, TlsPolicy, Way};
+use self::syntax::{BadValue, Disposition, Hop, TlsPolicy};
 use super::{
     address::{View, as_value},
-    ask::{Outcome, Product, declines, misfits},
+    ask::{RouterOutcome, RouterOutput, declines, misfits},
     destination::{Destination, Host, Protocol, Tls},
-    hosts::{Found, RouteOptions, Search as HostSearch, rank},
+    hosts::{HostOutcome, RouteOptions, Search as HostSearch, rank},
     manual_route::ManualRoute,
     resolver::AddressResolver,
     router::{DnsLookup, NextHop, NotFound, Router, Transport},
@@ -34,22 +34,23 @@ const UNDELIVERABLE: &str = "Address is undeliverable";
 
 /// The transport and the next hops of an address. No next hop means the address's own domain.
 struct Route {
-    way: Way,
-    /// Next hops, or the text for a way that is not a transport.
+    disposition: Disposition,
+    /// The next hops, or the reason after `error:` or `retry:`.
     rest: Filled,
-    /// Whether a table has named the way.
+    /// Whether the disposition comes from a table, and is not the router's default.
     is_listed: bool,
 }
 
 impl AddressResolver<'_> {
+    /// Asks a `nexthop` router.
     pub(super) async fn next_hop(
         &self,
         (index, router): (usize, &Router),
         options: &NextHop,
         view: &View<'_>,
         taken: &[usize],
-    ) -> Outcome {
-        let Route { way, rest, .. } = match self.route_for(options, view) {
+    ) -> RouterOutcome {
+        let Route { disposition, rest, .. } = match self.route_for(options, view) {
             Ok(route) if options.tables_only && !route.is_listed => {
                 return declines("its tables name no transport");
             }
@@ -57,21 +58,37 @@ impl AddressResolver<'_> {
             Err(error) => return unusable(router, &error),
         };
         let rest = rest.span();
-        let number = match way {
-            Way::Error => return Outcome::Fail(reason(rest, Status::UNKNOWN_USER)),
-            Way::Retry => return Outcome::Defer(reason(rest, Status::UNDEFINED.in_class(4))),
-            Way::Discard => return self.discarded(router, view),
-            Way::Transport(number) => number,
+        let transport_index = match disposition {
+            Disposition::Error => return RouterOutcome::Fail(reason(rest, Status::UNKNOWN_USER)),
+            Disposition::Retry => {
+                return RouterOutcome::Defer(reason(rest, Status::UNDEFINED.in_class(4)));
+            }
+            Disposition::Discard => return self.discarded(router, view),
+            Disposition::Transport(transport_index) => transport_index,
         };
+
         if self.trusts(router) {
-            return self.found(router, None, view, taken, Found::Hosts(Vec::new()));
+            return self.outcome_for_hosts(
+                router,
+                None,
+                view,
+                taken,
+                HostOutcome::Hosts(Vec::new()),
+            );
         }
-        let transport = &self.routes.routing.transports[number];
+        let transport = &self.routes.routing.transports[transport_index];
         if !matches!(transport.protocol, Protocol::Smtp | Protocol::Lmtp)
             || transport.client.socket.is_some()
         {
-            return self.found(router, Some(number), view, taken, Found::Hosts(Vec::new()));
+            return self.outcome_for_hosts(
+                router,
+                Some(transport_index),
+                view,
+                taken,
+                HostOutcome::Hosts(Vec::new()),
+            );
         }
+
         let domain = &view.address.domain;
         let hops = match syntax::hops(rest) {
             Ok(hops) => hops,
@@ -81,22 +98,25 @@ impl AddressResolver<'_> {
             Ok(policies) => policies,
             Err(error) => return unusable(router, &error),
         };
+
         let is_relayhost = options.relayhost.as_deref() == Some(rest.shown());
         let not_found = if is_relayhost { NotFound::Defer } else { options.not_found };
-        let search = self.search(view, number, &options.usual.ignore_hosts);
+        let search = self.search(view, transport_index, &options.usual.ignore_hosts);
         let hosts = async {
-            match (&transport.hosts, hops.is_empty()) {
-                (_, false) => search.hops(&hops, not_found).await,
-                (Some(hosts), true) => {
-                    search.manual(hosts, RouteOptions { randomize: true, not_found }).await
-                }
-                (None, true) => search.own_domain(domain, &options.usual).await,
+            if !hops.is_empty() {
+                search.hops(&hops, not_found).await
+            } else if let Some(hosts) = &transport.hosts {
+                search.manual(hosts, RouteOptions { randomize: true, not_found }).await
+            } else {
+                search.own_domain(domain, &options.usual).await
             }
         };
-        let key = format!("{number} {} {rest}", if hops.is_empty() { &**domain } else { "" });
-        let found = self.shared(index, router, &key, pin!(hosts)).await;
-        let mut outcome = self.found(router, Some(number), view, taken, found);
-        if let Outcome::Take(Product::Final(RouteResult::Deliver(to))) = &mut outcome {
+        let key =
+            format!("{transport_index} {} {rest}", if hops.is_empty() { &**domain } else { "" });
+        let found = self.shared_search(index, router, &key, pin!(hosts)).await;
+
+        let mut outcome = self.outcome_for_hosts(router, Some(transport_index), view, taken, found);
+        if let RouterOutcome::Take(RouterOutput::Final(RouteResult::Deliver(to))) = &mut outcome {
             apply_tls(to, &policies, domain);
         }
         outcome
@@ -104,7 +124,8 @@ impl AddressResolver<'_> {
 
     /// Whether the tables send an address to the transport `error`.
     pub(super) fn is_refused(&self, options: &NextHop, view: &View<'_>) -> bool {
-        self.route_for(options, view).is_ok_and(|route| matches!(route.way, Way::Error))
+        self.route_for(options, view)
+            .is_ok_and(|route| matches!(route.disposition, Disposition::Error))
     }
 
     /// Whether a router with `tables-only` declines an address.
@@ -132,22 +153,22 @@ impl Route {
         let relayhost = options.relayhost.as_deref().unwrap_or_default();
         let rest = by_sender(options.sender_relayhosts.as_ref(), facts, sender);
         let rest = rest.unwrap_or_else(|| Span::from(relayhost).into());
-        let way = Way::Transport(options.usual.transport);
-        let mut route = Self { way, rest, is_listed: false };
+        let disposition = Disposition::Transport(options.usual.transport);
+        let mut route = Self { disposition, rest, is_listed: false };
         if let Some(value) = by_sender(options.sender_transports.as_ref(), facts, sender) {
-            let (way, rest) = syntax::entry(value.span(), transports)?;
-            route.way = way.unwrap_or(route.way);
-            route.is_listed = way.is_some();
+            let (disposition, rest) = syntax::entry(value.span(), transports)?;
+            route.disposition = disposition.unwrap_or(route.disposition);
+            route.is_listed = disposition.is_some();
             // Unlike in the table for recipients, a transport alone keeps the relay host.
-            if !rest.is_empty() || !matches!(route.way, Way::Transport(_)) {
+            if !rest.is_empty() || !matches!(route.disposition, Disposition::Transport(_)) {
                 route.rest = rest.into();
             }
         }
         if let Some(value) = value_for(options.routes.as_ref(), facts, recipient) {
-            let (way, rest) = syntax::entry(value.span(), transports)?;
-            route.way = way.unwrap_or(route.way);
-            route.is_listed |= way.is_some();
-            if !rest.is_empty() || way.is_some() {
+            let (disposition, rest) = syntax::entry(value.span(), transports)?;
+            route.disposition = disposition.unwrap_or(route.disposition);
+            route.is_listed |= disposition.is_some();
+            if !rest.is_empty() || disposition.is_some() {
                 route.rest = rest.into();
             }
         }
@@ -164,27 +185,34 @@ pub(super) fn open_names(
     recipient: Span<'_>,
 ) -> Option<(Vec<OpenName>, usize)> {
     let route = Route::find(options, transports, facts, sender, recipient).ok()?;
-    let Way::Transport(index) = route.way else { return None };
+    let Disposition::Transport(index) = route.disposition else { return None };
     let hops = syntax::hops(route.rest.span()).unwrap_or_default();
-    let is_asked = route.is_listed || !options.tables_only;
-    is_asked.then(|| (hops.into_iter().filter_map(|hop| hop.open_name).collect(), index))
+    if options.tables_only && !route.is_listed {
+        return None;
+    }
+    Some((hops.into_iter().filter_map(|hop| hop.open_name).collect(), index))
 }
 
 fn value_for(tables: Option<&Search>, facts: &dyn Facts, key: Span<'_>) -> Option<Filled> {
     Some(entry(&search(facts, tables?, key.shown())?, key))
 }
 
+/// Looks up a sender. An empty value and Postfix's `DUNNO` count as no entry.
 fn by_sender(tables: Option<&Search>, facts: &dyn Facts, sender: Span<'_>) -> Option<Filled> {
     let value = value_for(tables, facts, sender)?;
     let is_dunno = value.span().written().is_some_and(|text| text.eq_ignore_ascii_case("dunno"));
-    (!value.shown().is_empty() && !is_dunno).then_some(value)
+    if value.shown().is_empty() || is_dunno { None } else { Some(value) }
 }
 
 /// Fails an address whose value does not fit, and defers one for which a table is wrong.
-fn unusable(router: &Router, error: &BadValue) -> Outcome {
+fn unusable(router: &Router, error: &BadValue) -> RouterOutcome {
     match error {
         BadValue::Misfit(misfit) => misfits(misfit),
-        _ => Outcome::Defer(format!("{} router {}: {error}", Status::CONFIGURATION, router.name)),
+        _ => RouterOutcome::Defer(format!(
+            "{} router {}: {error}",
+            Status::CONFIGURATION,
+            router.name
+        )),
     }
 }
 
@@ -207,8 +235,10 @@ fn tls_policies<'h>(
     let Some(tables) = &options.tls_levels else { return Ok(Vec::new()) };
     let domain: &str = &view.address.domain;
     let named = hops.iter().map(|hop| (hop.text.as_str(), hop.host.as_str()));
+    let own_domain = if hops.is_empty() { Some((domain, domain)) } else { None };
+
     let mut policies = Vec::new();
-    for (key, name) in named.chain(hops.is_empty().then_some((domain, domain))) {
+    for (key, name) in named.chain(own_domain) {
         let (host, port) = syntax::split_port(key);
         let mut found = tls_entry(tables, view, key, None)?;
         if found.is_none() && port.is_some() {
@@ -231,14 +261,17 @@ fn tls_entry(
         return Ok(None);
     };
     // The key is a next hop, so its captures have no blanks and can add no attribute.
-    let (written, policy) = syntax::port_and_level(value.shown());
-    (written == port).then(|| syntax::tls_policy(policy)).transpose()
+    let (entry_port, policy) = syntax::port_and_level(value.shown());
+    if entry_port != port {
+        return Ok(None);
+    }
+    syntax::tls_policy(policy).map(Some)
 }
 
 /// Gives a destination the strictest level among its next hops, and each host its names.
 fn apply_tls(to: &mut Destination, policies: &[(&str, TlsPolicy)], domain: &str) {
     let Some(level) = policies.iter().map(|(_, policy)| policy.level).max() else { return };
-    // A table must not expose a password.
+    // A table must not lower the level of a transport that logs in, or it could expose the password.
     to.tls = if to.client.auth.is_some() { level.max(to.tls) } else { level };
     if let Some(file) = policies.iter().find_map(|(_, policy)| policy.ca_file.clone()) {
         to.client.tls_ca_file = Some(file);
@@ -253,74 +286,82 @@ fn apply_tls(to: &mut Destination, policies: &[(&str, TlsPolicy)], domain: &str)
     }
 }
 
+/// Fails with a reason, which gets the code `default` unless it begins with one.
+fn failed(why: &str, default: Status) -> HostOutcome {
+    let (status, text) = Status::split(why);
+    HostOutcome::Fail(format!("{} {text}", status.unwrap_or(default)))
+}
+
 impl HostSearch<'_> {
     /// Finds the hosts of the recipient's domain. No other router could do better, so a domain
     /// without any fails.
-    async fn own_domain(&self, domain: &str, options: &DnsLookup) -> Found {
+    async fn own_domain(&self, domain: &str, options: &DnsLookup) -> HostOutcome {
         let found = match self.transport.protocol {
             Protocol::Smtp => self.by_dns(domain, options).await,
             _ => self.host(domain, self.transport.port).await,
         };
-        let failed = |why: &str, usual: Status| {
-            let (status, text) = Status::split(why);
-            Found::Fail(format!("{} {text}", status.unwrap_or(usual)))
-        };
         match found {
-            Found::None(why) => failed(&why, Status::BAD_DOMAIN),
-            Found::Nowhere(why) => failed(&why, Status::UNROUTEABLE),
+            HostOutcome::NotFound(why) => failed(&why, Status::BAD_DOMAIN),
+            HostOutcome::NoMailHost(why) => failed(&why, Status::UNROUTEABLE),
             found => found,
         }
     }
 
     /// Finds the hosts of next hops, in their order. Omits those that have none.
-    async fn hops(&self, hops: &[Hop], not_found: NotFound) -> Found {
+    async fn hops(&self, hops: &[Hop], not_found: NotFound) -> HostOutcome {
         let found = futures::future::join_all(hops.iter().map(|hop| self.hop(hop))).await;
-        let (mut hosts, mut later): (Vec<Host>, _) = (Vec::new(), None);
+        let mut hosts: Vec<Host> = Vec::new();
+        let mut temporary_failure = None;
         for found in found {
             match found {
-                Found::Hosts(mut more) => {
+                HostOutcome::Hosts(mut more) => {
                     rank(
                         &mut more,
                         hosts.last().map_or(0, |host| host.preference.saturating_add(1)),
                     );
                     hosts.extend(more);
                 }
-                Found::Own(_) if hosts.is_empty() && later.is_none() => return found,
+                HostOutcome::Own(_) if hosts.is_empty() && temporary_failure.is_none() => {
+                    return found;
+                }
                 // The hosts after this machine would send the mail back.
-                Found::Own(_) => break,
-                Found::Later(why) => later = Some(why),
+                HostOutcome::Own(_) => break,
+                HostOutcome::TemporaryFailure(why) => temporary_failure = Some(why),
                 _ => {}
             }
         }
         hosts.truncate(limits::MX_HOSTS_MAX);
         if !hosts.is_empty() {
-            return Found::Hosts(hosts);
+            return HostOutcome::Hosts(hosts);
         }
+        if let Some(why) = temporary_failure {
+            return HostOutcome::TemporaryFailure(why);
+        }
+
         let names: Vec<&str> = hops.iter().map(|hop| hop.text.as_str()).collect();
         let why =
             format!("{} the next hop {} has no address", Status::UNROUTEABLE, names.join(", "));
-        match (later, not_found) {
-            (Some(why), _) => Found::Later(why),
-            (None, NotFound::Defer | NotFound::Ignore) => Found::Defer(why),
-            (None, NotFound::Fail) => Found::Fail(why),
-            (None, NotFound::Decline) => Found::None(why),
-            (None, NotFound::Pass) => Found::Pass(why),
+        match not_found {
+            NotFound::Defer | NotFound::Ignore => HostOutcome::Defer(why),
+            NotFound::Fail => HostOutcome::Fail(why),
+            NotFound::Decline => HostOutcome::NotFound(why),
+            NotFound::Pass => HostOutcome::Pass(why),
         }
     }
 
-    async fn hop(&self, hop: &Hop) -> Found {
+    async fn hop(&self, hop: &Hop) -> HostOutcome {
         let port = hop.port.unwrap_or(self.transport.port);
         if !hop.by_mx || self.transport.protocol != Protocol::Smtp {
             return self.host(&hop.host, port).await;
         }
         let mut found = self.domain(&hop.host, &List::default(), port).await;
-        if let Found::Hosts(hosts) = &mut found {
+        if let HostOutcome::Hosts(hosts) = &mut found {
             hosts.iter_mut().for_each(|host| host.demands.gateway = Some(hop.host.clone()));
         }
         found
     }
 
-    async fn host(&self, host: &str, port: u16) -> Found {
+    async fn host(&self, host: &str, port: u16) -> HostOutcome {
         let route = ManualRoute::to_host(host, port);
         self.manual(&route, RouteOptions { randomize: false, not_found: NotFound::Decline }).await
     }

@@ -108,8 +108,12 @@ impl Lookups<'_> {
         }
     }
 
+    /// Returns the addresses that `/etc/hosts` lists for a host, if there are any.
     fn listed(&self, host: &str) -> Option<Vec<IpAddr>> {
-        let addresses = Some(self.dns.in_hosts_file(host)).filter(|found| !found.is_empty())?;
+        let addresses = self.dns.in_hosts_file(host);
+        if addresses.is_empty() {
+            return None;
+        }
         if let Some(notes) = self.notes {
             let shown: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
             notes.add(format!("/etc/hosts: {host}: {}", shown.join(", ")));

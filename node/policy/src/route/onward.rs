@@ -1,8 +1,11 @@
 //! Finds out whether a route in a local part would reach a host that may follow it.
+//!
+//! A recipient such as `user%elsewhere.example@our.example` contains a source route. If we passed
+//! it to an inner host that trusts us and follows the route, the two would form an open relay.
 
 use super::{
     address::Address,
-    ask::Product,
+    ask::RouterOutput,
     destination::Protocol,
     resolver::AddressResolver,
     router::Routes,
@@ -34,13 +37,16 @@ pub(crate) async fn onward(
     address: &str,
     listing: &Listing,
 ) -> Onward {
-    let resolver = |verify| AddressResolver::new(routes, dns, context).verifying(verify);
-    // A router with `verify-only` may have the list of recipients.
-    ends(&resolver(true).noting(listing), address).await;
-    let results = ends(&resolver(false).noting(listing), address).await;
+    // Verify first, only to fill `listing`: a `verify-only` router may have the list of recipients.
+    let mut resolver = AddressResolver::new(routes, dns, context).verifying(true).noting(listing);
+    final_results(&resolver, address).await;
+
+    resolver = AddressResolver::new(routes, dns, context).noting(listing);
+    let results = final_results(&resolver, address).await;
     if listing.is_whole() {
         return Onward::Ends;
     }
+
     let mut onward = Onward::Ends;
     for result in results {
         match result {
@@ -59,26 +65,29 @@ pub(crate) async fn onward(
 
 /// Returns the results of all final addresses that still contain a route. Others are not followed,
 /// so that a stranger cannot have a long list expanded with each RCPT.
-async fn ends(resolver: &AddressResolver<'_>, address: &str) -> Vec<RouteResult> {
+async fn final_results(resolver: &AddressResolver<'_>, address: &str) -> Vec<RouteResult> {
     let qualify = &resolver.routes.definitions.options.qualify_domain;
-    let is_routed = |address: &Address| has_route(&address.text());
-    let mut waiting: Vec<_> =
-        Address::new(address, qualify).into_iter().filter(is_routed).collect();
-    let (mut results, mut steps) = (Vec::new(), 0);
+    let mut waiting = Vec::from_iter(Address::new(address, qualify).filter(contains_route));
+    let mut results = Vec::new();
+    let mut steps = 0;
     while let Some(address) = waiting.pop() {
         steps += 1;
         if steps > limits::ROUTE_DEPTH_MAX {
             results.push(RouteResult::Defer("redirected too often: probably a loop".to_owned()));
             break;
         }
-        for product in resolver.products(&address).await {
-            match product {
-                Product::Final(result) => results.push(result),
-                Product::Children(children) => {
-                    waiting.extend(children.into_iter().filter(is_routed));
+        for output in resolver.outputs(&address).await {
+            match output {
+                RouterOutput::Final(result) => results.push(result),
+                RouterOutput::Children(children) => {
+                    waiting.extend(children.into_iter().filter(contains_route));
                 }
             }
         }
     }
     results
+}
+
+fn contains_route(address: &Address) -> bool {
+    has_route(&address.text())
 }

@@ -1,4 +1,7 @@
 //! Turns logins and addresses into accounts.
+//!
+//! A person is identified by an id that survives renames. The [`History`] of an address records who
+//! has held it in which period. A *leaver* is a person whom the tables no longer know.
 
 use ppsw_mail::AddrSpec;
 
@@ -28,7 +31,7 @@ impl Routes<'_> {
         Some(Account { address: mailbox.address, name, id })
     }
 
-    /// Returns the choices of the owner of an address. Mail needs no more of the account.
+    /// Returns the stored choices of an address's owner, without building their whole account.
     pub(crate) fn record_at(&self, name: &str) -> Option<Record> {
         if !self.definitions.has_records() {
             return None;
@@ -42,26 +45,40 @@ impl Routes<'_> {
         let Some(last) = self.history(&mailbox.address).periods.pop() else {
             return Some(self.first_id(mailbox));
         };
-        // 0.5.0 has recorded a departure for each lost password, and an upgrade must not revive that person's credentials.
+        // Version 0.5.0 recorded a departure for each lost password. An ended period therefore gets
+        // the stricter test, so that an upgrade does not revive that person's credentials.
         let is_here = match last.until_ms {
             0 => self.still_has(mailbox, last.presence),
             _ => self.knows_as_before(mailbox, last.presence),
         };
-        (is_here && !last.is_pending && !last.id.is_empty()).then_some(last.id)
+        if !is_here || last.is_pending || last.id.is_empty() {
+            return None;
+        }
+        Some(last.id)
     }
 
     /// Returns the id of a mailbox without a history. Unless that is ambiguous, it is the local
     /// part, under which older versions look for the record.
     pub(crate) fn first_id(&self, mailbox: &Mailbox) -> String {
         let local = mailbox.local();
-        let is_rival = |other: &String| {
-            *other != mailbox.address
-                && (self.history(other).periods.iter().any(|period| period.id == local)
-                    || self.own_mailbox(other).is_some_and(|it| it.is_store || !mailbox.is_store))
-        };
-        let needs_domain = self.namesakes(local).iter().any(is_rival)
-            || Account::of_record(&mailbox.address).has_record(&self.definitions.tables);
+        let needs_domain =
+            self.namesakes(local).iter().any(|other| self.competes_for_id(other, mailbox))
+                || Account::of_record(&mailbox.address).has_record(&self.definitions.tables);
         if needs_domain { mailbox.address.clone() } else { local.to_owned() }
+    }
+
+    /// Whether `other`, an address with the local part of `mailbox`, could have that as its id too.
+    fn competes_for_id(&self, other: &str, mailbox: &Mailbox) -> bool {
+        if other == mailbox.address {
+            return false;
+        }
+        self.history(other).periods.iter().any(|period| period.id == mailbox.local())
+            || self.own_mailbox(other).is_some_and(|rival| rival.is_store || !mailbox.is_store)
+    }
+
+    /// Whether the last recorded holder of an address is somebody other than `account`.
+    fn was_held_by_other(&self, address: &str, account: &Account) -> bool {
+        self.history(address).periods.last().is_some_and(|last| last.id != account.id)
     }
 
     /// Returns the account of which this is a name. Getting its mail is not enough: a suffix, a
@@ -70,12 +87,10 @@ impl Routes<'_> {
         let account = self.owner_of(name)?;
         let own = AddrSpec::new(&account.address).local();
         let address = self.qualified(name);
-        let was_anothers = |address: &str| {
-            self.history(address).periods.last().is_some_and(|last| last.id != account.id)
-        };
-        if was_anothers(&address) {
+        if self.was_held_by_other(&address, &account) {
             return None;
         }
+
         let hops = self.trail(&address).hops;
         for (index, hop) in hops.iter().enumerate() {
             let key = hop.address.key();
@@ -85,7 +100,7 @@ impl Routes<'_> {
             let next = hops.get(index + 1).map_or(own, |next| &next.address.folded);
             // The managers of other domains cannot give a person further names.
             let is_alias = hop.is_named && self.is_user_domain(&hop.address.domain);
-            if was_anothers(&key) || next != hop.address.folded && !is_alias {
+            if self.was_held_by_other(&key, &account) || (next != hop.address.folded && !is_alias) {
                 return None;
             }
         }
@@ -165,6 +180,7 @@ impl Routes<'_> {
                 return Some(id.to_owned());
             }
         }
+
         let history = self.history(main?);
         let earlier = history.periods.iter().rfind(|period| period.since_ms <= at_ms);
         match history.id_at(at_ms).or_else(|| earlier.map(|period| period.id.as_str())) {
@@ -175,7 +191,7 @@ impl Routes<'_> {
     }
 
     /// Whether the target of a forwarding has left, even if somebody else gets their mail now.
-    /// `deputy`: see [`Record::deputy`].
+    /// `deputy` is the value of [`Record::deputy`].
     pub(super) fn has_lost_deputy(&self, target: &str, deputy: Option<&str>) -> bool {
         if !self.is_routed(target) {
             return true;

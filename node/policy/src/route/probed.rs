@@ -1,4 +1,5 @@
-//! Tries routers with the envelopes of strangers, to find the names that they can choose.
+//! Tries routers with made-up envelopes (probes), to find out whether a stranger can choose the
+//! domain, the host or the program to which mail goes.
 
 use std::borrow::Cow;
 
@@ -83,13 +84,16 @@ impl ProbedRouter<'_> {
             let Some(affix) = &self.router.affix else { break };
             prefixes.extend(affix.prefixes.iter().map(|prefix| match prefix {
                 Prefix::Exact(text) => Example::fixed(text),
-                Prefix::UpTo(end) => filler.then(&Example::fixed(end)),
+                Prefix::UpTo(end) => filler.followed_by(&Example::fixed(end)),
             }));
-            suffixes.extend(affix.suffixes.iter().map(|suffix| match suffix {
-                Suffix::Exact(text) => Example::fixed(text),
-                Suffix::From(start) => Example::fixed(start).then(&filler),
-                Suffix::Delimited(delimiters) => {
-                    Example::fixed(&delimiters[..delimiters.ceil_char_boundary(1)]).then(&filler)
+            suffixes.extend(affix.suffixes.iter().map(|suffix| {
+                match suffix {
+                    Suffix::Exact(text) => Example::fixed(text),
+                    Suffix::From(start) => Example::fixed(start).followed_by(&filler),
+                    Suffix::Delimited(delimiters) => {
+                        Example::fixed(&delimiters[..delimiters.ceil_char_boundary(1)])
+                            .followed_by(&filler)
+                    }
                 }
             }));
         }
@@ -100,6 +104,7 @@ impl ProbedRouter<'_> {
         pairs
     }
 
+    /// Returns what the probe has chosen, if the router takes it. `keys` records the lookups.
     fn choice(&self, probe: &Probe, keys: &Keys) -> Option<Choice> {
         let context = MessageContext {
             sender: probe.sender.shown(),

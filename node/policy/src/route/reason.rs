@@ -10,7 +10,7 @@ use ppsw_mail::message::Status;
 
 use super::{
     address::Address,
-    ask::Outcome,
+    ask::RouterOutcome,
     resolver::AddressResolver,
     router::{Action, Precondition, Router, Routes},
 };
@@ -20,61 +20,66 @@ use crate::language::list::{List, Subject};
 const NOBODYS_DOMAIN: &str = "invalid";
 
 /// Returns the status code for the result of a router, and the result without the code.
-pub(super) fn status_of(router: &Router, outcome: Outcome) -> (Outcome, Status) {
-    let of_policy =
+pub(super) fn status_of(router: &Router, outcome: RouterOutcome) -> (RouterOutcome, Status) {
+    let is_from_policy =
         matches!(router.action, Action::Redirect { .. } | Action::Aliases(_) | Action::Fail { .. });
     match outcome {
         // The code of `error:` must reach a client, which sees only the text.
-        Outcome::Fail(why) if of_policy || matches!(router.action, Action::NextHop(_)) => {
+        RouterOutcome::Fail(why)
+            if is_from_policy || matches!(router.action, Action::NextHop(_)) =>
+        {
             let status = Status::split(&why).0.unwrap_or(Status::UNKNOWN_USER);
-            (Outcome::Fail(why), status)
+            (RouterOutcome::Fail(why), status)
         }
-        Outcome::Fail(why) => {
-            let (why, status) = divide(why.into(), Status::UNROUTEABLE);
-            (Outcome::Fail(why.into_owned()), status)
+        RouterOutcome::Fail(why) => {
+            let (why, status) = split_status(why.into(), Status::UNROUTEABLE);
+            (RouterOutcome::Fail(why.into_owned()), status)
         }
-        Outcome::Defer(why) => {
+        RouterOutcome::Defer(why) => {
             // The data of a redirection is wrong, or the DNS does not answer.
-            let usual = if of_policy { Status::CONFIGURATION } else { Status::DIRECTORY };
-            let (why, status) = divide(why.into(), usual);
-            (Outcome::Defer(why.into_owned()), status)
+            let default = if is_from_policy { Status::CONFIGURATION } else { Status::DIRECTORY };
+            let (why, status) = split_status(why.into(), default);
+            (RouterOutcome::Defer(why.into_owned()), status)
         }
-        Outcome::Decline { why, said } => {
-            let usual = if said { Status::UNROUTEABLE } else { Status::BAD_DOMAIN };
-            let (why, status) = divide(why, usual);
-            (Outcome::Decline { why, said }, status)
+        RouterOutcome::Decline { why, is_for_sender } => {
+            let default = if is_for_sender { Status::UNROUTEABLE } else { Status::BAD_DOMAIN };
+            let (why, status) = split_status(why, default);
+            (RouterOutcome::Decline { why, is_for_sender }, status)
         }
-        Outcome::Pass(why) => {
-            let (why, status) = divide(why.into(), Status::UNROUTEABLE);
-            (Outcome::Pass(why.into_owned()), status)
+        RouterOutcome::Pass(why) => {
+            let (why, status) = split_status(why.into(), Status::UNROUTEABLE);
+            (RouterOutcome::Pass(why.into_owned()), status)
         }
-        Outcome::Take(product) => (Outcome::Take(product), Status::SUCCESS),
+        RouterOutcome::Take(output) => (RouterOutcome::Take(output), Status::SUCCESS),
     }
 }
 
 /// Splits off the code of a reason. Returns `usual` if there is none.
-fn divide(why: Cow<'static, str>, usual: Status) -> (Cow<'static, str>, Status) {
+fn split_status(why: Cow<'static, str>, default: Status) -> (Cow<'static, str>, Status) {
     match Status::split(&why) {
         (Some(status), text) => (text.to_owned().into(), status),
-        (None, _) => (why, usual),
+        (None, _) => (why, default),
     }
 }
 
 impl AddressResolver<'_> {
-    /// Returns the code for an address that no router takes. `declined`: the code from the last DNS
-    /// lookup of its domain.
-    pub(super) fn status_of_nobodys(
+    /// Returns the code for an address that no router takes. `declined` is the code from the last
+    /// DNS lookup of its domain.
+    pub(super) fn unrouteable_status(
         &self,
         address: &Address,
         why: &str,
         declined: Option<Status>,
     ) -> Status {
-        // The code is only visible in deliveries.
-        let unknown = || match self.expands && self.routes.names_domain(&address.domain) {
-            true => Status::UNKNOWN_USER,
-            false => Status::UNROUTEABLE,
-        };
-        Status::split(why).0.or(declined).unwrap_or_else(unknown)
+        if let Some(status) = Status::split(why).0.or(declined) {
+            return status;
+        }
+        // Only deliveries show the code, so other callers are spared the search for the domain.
+        if self.expands && self.routes.names_domain(&address.domain) {
+            Status::UNKNOWN_USER
+        } else {
+            Status::UNROUTEABLE
+        }
     }
 }
 
@@ -82,13 +87,19 @@ impl Routes<'_> {
     /// Whether a domain is known to the routers: one of them has a condition that selects it, but
     /// not every domain.
     pub(crate) fn names_domain(&self, domain: &str) -> bool {
-        let holds = |list: &List, domain| self.definitions.holds(list, Subject::Domain(domain));
-        let names = |test: &Precondition| match test {
-            Precondition::Domains(list) => holds(list, domain) && !holds(list, NOBODYS_DOMAIN),
+        if domain.eq_ignore_ascii_case(&self.definitions.options.qualify_domain) {
+            return true;
+        }
+        let mut conditions = self.routing.routers.iter().flat_map(|router| &router.conditions);
+        conditions.any(|(condition, _)| match condition {
+            Precondition::Domains(list) => self.singles_out(list, domain),
             _ => false,
-        };
-        let routers = &self.routing.routers;
-        domain.eq_ignore_ascii_case(&self.definitions.options.qualify_domain)
-            || routers.iter().any(|router| router.conditions.iter().any(|(test, _)| names(test)))
+        })
+    }
+
+    /// Whether a list contains this domain without containing every domain.
+    fn singles_out(&self, list: &List, domain: &str) -> bool {
+        self.definitions.holds(list, Subject::Domain(domain))
+            && !self.definitions.holds(list, Subject::Domain(NOBODYS_DOMAIN))
     }
 }

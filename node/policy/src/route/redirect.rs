@@ -12,6 +12,9 @@ use crate::{
     },
 };
 
+/// The longest label of a domain (RFC 1035 §2.3.4).
+const LABEL_BYTES_MAX: usize = 63;
+
 /// One item of redirection data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item<'a> {
@@ -125,8 +128,8 @@ fn address(item: Span<'_>) -> Part<'_> {
 }
 
 impl Item<'_> {
-    /// Returns the reason why mail for this item cannot be delivered, with a correction. `None`:
-    /// the syntax is correct.
+    /// Returns the reason why mail for this item cannot be delivered, with a correction. Returns
+    /// `None` if the syntax is correct.
     pub fn fault(&self, allow_fail: bool) -> Option<String> {
         match self {
             Self::Address(text) if is_plain(text) => None,
@@ -162,40 +165,45 @@ fn forbidden(text: &str) -> &'static str {
 /// Whether an address has a simple form that is certainly valid. Most have.
 pub(crate) fn is_plain(text: &str) -> bool {
     let Some((local, domain)) = AddrSpec::new(text).parts() else { return false };
-    let word = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     !local.is_empty()
-        && local.bytes().all(|byte| word(byte) || matches!(byte, b'.' | b'+'))
-        && domain.len() < 64
-        && domain.split('.').all(|label| !label.is_empty() && label.bytes().all(word))
+        && local.bytes().all(|byte| is_word_byte(byte) || matches!(byte, b'.' | b'+'))
+        && domain.len() <= LABEL_BYTES_MAX
+        && domain.split('.').all(|label| !label.is_empty() && label.bytes().all(is_word_byte))
+}
+
+const fn is_word_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_')
 }
 
 /// Returns the fault of an address. A bare local part is valid: it belongs to `qualify_domain`.
 fn address_fault(text: &str) -> Option<String> {
-    let odd = |why: &str| Some(format!("{text:?} {why}"));
     if let Some(c) = files::typographic_quote(text) {
-        return odd(&format!(
-            "has {c} in it; write plain quotation marks and apostrophes, or none"
+        return Some(format!(
+            "{text:?} has {c} in it; write plain quotation marks and apostrophes, or none"
         ));
     }
+
     let (local, domain) = AddrSpec::new(text).parts_or("qualified");
     if local.is_empty() || domain.is_empty() {
-        return odd("lacks a part; write local-part@domain");
+        return Some(format!("{text:?} lacks a part; write local-part@domain"));
     }
     if let Some(fault) = mailbox_fault(&format!("x@{domain}")) {
-        return odd(&format!("cannot be delivered to ({fault}); write local-part@domain"));
+        return Some(format!("{text:?} cannot be delivered to ({fault}); write local-part@domain"));
     }
+
     if let Some(quoted) = local.strip_prefix('"') {
         if !text.contains('@') && quoted.starts_with(['|', '/', ':']) {
-            return odd(forbidden(local));
+            return Some(format!("{text:?} {}", forbidden(local)));
         }
-        let fault = mailbox_fault(&format!("{local}@x"));
-        return fault.and_then(|fault| odd(&format!("cannot be delivered to ({fault})")));
+        let fault = mailbox_fault(&format!("{local}@x"))?;
+        return Some(format!("{text:?} cannot be delivered to ({fault})"));
     }
-    let stray = |c: char| c.is_whitespace() || c.is_control() || "<>()[],;:\\\"@".contains(c);
-    match local.chars().find(|c| stray(*c)) {
-        Some(c) => odd(&format!("has {c:?} in it; separate addresses by commas")),
-        None => None,
-    }
+    let stray = local.chars().find(|c| needs_quotes(*c))?;
+    Some(format!("{text:?} has {stray:?} in it; separate addresses by commas"))
+}
+
+fn needs_quotes(c: char) -> bool {
+    c.is_whitespace() || c.is_control() || "<>()[],;:\\\"@".contains(c)
 }
 
 #[cfg(test)]

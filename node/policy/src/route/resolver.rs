@@ -1,4 +1,8 @@
 //! The resolver, which follows an address through the routers.
+//!
+//! One *step* asks the routers about one address, in order, until one of them takes it. The result
+//! is either final or a set of new addresses. The resolver follows those breadth first, and routes
+//! the addresses of each level in parallel.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -17,8 +21,8 @@ use tokio::{
 
 use super::{
     address::{Address, View},
-    ask::{Outcome, Product, UNROUTEABLE, shown},
-    hosts::Found,
+    ask::{RouterOutcome, RouterOutput, UNROUTEABLE, describe_output},
+    hosts::HostOutcome,
     notes::Notes,
     reason::status_of,
     router::{Action, Router, Routes},
@@ -50,6 +54,7 @@ pub(super) struct AddressResolver<'a> {
     pub(super) routes: Routes<'a>,
     pub(super) dns: &'a dyn Dns,
     context: &'a MessageContext<'a>,
+    /// The address is only being verified, as during an SMTP session.
     pub(super) verify: bool,
     /// A callout follows the verification, so it must find the final address and its hosts.
     pub(super) calls_out: bool,
@@ -63,9 +68,9 @@ pub(super) struct AddressResolver<'a> {
     pub(super) deadline: Option<Instant>,
     listing: Option<&'a Listing>,
     /// Hosts that were found, by router and by domain or route.
-    hosts: Shared<(usize, String), Found>,
-    /// Addresses from `errors-to`, and whether they can be routed.
-    errors: Shared<String, Result<(), String>>,
+    hosts: LookupCache<(usize, String), HostOutcome>,
+    /// For each address from `errors-to`, the reason why it cannot be routed, if there is one.
+    errors: LookupCache<String, Option<String>>,
     /// Limits the parallel work for one message.
     permits: Semaphore,
 }
@@ -80,28 +85,38 @@ pub(super) enum Forwards {
 }
 
 /// A cache in which concurrent callers share one lookup.
-struct Shared<K, V>(Mutex<HashMap<K, Arc<OnceCell<V>>>>);
+struct LookupCache<K, V>(Mutex<HashMap<K, Arc<OnceCell<V>>>>);
 
 /// One of the results for an address. Copies are additional ones.
-struct Part {
+struct StepResult {
     /// Index of the router that made this copy. `None` for the address itself.
     copy: Option<usize>,
     errors_to: Option<Arc<str>>,
-    product: Product,
+    output: RouterOutput,
     /// Status code of the reason, if the address cannot be delivered.
     status: Status,
 }
 
-impl Part {
-    fn unanswered(address: &Address) -> Self {
-        let product = Product::Final(RouteResult::Defer("the DNS has not answered yet".to_owned()));
-        Self {
-            copy: None,
-            errors_to: address.errors_to.clone(),
-            product,
-            status: Status::DIRECTORY,
-        }
+impl StepResult {
+    /// Returns a final result that does not come from a router.
+    fn unrouted(address: &Address, result: RouteResult, status: Status) -> Self {
+        let output = RouterOutput::Final(result);
+        Self { copy: None, errors_to: address.errors_to.clone(), output, status }
     }
+
+    fn unanswered(address: &Address) -> Self {
+        let result = RouteResult::Defer("the DNS has not answered yet".to_owned());
+        Self::unrouted(address, result, Status::DIRECTORY)
+    }
+}
+
+/// What the routers that declined an address have found out about it.
+#[derive(Default)]
+struct Declines {
+    /// The last reason that was meant for the sender, with its status code.
+    for_sender: Option<(String, Status)>,
+    /// The status code from the last `dnslookup` router.
+    dns_status: Option<Status>,
 }
 
 impl<'a> AddressResolver<'a> {
@@ -121,8 +136,8 @@ impl<'a> AddressResolver<'a> {
             forwards: Forwards::UnlessLooping,
             deadline: None,
             listing: None,
-            hosts: Shared::default(),
-            errors: Shared::default(),
+            hosts: LookupCache::default(),
+            errors: LookupCache::default(),
             permits: Semaphore::new(ROUTE_CONCURRENT),
         }
     }
@@ -131,7 +146,7 @@ impl<'a> AddressResolver<'a> {
         Self { verify, ..self }
     }
 
-    /// Whether it is enough that a router has an entry for an address.
+    /// Whether this is a verification that accepts the router's entry without checking its targets.
     pub(super) const fn trusts(&self, router: &Router) -> bool {
         self.verify && !self.calls_out && !router.verifies_targets
     }
@@ -146,21 +161,22 @@ impl<'a> AddressResolver<'a> {
     }
 
     /// Returns what the routers make of one address, including copies.
-    pub(super) async fn products(&self, address: &Address) -> Vec<Product> {
-        self.step(address, None).await.into_iter().map(|part| part.product).collect()
+    pub(super) async fn outputs(&self, address: &Address) -> Vec<RouterOutput> {
+        self.step(address, None).await.into_iter().map(|result| result.output).collect()
     }
 
-    pub(super) async fn route(&self, asked: &QueuedRecipient<'_>) -> Vec<Target> {
-        self.whole(asked, None).await
+    pub(super) async fn route(&self, recipient: &QueuedRecipient<'_>) -> Vec<Target> {
+        self.resolve(recipient, None).await
     }
 
+    /// Rewrites and routes an address, and returns its targets with a route trace.
     pub(super) async fn explain(&self, address: &str) -> (Vec<Target>, Vec<TraceStep>) {
         let mut steps = Vec::new();
         // Incoming messages are rewritten before they are routed.
         let rewritten = match self.routes.rewrite(address) {
             Ok(rewritten) => rewritten,
             Err(misfit) => {
-                return (vec![alone(address, RouteResult::Fail(misfit.reason()))], steps);
+                return (vec![direct_target(address, RouteResult::Fail(misfit.reason()))], steps);
             }
         };
         if let Some(rewriting) = &rewritten {
@@ -175,27 +191,29 @@ impl<'a> AddressResolver<'a> {
             steps.push(TraceStep { address, parent: None, routers: vec![tried] });
         }
         let address = rewritten.as_ref().map_or(address, |rewriting| &rewriting.new);
-        let asked = QueuedRecipient::new(address);
-        let targets = self.whole(&asked, Some(&mut steps)).await;
+        let recipient = QueuedRecipient::new(address);
+        let targets = self.resolve(&recipient, Some(&mut steps)).await;
         if let Some(first) = steps.get_mut(1).filter(|_| rewritten.is_some()) {
             first.parent = Some(0);
         }
         (targets, steps)
     }
 
+    /// Follows an address for as long as it leads to exactly one other.
     pub(super) async fn verify(&self, address: &str) -> Verified {
         let qualify = &self.routes.definitions.options.qualify_domain;
         let Some(mut address) = Address::new(address, qualify) else {
             return Verified::No(format!("{address:?} is not an address"));
         };
         for _ in 0..=limits::ROUTE_DEPTH_MAX {
-            let parts = self.step(&address, None).await;
+            let results = self.step(&address, None).await;
             // A client must not learn about copies.
-            let main = parts.into_iter().find(|part| part.copy.is_none());
-            let errors_to = main.as_ref().and_then(|part| part.errors_to.clone());
-            let is_unresolved = main.as_ref().is_some_and(|part| part.status == Status::DIRECTORY);
-            match main.map(|part| part.product) {
-                Some(Product::Final(RouteResult::Deliver(destination))) => {
+            let original = results.into_iter().find(|result| result.copy.is_none());
+            let errors_to = original.as_ref().and_then(|result| result.errors_to.clone());
+            let is_unresolved =
+                original.as_ref().is_some_and(|result| result.status == Status::DIRECTORY);
+            match original.map(|result| result.output) {
+                Some(RouterOutput::Final(RouteResult::Deliver(destination))) => {
                     return Verified::Yes(Some(Reached {
                         address: address.text(),
                         destination,
@@ -203,74 +221,78 @@ impl<'a> AddressResolver<'a> {
                         errors_to: errors_to.map(|text| text.to_string()),
                     }));
                 }
-                Some(Product::Final(RouteResult::Fail(why))) => return Verified::No(why),
-                Some(Product::Final(RouteResult::Defer(why))) if is_unresolved => {
+                Some(RouterOutput::Final(RouteResult::Fail(why))) => return Verified::No(why),
+                Some(RouterOutput::Final(RouteResult::Defer(why))) if is_unresolved => {
                     return Verified::Unresolved(why);
                 }
-                Some(Product::Final(RouteResult::Defer(why))) => return Verified::Later(why),
-                Some(Product::Children(mut children)) => {
-                    match (children.pop(), children.is_empty()) {
-                        (Some(only), true) => {
-                            address = only;
-                            address.errors_to = errors_to;
-                        }
-                        // Some of these addresses may be invalid, but the client is not responsible
-                        // for them.
-                        _ => return Verified::Yes(None),
+                Some(RouterOutput::Final(RouteResult::Defer(why))) => return Verified::Later(why),
+                Some(RouterOutput::Children(mut children)) => {
+                    // Some of several addresses may be invalid, but the client is not responsible
+                    // for them.
+                    if children.len() != 1 {
+                        return Verified::Yes(None);
                     }
+                    address = children.swap_remove(0);
+                    address.errors_to = errors_to;
                 }
-                Some(Product::Final(RouteResult::Expand(_))) | None => return Verified::Yes(None),
+                Some(RouterOutput::Final(RouteResult::Expand(_))) | None => {
+                    return Verified::Yes(None);
+                }
             }
         }
         Verified::Later("redirected too often: probably a loop".to_owned())
     }
 
     /// Follows a recipient to all its final addresses. `steps` receives the route trace.
-    async fn whole(
+    async fn resolve(
         &self,
-        asked: &QueuedRecipient<'_>,
+        recipient: &QueuedRecipient<'_>,
         mut steps: Option<&mut Vec<TraceStep>>,
     ) -> Vec<Target> {
         let routing = &self.routes.routing;
         let qualify = &self.routes.definitions.options.qualify_domain;
-        let Some(address) = Address::new(asked.address, qualify) else {
-            let why =
-                self.coded(Status::BAD_SYNTAX, format!("{:?} is not an address", asked.address));
-            return vec![alone(asked.address, RouteResult::Fail(why))];
+        let Some(address) = Address::new(recipient.address, qualify) else {
+            let why = self.with_status(
+                Status::BAD_SYNTAX,
+                format!("{:?} is not an address", recipient.address),
+            );
+            return vec![direct_target(recipient.address, RouteResult::Fail(why))];
         };
-        let address = address.expanded(&asked.ancestors, &routing.routers);
-        let whole = |status, why| {
-            let result = RouteResult::Defer(self.coded(status, why));
-            vec![Target { status: Some(status), ..alone(asked.address, result) }]
-        };
+        let address = address.expanded(&recipient.ancestors, &routing.routers);
+
         let mut targets = Targets::default();
-        let mut seen: HashSet<(String, Vec<usize>, Option<usize>)> = HashSet::new();
-        let (mut level, explains) = (vec![address], steps.is_some());
+        let mut seen = HashSet::new();
+        let mut level = vec![address];
+        let explains = steps.is_some();
         while !level.is_empty() {
             if level.iter().any(|address| address.depth() > limits::ROUTE_DEPTH_MAX) {
                 let max = limits::ROUTE_DEPTH_MAX;
                 let why = format!("redirected more than {max} times: probably a loop");
-                return whole(Status::LOOP, why);
+                return self.defer_recipient(recipient.address, Status::LOOP, why);
             }
+
             let routed = concurrently(level, ROUTE_CONCURRENT, |address| async move {
                 // An error is impossible, because the semaphore is never closed.
                 let _permit = self.permits.acquire().await;
-                let mut tried = explains.then(Vec::new);
-                let parts = match self.deadline {
+                let mut tried = if explains { Some(Vec::new()) } else { None };
+                let results = match self.deadline {
                     None => self.step(&address, tried.as_mut()).await,
                     Some(deadline) => {
                         // Boxed, so that the future of every address does not grow.
                         let step = Box::pin(timeout_at(deadline, self.step(&address, None)));
-                        step.await.unwrap_or_else(|_| vec![Part::unanswered(&address)])
+                        step.await.unwrap_or_else(|_| vec![StepResult::unanswered(&address)])
                     }
                 };
-                (address, parts, tried)
+                (address, results, tried)
             })
             .await;
+
             level = Vec::new();
-            for (address, parts, tried) in routed {
+            for (address, results, tried) in routed {
                 let mut step = None;
-                if let (Some(steps), Some(routers)) = (steps.as_mut(), tried) {
+                if let Some(steps) = steps.as_mut()
+                    && let Some(routers) = tried
+                {
                     step = Some(steps.len());
                     steps.push(TraceStep {
                         address: address.text(),
@@ -278,25 +300,12 @@ impl<'a> AddressResolver<'a> {
                         routers,
                     });
                 }
-                for Part { copy, errors_to, product, status } in parts {
+                for StepResult { copy, errors_to, output, status } in results {
                     let blind =
                         address.blind.or_else(|| copy.filter(|at| routing.routers[*at].is_blind));
-                    match product {
-                        Product::Final(result) => {
-                            let result = match result {
-                                RouteResult::Fail(why) => {
-                                    RouteResult::Fail(self.coded(status, why))
-                                }
-                                RouteResult::Defer(why) => {
-                                    RouteResult::Defer(self.coded(status, why))
-                                }
-                                RouteResult::Deliver(mut to) => {
-                                    to.client.names_envelope =
-                                        blind.is_some_and(|at| routing.routers[at].names_envelope);
-                                    RouteResult::Deliver(to)
-                                }
-                                result @ RouteResult::Expand(_) => result,
-                            };
+                    match output {
+                        RouterOutput::Final(result) => {
+                            let result = self.finish_result(result, status, blind);
                             // An expansion is recorded under its own key.
                             let blind = blind.filter(|_| !matches!(result, RouteResult::Expand(_)));
                             let copy = copy.or(blind).and_then(|index| routing.routers.get(index));
@@ -310,10 +319,11 @@ impl<'a> AddressResolver<'a> {
                                 status: Some(status).filter(|status| *status != Status::SUCCESS),
                             });
                         }
-                        Product::Children(children) => {
+                        RouterOutput::Children(children) => {
                             for mut child in children {
                                 child.errors_to.clone_from(&errors_to);
-                                (child.step, child.blind) = (step, blind);
+                                child.step = step;
+                                child.blind = blind;
                                 if seen.insert((child.text(), child.skip.clone(), blind)) {
                                     level.push(child);
                                 }
@@ -324,119 +334,162 @@ impl<'a> AddressResolver<'a> {
                 if level.len() + targets.list.len() > limits::ROUTE_CHILDREN_MAX {
                     let max = limits::ROUTE_CHILDREN_MAX;
                     let why = format!("leads to more than {max} addresses; shorten its lists");
-                    return whole(Status::LIST, why);
+                    return self.defer_recipient(recipient.address, Status::LIST, why);
                 }
             }
         }
         targets.list
     }
 
+    /// Defers a recipient as a whole, in place of all the targets that it may have.
+    fn defer_recipient(&self, address: &str, status: Status, why: String) -> Vec<Target> {
+        let result = RouteResult::Defer(self.with_status(status, why));
+        vec![Target { status: Some(status), ..direct_target(address, result) }]
+    }
+
+    /// Completes a final result. `blind` is the index of the router whose blind copy led to it.
+    fn finish_result(
+        &self,
+        result: RouteResult,
+        status: Status,
+        blind: Option<usize>,
+    ) -> RouteResult {
+        match result {
+            RouteResult::Fail(why) => RouteResult::Fail(self.with_status(status, why)),
+            RouteResult::Defer(why) => RouteResult::Defer(self.with_status(status, why)),
+            RouteResult::Deliver(mut to) => {
+                let routers = &self.routes.routing.routers;
+                to.client.names_envelope = blind.is_some_and(|index| routers[index].names_envelope);
+                RouteResult::Deliver(to)
+            }
+            RouteResult::Expand(_) => result,
+        }
+    }
+
     /// Adds the status code to a reason if the caller wants it (see [`super::route_recipients`]).
-    fn coded(&self, status: Status, why: String) -> String {
+    fn with_status(&self, status: Status, why: String) -> String {
         if self.expands { format!("{status} {why}") } else { why }
     }
 
-    /// Defers an address that has failed, if the routers have sought it in a table that is not filled yet.
-    fn spare_awaited(&self, address: &Address, parts: &mut [Part]) {
+    /// Turns failures into deferrals if the routers have looked for the address in a table that has
+    /// not been loaded yet.
+    fn defer_if_table_awaited(&self, address: &Address, results: &mut [StepResult]) {
         let awaited = self.routes.definitions.awaited_tables.get().map_or(&[][..], Vec::as_slice);
-        for part in parts {
+        for result in results {
             if !awaited.is_empty()
-                && matches!(part.product, Product::Final(RouteResult::Fail(_)))
+                && matches!(result.output, RouterOutput::Final(RouteResult::Fail(_)))
                 && self.seeks_in(address, awaited)
             {
-                part.product = Product::Final(RouteResult::Defer(TABLE_AWAITED.to_owned()));
-                part.status = Status::CONFIGURATION;
+                result.output = RouterOutput::Final(RouteResult::Defer(TABLE_AWAITED.to_owned()));
+                result.status = Status::CONFIGURATION;
             }
         }
     }
 
     /// Asks the routers about an address, in order.
-    async fn step(&self, address: &Address, tried: Option<&mut Vec<TriedRouter>>) -> Vec<Part> {
+    async fn step(
+        &self,
+        address: &Address,
+        tried: Option<&mut Vec<TriedRouter>>,
+    ) -> Vec<StepResult> {
         let routers = &self.routes.routing.routers;
         if routers.is_empty() {
             // This says nothing about the address, so its mail must wait for a policy.
-            let product = Product::Final(RouteResult::Defer(NO_ROUTERS.to_owned()));
-            let errors_to = address.errors_to.clone();
-            return vec![Part { copy: None, errors_to, product, status: Status::CONFIGURATION }];
+            let result = RouteResult::Defer(NO_ROUTERS.to_owned());
+            return vec![StepResult::unrouted(address, result, Status::CONFIGURATION)];
         }
+
         let notes = Notes::default();
-        let notes = tried.is_some().then_some(&notes);
+        let notes = if tried.is_some() { Some(&notes) } else { None };
         let mut trace = RouteTrace { tried, notes };
-        let mut parts = Vec::with_capacity(1);
+        let mut results = Vec::with_capacity(1);
         let mut taken = Vec::new();
-        let (mut index, mut last, mut said) = (0, None, None);
-        // Status code from the last `dnslookup` router that declined.
-        let mut declined = None;
-        while let Some(router) = routers.get(index) {
-            let (this, mut next) = (index, index + 1);
-            last = Some(router);
-            let whole = self.unaltered(address, notes);
-            match self.view(this, router, whole) {
-                Err(why) => trace.tell(router, false, || format!("not asked: {why}")),
-                Ok(view) => {
-                    taken.push(this);
-                    let (outcome, status) =
-                        status_of(router, self.ask(this, router, &view, &taken).await);
-                    // A copy that cannot be made must not delay the delivery to the address itself.
-                    let unseen = router.is_blind || router.unseen && next < routers.len();
-                    let ends = !unseen;
-                    let result = match outcome {
-                        Outcome::Take(product) => Ok(product),
-                        Outcome::Fail(why) => Ok(Product::Final(RouteResult::Fail(why))),
-                        Outcome::Defer(why) => Ok(Product::Final(RouteResult::Defer(why))),
-                        Outcome::Decline { why, said: tells } => {
-                            trace.tell(router, router.no_more, || format!("declines: {why}"));
-                            said = tells.then(|| (why.into_owned(), status)).or(said);
-                            if matches!(router.action, Action::Dns(_)) {
-                                declined = Some(status);
-                            }
-                            Err(router.no_more)
-                        }
-                        Outcome::Pass(why) => {
-                            trace.tell(router, false, || format!("passes: {why}"));
-                            next = router.pass_router.unwrap_or(next);
-                            Err(false)
-                        }
-                    };
-                    match result {
-                        Ok(product) => {
-                            let errors_to = self.errors_to(router, &view).await;
-                            trace.tell(router, ends, || shown(&product, unseen));
-                            let copy = unseen.then_some(this);
-                            parts.push(Part { copy, errors_to, product, status });
-                            if ends {
-                                self.spare_awaited(address, &mut parts);
-                                return parts;
-                            }
-                            (said, declined) = (None, None);
-                        }
-                        Err(no_more) => {
-                            taken.pop();
-                            if no_more {
-                                break;
-                            }
-                        }
-                    }
+        let mut declines = Declines::default();
+        let mut last_router = None;
+        let mut next = 0;
+        while let Some(router) = routers.get(next) {
+            let index = next;
+            next += 1;
+            last_router = Some(router);
+            let view = match self.view(index, router, self.unaltered(address, notes)) {
+                Ok(view) => view,
+                Err(why) => {
+                    trace.record(router, false, || format!("not asked: {why}"));
+                    continue;
                 }
+            };
+
+            taken.push(index);
+            let (outcome, status) = status_of(router, self.ask(index, router, &view, &taken).await);
+            let output = match outcome {
+                RouterOutcome::Take(output) => output,
+                RouterOutcome::Fail(why) => RouterOutput::Final(RouteResult::Fail(why)),
+                RouterOutcome::Defer(why) => RouterOutput::Final(RouteResult::Defer(why)),
+                RouterOutcome::Decline { why, is_for_sender } => {
+                    trace.record(router, router.no_more, || format!("declines: {why}"));
+                    if is_for_sender {
+                        declines.for_sender = Some((why.into_owned(), status));
+                    }
+                    if matches!(router.action, Action::Dns(_)) {
+                        declines.dns_status = Some(status);
+                    }
+                    taken.pop();
+                    if router.no_more {
+                        break;
+                    }
+                    continue;
+                }
+                RouterOutcome::Pass(why) => {
+                    trace.record(router, false, || format!("passes: {why}"));
+                    next = router.pass_router.unwrap_or(next);
+                    taken.pop();
+                    continue;
+                }
+            };
+
+            // A copy that cannot be made must not delay the delivery to the address itself.
+            let is_copy = router.is_blind || (router.unseen && next < routers.len());
+            let errors_to = self.errors_to(router, &view).await;
+            trace.record(router, !is_copy, || describe_output(&output, is_copy));
+            let copy = if is_copy { Some(index) } else { None };
+            results.push(StepResult { copy, errors_to, output, status });
+            if !is_copy {
+                self.defer_if_table_awaited(address, &mut results);
+                return results;
             }
-            index = next;
+            declines = Declines::default();
         }
-        let (why, status) = said.unwrap_or_else(|| {
-            let of_router = last.and_then(|router| {
-                let whole = || self.unaltered(address, None);
-                let view = whole().without(router.affix.as_ref()).unwrap_or_else(whole);
-                Some(router.cannot_route.as_ref()?.value(&view)?.ok()?.0)
-            });
-            let why = of_router.unwrap_or_else(|| UNROUTEABLE.to_owned());
-            let status = self.status_of_nobodys(address, &why, declined);
-            (why, status)
-        });
-        let product = Product::Final(RouteResult::Fail(why));
-        parts.push(Part { copy: None, errors_to: address.errors_to.clone(), product, status });
-        self.spare_awaited(address, &mut parts);
-        parts
+
+        results.push(self.fail_unrouteable(address, last_router, declines));
+        self.defer_if_table_awaited(address, &mut results);
+        results
     }
 
+    /// Fails an address that no router has taken, with the most specific reason available.
+    fn fail_unrouteable(
+        &self,
+        address: &Address,
+        last_router: Option<&Router>,
+        declines: Declines,
+    ) -> StepResult {
+        if let Some((why, status)) = declines.for_sender {
+            return StepResult::unrouted(address, RouteResult::Fail(why), status);
+        }
+        let message = last_router.and_then(|router| self.cannot_route_message(router, address));
+        let why = message.unwrap_or_else(|| UNROUTEABLE.to_owned());
+        let status = self.unrouteable_status(address, &why, declines.dns_status);
+        StepResult::unrouted(address, RouteResult::Fail(why), status)
+    }
+
+    fn cannot_route_message(&self, router: &Router, address: &Address) -> Option<String> {
+        let template = router.cannot_route.as_ref()?;
+        let view = self.unaltered(address, None).without(router.affix.as_ref());
+        let view = view.unwrap_or_else(|| self.unaltered(address, None));
+        let wording = template.value(&view)?.ok()?;
+        Some(wording.0)
+    }
+
+    /// Returns a view of an address with all its affixes.
     pub(super) fn unaltered<'b>(
         &'b self,
         address: &'b Address,
@@ -466,18 +519,19 @@ impl<'a> AddressResolver<'a> {
         if self.verify {
             return Some(text.into());
         }
+
         // Error messages have the null sender.
         let context = MessageContext { sender: "", ..*self.context };
         let verification = pin!(async {
             let resolver = AddressResolver::new(self.routes, self.dns, &context).verifying(true);
             match Box::pin(resolver.verify(&text)).await {
-                Verified::Yes(_) => Ok(()),
-                Verified::No(why) | Verified::Later(why) | Verified::Unresolved(why) => Err(why),
+                Verified::Yes(_) => None,
+                Verified::No(why) | Verified::Later(why) | Verified::Unresolved(why) => Some(why),
             }
         });
         match self.errors.get(text.clone(), verification).await {
-            Ok(()) => Some(text.as_str().into()),
-            Err(why) => {
+            None => Some(text.as_str().into()),
+            Some(why) => {
                 if let Some(notes) = view.notes {
                     notes.add(format!("errors-to {text} is left out, it cannot be routed: {why}"));
                 }
@@ -488,13 +542,13 @@ impl<'a> AddressResolver<'a> {
 
     /// Searches for hosts. With `same-domain-copy`, all recipients of a message share the result.
     /// The caller pins the search, so that its future is not stored several times.
-    pub(super) async fn shared(
+    pub(super) async fn shared_search(
         &self,
         index: usize,
         router: &Router,
         key: &str,
-        search: Pin<&mut (impl Future<Output = Found> + Send)>,
-    ) -> Found {
+        search: Pin<&mut (impl Future<Output = HostOutcome> + Send)>,
+    ) -> HostOutcome {
         let copies = match &router.action {
             Action::Manual { same_domain_copy, .. } => *same_domain_copy,
             Action::Dns(options) => options.same_domain_copy,
@@ -510,7 +564,7 @@ impl<'a> AddressResolver<'a> {
     }
 }
 
-impl<K: std::hash::Hash + Eq, V: Clone> Shared<K, V> {
+impl<K: std::hash::Hash + Eq, V: Clone> LookupCache<K, V> {
     async fn get(&self, key: K, find: impl Future<Output = V>) -> V {
         let cell = {
             let mut known = self.0.locked();
@@ -520,18 +574,17 @@ impl<K: std::hash::Hash + Eq, V: Clone> Shared<K, V> {
     }
 }
 
-impl<K, V> Default for Shared<K, V> {
+impl<K, V> Default for LookupCache<K, V> {
     fn default() -> Self {
         Self(Mutex::new(HashMap::new()))
     }
 }
 
-/// Whether a sample of one message in `of` contains this one. The answer for a message never
-/// changes.
-pub(super) fn sample(id: MessageId, of: u64) -> bool {
+/// Whether a message belongs to a sample of one in `one_in`. The answer for a message never changes.
+pub(super) fn is_sampled(id: MessageId, one_in: u64) -> bool {
     let hash = Sha256::digest(id.to_string());
     let number = hash.iter().take(8).fold(0_u64, |number, byte| number << 8 | u64::from(*byte));
-    number.checked_rem(of) == Some(0)
+    number.checked_rem(one_in) == Some(0)
 }
 
 /// Targets in the order in which they were found, without duplicates.
@@ -563,7 +616,8 @@ impl Targets {
     }
 }
 
-pub(super) fn alone(address: &str, result: RouteResult) -> Target {
+/// Returns a target for an address that no router has changed or copied.
+pub(super) fn direct_target(address: &str, result: RouteResult) -> Target {
     let address = address.to_owned();
     Target {
         address,

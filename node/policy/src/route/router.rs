@@ -45,7 +45,7 @@ impl<'a> Routes<'a> {
 }
 
 impl Routes<'_> {
-    /// Rewrites the address of a recipient before routing. `None`: it does not change.
+    /// Rewrites the address of a recipient before routing. Returns `None` if it does not change.
     pub(crate) fn rewrite(&self, address: &str) -> Result<Option<Rewriting>, Misfit> {
         self.rewrites.apply_to_recipient(&RuleSet::default(), self.definitions, address)
     }
@@ -93,7 +93,7 @@ pub(crate) struct Router {
     pub(crate) keeps_domain: bool,
     /// The router that is not asked about the new addresses in this router's own domains.
     pub(crate) targets_skip: Option<usize>,
-    /// The router to ask if this one passes. `None`: the next one.
+    /// The router to ask if this one passes. The default is the next one.
     pub(crate) pass_router: Option<usize>,
     /// Pass instead of deferring if the DNS does not answer.
     pub(crate) pass_on_timeout: bool,

@@ -6,7 +6,7 @@ use ppsw_base::SenderKind;
 
 use super::*;
 use crate::{
-    configuration::{Configuration, simulated::Good},
+    configuration::{Configuration, simulated::Permissive},
     files::POLICY,
 };
 
@@ -51,7 +51,8 @@ impl Site<'_> {
         let files = BTreeMap::from(files.map(|(name, text)| (name.to_owned(), text.into())));
         let configuration = Configuration::from_files(&files).unwrap_or_else(|it| panic!("{it:?}"));
         let context = MessageContext { sender, kind: Some(kind), ..MessageContext::default() };
-        let (targets, _) = explain(configuration.routes(), &Good, &context, recipient, false).await;
+        let (targets, _) =
+            explain(configuration.routes(), &Permissive, &context, recipient, false).await;
         targets.iter().map(shown).collect()
     }
 }

@@ -69,14 +69,16 @@ impl Target {
     /// from the delivery to the same address.
     #[must_use]
     pub fn key(&self) -> String {
-        match (&self.copy, &self.result) {
-            (Some(router), _) => format!("{} via {router}", self.address),
-            (None, RouteResult::Expand(_)) => Expansion::key(&self.address),
-            // The names of lists ignore case, and each delivery to a list makes a copy for its members.
-            (None, RouteResult::Deliver(to)) if to.protocol == Protocol::List => {
+        if let Some(router) = &self.copy {
+            return format!("{} via {router}", self.address);
+        }
+        match &self.result {
+            RouteResult::Expand(_) => Expansion::key(&self.address),
+            // List names ignore case. Two spellings must not give the members two copies.
+            RouteResult::Deliver(to) if to.protocol == Protocol::List => {
                 self.address.to_lowercase()
             }
-            (None, _) => self.address.clone(),
+            _ => self.address.clone(),
         }
     }
 }
@@ -111,7 +113,7 @@ pub struct QueuedRecipient<'a> {
 }
 
 impl<'a> QueuedRecipient<'a> {
-    /// Returns an address without a past.
+    /// Creates a recipient that is routed as for new mail, and comes from no expansion.
     #[must_use]
     pub const fn new(address: &'a str) -> Self {
         Self { address, ancestors: Vec::new(), accepted: None }
@@ -133,7 +135,7 @@ pub enum Verified {
     No(String),
     /// A temporary failure, with its reason.
     Later(String),
-    /// The same if the hosts cannot be looked up.
+    /// A temporary failure to look up the hosts, with its reason.
     Unresolved(String),
 }
 

@@ -488,7 +488,7 @@ async fn fraction_always_selects_the_same_messages() {
     assert_eq!(routed(&c, "x@d.example").await, "x@d.example ** Unrouteable address", "no id");
     // The sample must not depend on the version of the program. Otherwise an upgrade could copy
     // messages twice.
-    let sample: Vec<u64> = (0..40).filter(|n| resolver::sample(id(*n), 4)).collect();
+    let sample: Vec<u64> = (0..40).filter(|n| resolver::is_sampled(id(*n), 4)).collect();
     assert_eq!(sample, SAMPLE);
 }
 

@@ -9,14 +9,16 @@ pub(super) struct RouteTrace<'a, 'n> {
 }
 
 impl RouteTrace<'_, '_> {
-    pub(super) fn tell(
+    /// Records a router with its lookups. `outcome` is called only if a trace was requested.
+    pub(super) fn record(
         &mut self,
         router: &Router,
         decides: bool,
         outcome: impl FnOnce() -> String,
     ) {
         if let Some(tried) = &mut self.tried {
-            let (name, place) = (router.name.clone(), router.place.clone());
+            let name = router.name.clone();
+            let place = router.place.clone();
             let lookups = self.notes.map(Notes::take).unwrap_or_default();
             tried.push(TriedRouter { name, place, outcome: outcome(), lookups, decides });
         }

@@ -4,7 +4,7 @@ use ppsw_mail::AddrSpec;
 
 use super::{
     address::{Address, View},
-    ask::{Outcome, Product},
+    ask::{RouterOutcome, RouterOutput},
     notes::{Keys, TableKey},
     resolver::AddressResolver,
     router::{Action, Routes},
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{dns::FixedDns, limits};
 
-/// An address on the way.
+/// One address of a [`Trail`].
 pub(super) struct Hop {
     pub(super) address: Address,
     /// An alias has exactly this name, so it is not reached by a suffix or a catch-all.
@@ -23,18 +23,20 @@ pub(super) struct Hop {
 pub(super) enum End {
     /// A router delivers it. These entries name it, with or without its suffix.
     Delivered(Vec<TableKey>),
+    /// It is redirected to several addresses.
     Redirected(Vec<Address>),
+    /// It is refused, discarded, or taken by no router.
     Unknown,
 }
 
-/// The addresses to which one leads, for as long as there is only one.
+/// A chain of addresses, each of which is redirected to the next one and to no other.
 pub(super) struct Trail {
     pub(super) hops: Vec<Hop>,
     pub(super) end: End,
 }
 
 impl AddressResolver<'_> {
-    /// Whether a router that comes before the one which fails an address looks into one of these tables for it.
+    /// Whether a router looks for an address in one of `tables`, up to the router that decides.
     pub(super) fn seeks_in(&self, address: &Address, tables: &[String]) -> bool {
         let keys = Keys::with_tables();
         for (index, router) in self.routes.routing.routers.iter().enumerate() {
@@ -58,8 +60,8 @@ impl AddressResolver<'_> {
     }
 }
 
-const fn is_answer(outcome: &Outcome) -> bool {
-    !matches!(outcome, Outcome::Decline { .. })
+const fn is_answer(outcome: &RouterOutcome) -> bool {
+    !matches!(outcome, RouterOutcome::Decline { .. })
 }
 
 impl Routes<'_> {
@@ -75,8 +77,10 @@ impl Routes<'_> {
                 End::Redirected(mut children) if children.len() == 1 => next = children.pop(),
                 end => trail.end = end,
             }
-            let is_exact = |it: &TableKey| AddrSpec::new(&it.key).local() == address.folded;
-            let is_named = aliases.found().iter().any(is_exact);
+            let is_named = aliases
+                .found()
+                .iter()
+                .any(|entry| AddrSpec::new(&entry.key).local() == address.folded);
             trail.hops.push(Hop { address, is_named });
         }
         trail
@@ -137,10 +141,12 @@ impl Routes<'_> {
                 _ => return End::Delivered(mailboxes.found()),
             };
             match outcome {
-                Some(Outcome::Take(Product::Children(to))) => return End::Redirected(to),
-                Some(Outcome::Decline { .. }) | None if !router.no_more => {}
-                // A faulty entry says nothing about the person.
-                Some(Outcome::Defer(_)) => return End::Delivered(Vec::new()),
+                Some(RouterOutcome::Take(RouterOutput::Children(to))) => {
+                    return End::Redirected(to);
+                }
+                Some(RouterOutcome::Decline { .. }) | None if !router.no_more => {}
+                // A faulty entry must not make it look as if the person had left.
+                Some(RouterOutcome::Defer(_)) => return End::Delivered(Vec::new()),
                 _ => return End::Unknown,
             }
         }

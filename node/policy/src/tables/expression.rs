@@ -49,7 +49,7 @@ impl Flags {
         match (letter, self.syntax) {
             ('i', _) => self.ignores_case ^= true,
             ('m', Syntax::Pcre) => self.multi_line ^= true,
-            ('m', _) => (self.multi_line, self.dot_all) = (self.dot_all, self.multi_line),
+            ('m', _) => std::mem::swap(&mut self.multi_line, &mut self.dot_all),
             ('x', Syntax::Pcre) => self.spaced ^= true,
             ('x', Syntax::Extended) => self.syntax = Syntax::Basic,
             ('x', Syntax::Basic) => self.syntax = Syntax::Extended,
@@ -173,7 +173,8 @@ fn build(text: &str, flags: Flags) -> Result<Regex, BadExpression> {
 fn look_ahead(text: &str) -> Option<(&str, bool, &str)> {
     let wanted = text.starts_with("^(?=");
     let after = text.strip_prefix(if wanted { "^(?=" } else { "^(?!" })?;
-    let (mut depth, mut end) = (1_usize, None);
+    let mut depth = 1_usize;
+    let mut end = None;
     for (at, c) in after.char_indices() {
         match c {
             '(' => depth += 1,
@@ -182,11 +183,23 @@ fn look_ahead(text: &str) -> Option<(&str, bool, &str)> {
             '|' if depth == 0 => return None,
             _ => {}
         }
-        end = end.or_else(|| (depth == 0).then_some(at));
+        if depth == 0 && end.is_none() {
+            end = Some(at);
+        }
     }
     let (inner, rest) = after.split_at(end?);
     let rest = &rest[1..];
-    (!rest.starts_with(['*', '+', '?', '{'])).then_some((inner, wanted, rest))
+    let is_repeated = rest.starts_with(['*', '+', '?', '{']);
+    if is_repeated { None } else { Some((inner, wanted, rest)) }
+}
+
+/// Counts the digits at the start of a text, up to the two that an escape sequence can still take.
+fn leading_digits(text: &str, radix: u32) -> usize {
+    text.chars().take(2).take_while(|c| c.is_digit(radix)).count()
+}
+
+fn has_only_digits(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// Translates an expression into the syntax of the crate `regex`.
@@ -201,10 +214,11 @@ impl Translation<'_> {
         while let Ok(c) = self.take() {
             let is_escaped = c == '\\';
             let c = if is_escaped { self.take()? } else { c };
+            // In the basic syntax, these are operators with a backslash and literals without one.
             let is_swapped = self.syntax == Syntax::Basic && "(){}|+?".contains(c);
             match (is_escaped != is_swapped, c) {
                 (true, _) if self.syntax == Syntax::Pcre => self.pcre_escape(c, false),
-                // Postfix takes these without a word, but they match nothing there.
+                // Postfix accepts these silently, but they match nothing there.
                 (true, 'a'..='z') if !"bsw".contains(c) => return Err(BadExpression::NotPosix(c)),
                 (true, _) => self.posix_escape(c),
                 (false, '[') => self.class()?,
@@ -252,8 +266,6 @@ impl Translation<'_> {
     }
 
     fn pcre_escape(&mut self, c: char, in_class: bool) {
-        let count =
-            |text: &str, radix| text.chars().take(2).take_while(|c| c.is_digit(radix)).count();
         match c {
             'Q' => {
                 let (quoted, rest) = self.rest.split_once("\\E").unwrap_or((self.rest, ""));
@@ -265,13 +277,13 @@ impl Translation<'_> {
             'b' if in_class => self.byte(0x08),
             'Z' => self.out.push_str("\\z"),
             // Other digits are back references.
-            '0'..='3' if c == '0' || in_class || count(self.rest, 8) == 2 => {
-                let (digits, rest) = self.rest.split_at(count(self.rest, 8));
+            '0'..='3' if c == '0' || in_class || leading_digits(self.rest, 8) == 2 => {
+                let (digits, rest) = self.rest.split_at(leading_digits(self.rest, 8));
                 self.rest = rest;
                 self.byte(u8::from_str_radix(&format!("{c}{digits}"), 8).unwrap_or_default());
             }
             'x' if !self.rest.starts_with('{') => {
-                let (digits, rest) = self.rest.split_at(count(self.rest, 16));
+                let (digits, rest) = self.rest.split_at(leading_digits(self.rest, 16));
                 self.rest = rest;
                 self.byte(u8::from_str_radix(digits, 16).unwrap_or_default());
             }
@@ -287,11 +299,10 @@ impl Translation<'_> {
     /// Translates what follows `{`. Unless that is a count, the brace is an ordinary character.
     fn repetition(&mut self) {
         let close = if self.syntax == Syntax::Basic { "\\}" } else { "}" };
-        let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
         let count = self.rest.split_once(close).filter(|(count, _)| {
             let (least, most) = count.split_once(',').unwrap_or((count, ""));
             let has_least = !least.is_empty() || self.syntax != Syntax::Pcre && !most.is_empty();
-            has_least && is_number(least) && is_number(most)
+            has_least && has_only_digits(least) && has_only_digits(most)
         });
         let Some((count, rest)) = count else { return self.literal('{') };
         self.out.extend(["{", if count.starts_with(',') { "0" } else { "" }, count, "}"]);
@@ -302,28 +313,33 @@ impl Translation<'_> {
     fn class(&mut self) -> Result<(), BadExpression> {
         self.out.push('[');
         self.copy(usize::from(self.rest.starts_with('^')));
-        let (mut is_first, mut may_begin_range, mut ends_range) = (true, false, false);
+        let mut is_first = true;
+        let mut may_begin_range = false;
+        let mut ends_range = false;
         loop {
             let name = self.rest.strip_prefix("[:").and_then(|rest| rest.find(":]"));
-            let mut is_one = name.is_none();
+            let mut is_single_char = name.is_none();
             match name {
                 Some(length) => self.copy(length + 4),
                 None => match self.take()? {
                     ']' if !is_first => break,
                     '-' if may_begin_range && !self.rest.starts_with(']') => {
                         self.out.push('-');
-                        (may_begin_range, ends_range) = (false, true);
+                        may_begin_range = false;
+                        ends_range = true;
                         continue;
                     }
                     '\\' if self.syntax == Syntax::Pcre => {
                         let c = self.take()?;
-                        is_one = !"dDwWsShpP".contains(c);
+                        is_single_char = !"dDwWsShpP".contains(c);
                         self.pcre_escape(c, true);
                     }
                     c => self.literal(c),
                 },
             }
-            (is_first, may_begin_range, ends_range) = (false, is_one && !ends_range, false);
+            is_first = false;
+            may_begin_range = is_single_char && !ends_range;
+            ends_range = false;
         }
         self.out.push(']');
         Ok(())

@@ -20,8 +20,8 @@ pub enum Kind {
     History,
 }
 
-/// Returns the name of the table with this path, and the format of its lines. `None`: the path is
-/// not that of a table.
+/// Returns the name of the table with this path, and the format of its lines. Returns `None` if the
+/// path is not that of a table.
 pub fn place(path: &str) -> Option<(&str, Kind)> {
     match *path.split('/').collect::<Vec<_>>().as_slice() {
         ["tables", name] => Some((name, Kind::Map)),
@@ -105,14 +105,15 @@ pub fn net(key: &str) -> Option<IpNet> {
 /// Whether a word looks like an address or a network. If it does not parse as one, it contains an
 /// error.
 pub fn looks_like_net(word: &str) -> bool {
-    let of_net = |byte: u8| byte.is_ascii_hexdigit() || matches!(byte, b':' | b'.' | b'/');
-    let has = |byte| memchr(byte, word.as_bytes()).is_some();
-    let address = || word.contains("::") || word.matches(':').count() == 7;
-    word.bytes().all(of_net)
-        && (has(b':') && address()
-            || !has(b':')
-                && has(b'.')
-                && word.bytes().all(|b| b.is_ascii_digit() || b == b'.' || b == b'/'))
+    const COLONS_IN_IPV6: usize = 7;
+
+    if !word.bytes().all(|byte| byte.is_ascii_hexdigit() || matches!(byte, b':' | b'.' | b'/')) {
+        return false;
+    }
+    if word.contains(':') {
+        return word.contains("::") || word.matches(':').count() == COLONS_IN_IPV6;
+    }
+    word.contains('.') && word.bytes().all(|b| b.is_ascii_digit() || b == b'.' || b == b'/')
 }
 
 /// Whether the text begins with a special item, such as `:fail: text`.
@@ -126,21 +127,23 @@ fn begins_with_special(text: &str) -> bool {
 /// Removes a comment. It begins with a `#` at the start of the line, or with one between blanks:
 /// `room #5` contains no comment.
 fn without_comment(line: &str) -> &str {
-    let begins = |at: &usize| {
-        let (before, rest) = (&line[..*at], &line[*at + 1..]);
-        before.trim_start().is_empty()
-            || before.ends_with(char::is_whitespace)
-                && (rest.is_empty() || rest.starts_with(char::is_whitespace))
-    };
-    memchr_iter(b'#', line.as_bytes()).find(begins).map_or(line, |at| &line[..at])
+    for at in memchr_iter(b'#', line.as_bytes()) {
+        let before = &line[..at];
+        let after = &line[at + 1..];
+        let stands_alone = before.ends_with(char::is_whitespace)
+            && (after.is_empty() || after.starts_with(char::is_whitespace));
+        if stands_alone || before.trim_start().is_empty() {
+            return before;
+        }
+    }
+    line
 }
 
 /// Removes a comment from a line of aliases. No address contains a blank before a `#`, so a comment
 /// begins there. But the text after `:fail:` may contain one.
 fn without_comment_of_alias(line: &str) -> &str {
-    let begins =
-        |(at, _): &(usize, &str)| line[..*at].chars().next_back().is_none_or(char::is_whitespace);
-    match line.match_indices('#').find(begins) {
+    let mut marks = line.match_indices('#');
+    match marks.find(|(at, _)| *at == 0 || line[..*at].ends_with(char::is_whitespace)) {
         Some((at, _)) if !begins_with_special(split(line[..at].trim_start()).1) => &line[..at],
         Some(_) => without_comment(line),
         None => line,

@@ -9,7 +9,7 @@ pub(crate) fn split_suffix<'l>(plain: &'l str, delimiters: &str) -> Option<(&'l 
     let name = plain.to_ascii_lowercase();
     let is_role = matches!(&*name, "postmaster" | "mailer-daemon" | "double-bounce")
         || delimiters.contains('-') && (name.starts_with("owner-") || name.ends_with("-request"));
-    (!is_role).then(|| plain.split_at(at))
+    if is_role { None } else { Some(plain.split_at(at)) }
 }
 
 /// Returns a local part without its suffix, if it has one.

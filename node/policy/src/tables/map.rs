@@ -95,7 +95,7 @@ pub(super) struct DuplicateKey {
 
 /// An entry of the map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Read<'a> {
+pub(super) struct EntryRef<'a> {
     pub(super) key: &'a str,
     pub(super) value: &'a str,
     pub(super) line: u32,
@@ -120,7 +120,7 @@ impl Map {
     }
 
     /// Finds an entry by its key, which must be in canonical form.
-    pub(super) fn entry(&self, key: &str) -> Option<Read<'_>> {
+    pub(super) fn entry(&self, key: &str) -> Option<EntryRef<'_>> {
         if self.entries.is_empty() {
             return None;
         }
@@ -136,7 +136,7 @@ impl Map {
     }
 
     /// Finds the entry with the longest prefix that contains an address.
-    pub(super) fn net(&self, address: IpAddr) -> Option<Read<'_>> {
+    pub(super) fn net(&self, address: IpAddr) -> Option<EntryRef<'_>> {
         let nets = self.nets.as_ref()?;
         let (_, number) = nets.get_lpm(&IpNet::from(address.to_canonical()))?;
         self.read(*number)
@@ -156,7 +156,7 @@ impl Map {
     }
 
     /// All entries, in the order of the file.
-    pub(super) fn entries(&self) -> impl Iterator<Item = Read<'_>> {
+    pub(super) fn entries(&self) -> impl Iterator<Item = EntryRef<'_>> {
         // Cannot overflow: the number of entries is less than `FREE`.
         (0..self.entries.len() as u32).filter_map(|number| self.read(number))
     }
@@ -172,7 +172,7 @@ impl Map {
         self.text.len() + size_of_val(&*self.entries) + size_of_val(&*self.slots) + nets
     }
 
-    fn read(&self, number: u32) -> Option<Read<'_>> {
+    fn read(&self, number: u32) -> Option<EntryRef<'_>> {
         read(&self.text, self.entries.get(number as usize)?)
     }
 }
@@ -195,14 +195,8 @@ impl Builder {
             || matches!(&form, Cow::Owned(form) if !form.eq_ignore_ascii_case(key));
         self.text.push_str(&form);
         let key = &self.text[at..];
-        let text = &self.text;
-        let entries = &self.entries;
-        let same = |number: u32| {
-            let entry = entries.get(number as usize).and_then(|entry| read(text, entry));
-            entry.is_some_and(|entry| entry.key == key)
-        };
         let hash = self.hasher.hash_one(key);
-        match probe(&self.slots, hash, same) {
+        match probe(&self.slots, hash, |number| self.has_key(number, key)) {
             Ok(number) => {
                 let first = self.entries.get(number as usize);
                 let differs = rewritten || first.is_some_and(|entry| entry.rewritten);
@@ -226,9 +220,15 @@ impl Builder {
         }
     }
 
+    /// Whether the entry with this number has this key.
+    fn has_key(&self, number: u32, key: &str) -> bool {
+        let entry = self.entries.get(number as usize).and_then(|entry| read(&self.text, entry));
+        entry.is_some_and(|entry| entry.key == key)
+    }
+
     /// Replaces the entry that `insert` has reported.
-    pub(super) fn replace(&mut self, twice: DuplicateKey, value: &str, line: u32) {
-        let Some(entry) = self.entries.get_mut(twice.number as usize) else { return };
+    pub(super) fn replace(&mut self, duplicate: DuplicateKey, value: &str, line: u32) {
+        let Some(entry) = self.entries.get_mut(duplicate.number as usize) else { return };
         let key = entry.at as usize..entry.at as usize + usize::from(entry.key_length);
         let at = self.text.len() as u32;
         self.text.extend_from_within(key);
@@ -257,17 +257,19 @@ impl Builder {
             }
         }
         let has_wildcards = map.entries().any(|entry| entry.key.starts_with('*'));
-        Map { nets: (net_count > 0).then(|| Box::new(trie)), net_count, has_wildcards, ..map }
+        let nets = if net_count > 0 { Some(Box::new(trie)) } else { None };
+        Map { nets, net_count, has_wildcards, ..map }
     }
 }
 
-fn read<'a>(text: &'a str, entry: &Entry) -> Option<Read<'a>> {
+fn read<'a>(text: &'a str, entry: &Entry) -> Option<EntryRef<'a>> {
     let (key, rest) = text.get(entry.at as usize..)?.split_at_checked(entry.key_length.into())?;
     let value = rest.get(..entry.value_length as usize)?;
-    Some(Read { key, value, line: entry.line })
+    Some(EntryRef { key, value, line: entry.line })
 }
 
-/// Returns a few bits of a hash that do not choose its slot. With them, a lookup rarely reads the key of another entry.
+/// Returns a few bits of a hash that do not choose its slot. Comparing them first means that a
+/// lookup rarely reads the key of another entry.
 const fn tag(hash: u64) -> u32 {
     (hash >> u32::BITS) as u32 & !NUMBER_MASK
 }
@@ -312,13 +314,13 @@ mod tests {
             for (line, (key, value)) in (1..).zip(&pairs) {
                 let first = model.get(&key.to_lowercase()).map(|(_, line)| *line);
                 let inserted = builder.insert(key, value, line);
-                prop_assert_eq!(inserted.err().map(|twice| twice.first), first);
+                prop_assert_eq!(inserted.err().map(|duplicate| duplicate.first), first);
                 model.entry(key.to_lowercase()).or_insert_with(|| (value.clone(), line));
             }
             let map = builder.finish(|_| None);
             prop_assert_eq!(map.len(), model.len());
             for (key, (value, line)) in &model {
-                prop_assert_eq!(map.entry(key), Some(Read { key, value, line: *line }));
+                prop_assert_eq!(map.entry(key), Some(EntryRef { key, value, line: *line }));
             }
             for other in ["d", "", "aaaa"] {
                 prop_assert_eq!(map.get(other), None);
@@ -341,11 +343,11 @@ mod tests {
         }
         let mut builder = Map::builder(Keys::Domains, 3, 100);
         builder.insert("bücher.example", "1", 1).unwrap();
-        let twice = builder.insert("XN--BCHER-KVA.example", "2", 2).unwrap_err();
-        assert_eq!((twice.first, twice.differs), (1, true));
-        builder.replace(twice, "2", 2);
+        let duplicate = builder.insert("XN--BCHER-KVA.example", "2", 2).unwrap_err();
+        assert_eq!((duplicate.first, duplicate.differs), (1, true));
+        builder.replace(duplicate, "2", 2);
         let map = builder.finish(|_| None);
-        let entry = Read { key: "xn--bcher-kva.example", value: "2", line: 2 };
+        let entry = EntryRef { key: "xn--bcher-kva.example", value: "2", line: 2 };
         assert_eq!(map.entry("xn--bcher-kva.example"), Some(entry));
     }
 

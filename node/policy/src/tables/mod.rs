@@ -98,7 +98,7 @@ pub(crate) struct Capture {
 }
 
 impl<'a> Found<'a> {
-    fn new(how: &'static str, entry: map::Read<'a>) -> Self {
+    fn new(how: &'static str, entry: map::EntryRef<'a>) -> Self {
         Self::plain(how, entry.key, entry.value, entry.line)
     }
 
@@ -142,24 +142,18 @@ impl Tables {
     }
 
     /// Finds all entries that a key could match: the exact one, the most specific wildcard, the
-    /// longest prefix, the first pattern, or the line of a list. `None`: the table does not exist.
+    /// longest prefix, the first pattern, or the line of a list. Returns `None` if the table does
+    /// not exist.
     pub fn find(&self, table: &str, key: &str) -> Option<Vec<Found<'_>>> {
         let map = match &self.table(table)?.entries {
             Entries::Map(map) => map,
             Entries::Patterns(patterns) => return Some(patterns.find(key).into_iter().collect()),
             Entries::List(list) => {
-                let meaning = AddrSpec::new(key).meaning();
-                let key = canonical_address(&meaning);
-                let same = |(line, _): &(&str, u32)| {
-                    let has_other_form = !line.is_ascii() || line.starts_with('"');
-                    line.eq_ignore_ascii_case(&key)
-                        || has_other_form && AddrSpec::new(line).is_same(&key)
-                };
-                let found = list.entries().find(same);
-                let found = found.map(|(key, line)| Found::plain("line", key, "", line));
+                let found = list.find(key).map(|(key, line)| Found::plain("line", key, "", line));
                 return Some(found.into_iter().collect());
             }
         };
+
         let key = map.form(key);
         let exact = map.entry(&key).map(|entry| Found::new("exact", entry));
         let parents = std::iter::successors(key.split_once('.'), |(_, rest)| rest.split_once('.'));
@@ -365,6 +359,16 @@ struct List {
 impl List {
     fn entries(&self) -> impl Iterator<Item = (&str, u32)> {
         self.lines.iter().map(String::as_str).zip(self.numbers.iter().copied())
+    }
+
+    /// Returns the line that is this address, in any spelling, with its number.
+    fn find(&self, address: &str) -> Option<(&str, u32)> {
+        let meaning = AddrSpec::new(address).meaning();
+        let key = canonical_address(&meaning);
+        self.entries().find(|(line, _)| {
+            let has_other_form = !line.is_ascii() || line.starts_with('"');
+            line.eq_ignore_ascii_case(&key) || (has_other_form && AddrSpec::new(line).is_same(&key))
+        })
     }
 }
 

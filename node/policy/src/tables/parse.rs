@@ -7,7 +7,7 @@ use super::{
     line::{self, Kind, net, place},
     map::{Keys, Map},
     patterns::Patterns,
-    tidy::is_plain,
+    tidy::{is_plain, is_unicode_blank},
 };
 use crate::{
     files::{self, POLICY},
@@ -33,7 +33,7 @@ pub(super) fn tables(files: &BTreeMap<String, Vec<u8>>) -> Result<Vec<Parsed>, V
 
 /// Parses one file. Returns the name of the table and its content.
 pub(super) fn file(path: &str, content: &[u8]) -> Result<(Box<str>, Table), Vec<TableError>> {
-    let mut file = File { path, is_odd: false, errors: Vec::new(), doubts: Vec::new() };
+    let mut file = File { path, is_ambiguous: false, errors: Vec::new(), doubts: Vec::new() };
     let table = file.name().and_then(|(name, kind)| {
         let text = match files::text(content) {
             Ok(text) => text,
@@ -42,8 +42,8 @@ pub(super) fn file(path: &str, content: &[u8]) -> Result<(Box<str>, Table), Vec<
                 return None;
             }
         };
-        let odd_blank = |c: char| c.is_whitespace() && !c.is_ascii();
-        file.is_odd = text.as_bytes() != content || !text.is_ascii() && text.contains(odd_blank);
+        file.is_ambiguous =
+            text.as_bytes() != content || (!text.is_ascii() && text.contains(is_unicode_blank));
         let entries = match kind {
             Some(kind @ (Kind::Map | Kind::Aliases)) => Entries::Map(file.map(&text, kind)),
             Some(Kind::List) => Entries::List(file.list(&text)),
@@ -59,6 +59,12 @@ pub(super) fn file(path: &str, content: &[u8]) -> Result<(Box<str>, Table), Vec<
         }
         _ => Err(file.errors),
     }
+}
+
+/// Whether a text may be the name of a table's file, or of a directory above it.
+fn is_valid_name(name: &str) -> bool {
+    !name.starts_with('.')
+        && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'-'))
 }
 
 /// The original lines of a file.
@@ -78,11 +84,12 @@ impl Raw<'_> {
     }
 }
 
+/// A file that is being parsed, with the faults found so far.
 struct File<'a> {
     path: &'a str,
     /// Earlier versions may have read some lines differently, and such a table may be stored. So
     /// errors in these lines must not prevent it from loading.
-    is_odd: bool,
+    is_ambiguous: bool,
     errors: Vec<TableError>,
     /// Warnings: lines that may not mean what their author intended.
     doubts: Vec<(usize, String)>,
@@ -102,8 +109,8 @@ impl<'a> File<'a> {
     }
 
     /// Reports a line that is skipped.
-    fn unread(&mut self, number: usize, what: impl Into<String>) {
-        if self.is_odd {
+    fn skip_line(&mut self, number: usize, what: impl Into<String>) {
+        if self.is_ambiguous {
             self.doubt(number, what);
         } else {
             self.error(number, what);
@@ -113,12 +120,7 @@ impl<'a> File<'a> {
     /// Returns the table's name and kind, which follow from its path. A pattern table has no kind,
     /// because its lines cannot be read one by one.
     fn name(&mut self) -> Option<(&'a str, Option<Kind>)> {
-        let good = |part: &str| {
-            part.bytes().all(|b| {
-                b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'_' | b'-')
-            }) && !part.starts_with('.')
-        };
-        if !self.path.split('/').all(good) {
+        if !self.path.split('/').all(is_valid_name) {
             self.error(
                 0,
                 "names of tables, domains and lists may contain only a-z, 0-9, `.`, `_` and `-`",
@@ -150,7 +152,7 @@ impl<'a> File<'a> {
             if key.is_empty() || key.len() > limits::TABLE_KEY_BYTES_MAX {
                 let max = limits::TABLE_KEY_BYTES_MAX;
                 let what = format!("expected a key of 1 to {max} bytes, then its value");
-                self.unread(line, what);
+                self.skip_line(line, what);
                 continue;
             }
             if let Some(c) = files::typographic_quote(key) {
@@ -159,15 +161,16 @@ impl<'a> File<'a> {
             }
             // The number of lines is less than 2^32, because the size of the file is.
             let number = u32::try_from(line).unwrap_or(u32::MAX);
-            if let Err(twice) = map.insert(key, value, number) {
-                let what = format!("{key:?} is already in line {}; remove one", twice.first);
+            if let Err(duplicate) = map.insert(key, value, number) {
+                let what = format!("{key:?} is already in line {}; remove one", duplicate.first);
                 // A stored table may contain both lines. Keep the one that earlier versions have
                 // used.
-                let odd_first = self.is_odd || !raw.is_plain(twice.first as usize);
-                if odd_first && raw.is_plain(line) {
-                    map.replace(twice, value, number);
+                let is_first_ambiguous =
+                    self.is_ambiguous || !raw.is_plain(duplicate.first as usize);
+                if is_first_ambiguous && raw.is_plain(line) {
+                    map.replace(duplicate, value, number);
                 }
-                if odd_first || twice.differs || !raw.is_plain(line) {
+                if is_first_ambiguous || duplicate.differs || !raw.is_plain(line) {
                     self.doubt(line, what);
                 } else {
                     self.error(line, what);
@@ -202,11 +205,10 @@ impl<'a> File<'a> {
         }
         for entry in map.entries() {
             if let Some(net) = net(entry.key).filter(|net| net.trunc() != *net) {
-                let (key, good) = (entry.key, net.trunc());
-                let what = format!("{key} has host bits set; write {good}");
+                let what = format!("{} has host bits set; write {}", entry.key, net.trunc());
                 let line = entry.line as usize;
                 if raw.is_plain(line) {
-                    self.unread(line, what);
+                    self.skip_line(line, what);
                 } else {
                     self.doubt(line, what);
                 }
@@ -217,8 +219,9 @@ impl<'a> File<'a> {
     /// Returns the lines with content and their numbers, without comments and surrounding blanks.
     fn lines<'t>(&mut self, text: &'t str, kind: Kind) -> Vec<(usize, Cow<'t, str>)> {
         let mut found: Vec<(usize, Cow<'t, str>)> = Vec::new();
-        // Other tables are edited line by line. An odd one may be stored with such lines, unread.
-        let may_continue = self.path.starts_with("tables/") && !self.is_odd;
+        // Other tables are edited line by line, so their entries cannot span lines. Nor can those of
+        // an ambiguous file, which may have been stored with indented lines that were skipped.
+        let may_continue = self.path.starts_with("tables/") && !self.is_ambiguous;
         for (number, line) in (1..).zip(text.lines()) {
             // Without the comma, a line that is indented by mistake would vanish in a value.
             let continued = found.last_mut().filter(|(_, last)| {
@@ -229,7 +232,7 @@ impl<'a> File<'a> {
                 Ok("") => continue,
                 Ok(content) => content,
                 Err(what) => {
-                    self.unread(number, what);
+                    self.skip_line(number, what);
                     continue;
                 }
             };
@@ -238,7 +241,7 @@ impl<'a> File<'a> {
                 let max = limits::TABLE_LINE_BYTES_MAX;
                 self.error(number, format!("{length} bytes; a line has at most {max}"));
             } else if let Some(odd) = files::control(content) {
-                self.unread(number, files::control_character(odd));
+                self.skip_line(number, files::control_character(odd));
             } else if let Some((_, last)) = continued {
                 last.to_mut().extend([" ", content]);
             } else if found.len() >= limits::TABLE_ENTRIES_MAX {

@@ -119,7 +119,9 @@ impl Patterns {
     /// Parses the file at a path. Returns all errors, with their lines.
     pub(super) fn parse(path: &str, text: &str) -> Result<Self, Vec<(u32, BadRule)>> {
         let syntax = if path.ends_with(".regexp") { Syntax::Extended } else { Syntax::Pcre };
-        let (mut patterns, mut open, mut errors) = (Self::default(), Vec::new(), Vec::new());
+        let mut patterns = Self::default();
+        let mut open = Vec::new();
+        let mut errors = Vec::new();
         for (line, text) in logical_lines(text) {
             if patterns.rules.len() >= RULES_MAX || patterns.expressions >= EXPRESSIONS_MAX {
                 errors.push((line, BadRule::TooMany));
@@ -151,16 +153,16 @@ impl Patterns {
         } else if text.starts_with(char::is_whitespace) {
             return Err(BadRule::Indented);
         }
-        let nothing =
-            |rest: &str| if rest.is_empty() { Ok(()) } else { Err(BadRule::Extra(shown(rest))) };
+
         if let Some(rest) = after_keyword(text, "endif") {
             let (_, index) = open.pop().ok_or(BadRule::NoIf)?;
             let end = self.rules.len();
             if let Some(rule) = self.rules.get_mut(index) {
                 rule.then = Then::Block { end };
             }
-            return nothing(rest);
+            return expect_end(rest);
         }
+
         let condition = after_keyword(text, "if");
         open.extend(condition.map(|_| (line, self.rules.len())));
         let (first, mut rest) = Test::parse(condition.unwrap_or(text), syntax)?;
@@ -177,13 +179,17 @@ impl Patterns {
             tests.push(second);
             rest = after;
         }
-        let (text, value) = (&text[..text.len() - rest.len()], rest.trim_start());
-        let then = match (condition, groups) {
-            (Some(_), _) => nothing(value).map(|()| Then::Block { end: usize::MAX })?,
-            (None, Some(groups)) => {
-                Then::Value { text: value.into(), pieces: pieces(value, groups)? }
-            }
-            (None, None) => Then::Value { text: value.into(), pieces: Vec::new() },
+
+        let text = &text[..text.len() - rest.len()];
+        let value = rest.trim_start();
+        let then = if condition.is_some() {
+            expect_end(value)?;
+            // The matching `endif` sets the real end.
+            Then::Block { end: usize::MAX }
+        } else if let Some(groups) = groups {
+            Then::Value { text: value.into(), pieces: pieces(value, groups)? }
+        } else {
+            Then::Value { text: value.into(), pieces: Vec::new() }
         };
         self.rules.push(Rule { line, text: text.into(), tests, then });
         Ok(())
@@ -195,9 +201,10 @@ impl Patterns {
         let mut next = 0;
         while let Some(rule) = self.rules.get(next) {
             next += 1;
-            match (&rule.then, rule.tests.iter().all(|test| test.holds(key, address))) {
-                (Then::Block { end }, false) => next = *end,
-                (Then::Value { .. }, true) => return rule.found(key),
+            let holds = rule.tests.iter().all(|test| test.holds(key, address));
+            match &rule.then {
+                Then::Block { end } if !holds => next = *end,
+                Then::Value { .. } if holds => return rule.found(key),
                 _ => {}
             }
         }
@@ -256,7 +263,7 @@ impl Patterns {
 }
 
 impl Rule {
-    /// Returns the result for a key that matches. `None`: the rule has no value.
+    /// Returns the result for a key that matches, or `None` if the rule has no value.
     fn found(&self, key: &str) -> Option<Found<'_>> {
         let Then::Value { text, pieces } = &self.then else { return None };
         let mut found = Found::plain(HOW, &self.text, text, self.line);
@@ -317,15 +324,11 @@ impl Test {
             }
             None => {}
         }
+
         let delimiter = plain.chars().next().filter(char::is_ascii_punctuation);
         let delimiter = delimiter.ok_or_else(|| BadRule::NoPattern(shown(word)))?;
-        let mut is_escaped = false;
-        let closes = |c: char| {
-            let was_escaped = is_escaped;
-            is_escaped = c == '\\' && !was_escaped;
-            c == delimiter && !was_escaped
-        };
-        let (source, rest) = plain[1..].split_once(closes).ok_or(BadRule::Unclosed(delimiter))?;
+        let (source, rest) =
+            split_at_unescaped(&plain[1..], delimiter).ok_or(BadRule::Unclosed(delimiter))?;
         let end = rest.find(|c: char| c.is_whitespace() || c == '!').unwrap_or(rest.len());
         let (letters, rest) = rest.split_at(end);
         let mut flags = Flags::new(syntax);
@@ -344,12 +347,29 @@ impl Test {
     }
 }
 
+/// Splits a text at the first `delimiter` that no backslash escapes.
+fn split_at_unescaped(text: &str, delimiter: char) -> Option<(&str, &str)> {
+    let mut is_escaped = false;
+    for (at, c) in text.char_indices() {
+        if c == delimiter && !is_escaped {
+            return Some((&text[..at], &text[at + c.len_utf8()..]));
+        }
+        is_escaped = c == '\\' && !is_escaped;
+    }
+    None
+}
+
+fn expect_end(rest: &str) -> Result<(), BadRule> {
+    if rest.is_empty() { Ok(()) } else { Err(BadRule::Extra(shown(rest))) }
+}
+
+fn has_content(line: &str) -> bool {
+    line.trim_start().chars().next().is_some_and(|first| first != '#')
+}
+
 /// Joins each line that begins with a blank to the one before, and omits comments and empty lines.
 fn logical_lines(text: &str) -> impl Iterator<Item = (u32, String)> {
-    let has_content = |(_, line): &(u32, &str)| {
-        line.trim_start().chars().next().is_some_and(|first| first != '#')
-    };
-    let mut lines = (1..).zip(text.lines()).filter(has_content).peekable();
+    let mut lines = (1..).zip(text.lines()).filter(|(_, line)| has_content(line)).peekable();
     std::iter::from_fn(move || {
         let (number, first) = lines.next()?;
         let mut whole = first.to_owned();
@@ -362,8 +382,8 @@ fn logical_lines(text: &str) -> impl Iterator<Item = (u32, String)> {
 
 fn after_keyword<'t>(text: &'t str, keyword: &str) -> Option<&'t str> {
     let (word, rest) = text.split_at_checked(keyword.len())?;
-    let is_it = word.eq_ignore_ascii_case(keyword) && !rest.starts_with(char::is_alphanumeric);
-    is_it.then(|| rest.trim_start())
+    let is_keyword = word.eq_ignore_ascii_case(keyword) && !rest.starts_with(char::is_alphanumeric);
+    if is_keyword { Some(rest.trim_start()) } else { None }
 }
 
 /// Parses a value with `$1`, `${1}`, `$(1)` and `$$`.
@@ -371,7 +391,6 @@ fn pieces(mut value: &str, groups: usize) -> Result<Vec<Piece>, BadRule> {
     let mut pieces = Vec::new();
     while let Some((before, after)) = value.split_once('$') {
         pieces.push(Piece::Text(before.into()));
-        let is_end = |c: char| !c.is_ascii_alphanumeric() && c != '_';
         let (name, rest) = match after.as_bytes().first() {
             Some(b'$') => {
                 pieces.push(Piece::Text("$".into()));
@@ -380,7 +399,10 @@ fn pieces(mut value: &str, groups: usize) -> Result<Vec<Piece>, BadRule> {
             }
             Some(b'{') => after[1..].split_once('}').ok_or(BadRule::Dollar)?,
             Some(b'(') => after[1..].split_once(')').ok_or(BadRule::Dollar)?,
-            _ => after.split_at(after.find(is_end).unwrap_or(after.len())),
+            _ => {
+                let end = after.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+                after.split_at(end.unwrap_or(after.len()))
+            }
         };
         let number: usize =
             name.parse().ok().filter(|number| *number > 0).ok_or(BadRule::Dollar)?;

@@ -137,6 +137,7 @@ impl Tables {
         None
     }
 
+    /// Returns the keys to try, from the most to the least specific.
     fn keys(&self, order: Order, key: &str) -> Vec<Key> {
         let whole = std::iter::once(Key::whole(key));
         match (order, key.parse::<IpAddr>()) {
@@ -160,23 +161,16 @@ impl Tables {
         let conventions = self.conventions.as_deref();
         let plain = unquoted(local);
         let split = split_suffix(&plain, conventions.map_or("", Conventions::delimiters));
-        // The local part with and without its suffix, followed by a text.
-        let both = |end: &str| {
-            let short = split.map(|(user, suffix)| Key {
-                suffix: Some(suffix.to_owned()),
-                ..Key::part([user, end].concat())
-            });
-            std::iter::once(Key::part([&*plain, end].concat())).chain(short)
-        };
+
         let at_domain = format!("@{domain}");
         // As in Postfix, patterns see the quotes that a local part needs.
         let written = quoted(&plain);
         let mut keys = vec![Key::whole([&*written, &*at_domain].concat())];
-        keys.extend(both(&at_domain).skip(usize::from(written == plain)));
+        keys.extend(local_part_keys(&plain, split, &at_domain).skip(usize::from(written == plain)));
         match order {
             Order::Access(form) => {
                 keys.push(Key::part(domain));
-                keys.extend(parents(domain, form).chain(both("@")));
+                keys.extend(parents(domain, form).chain(local_part_keys(&plain, split, "@")));
             }
             Order::Transport(form) => {
                 keys.push(Key::part(domain));
@@ -184,13 +178,27 @@ impl Tables {
             }
             _ => {
                 if conventions.is_some_and(|conventions| conventions.is_local(domain, self)) {
-                    keys.extend(both(""));
+                    keys.extend(local_part_keys(&plain, split, ""));
                 }
                 keys.push(Key::part(at_domain));
             }
         }
         keys
     }
+}
+
+/// Returns the keys for a local part with and without its suffix, each followed by `end`. `split`
+/// has the user and the suffix, if there is one.
+fn local_part_keys(
+    local: &str,
+    split: Option<(&str, &str)>,
+    end: &str,
+) -> impl Iterator<Item = Key> {
+    let without_suffix = split.map(|(user, suffix)| Key {
+        suffix: Some(suffix.to_owned()),
+        ..Key::part([user, end].concat())
+    });
+    std::iter::once(Key::part([local, end].concat())).chain(without_suffix)
 }
 
 fn parents(domain: &str, form: Parents) -> impl Iterator<Item = Key> {

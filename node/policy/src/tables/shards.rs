@@ -1,5 +1,5 @@
-//! Tables by name, in a map that is cheap to copy with one table replaced. An edit makes such a copy, and a large site
-//! has tens of thousands of tables.
+//! Tables by name, in a map that is cheap to copy with one table replaced. Each edit makes such a
+//! copy, and a large site has tens of thousands of tables.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -39,14 +39,17 @@ impl<T> Shards<T> {
     }
 }
 
-/// Only tables of domains and lists are spread. The others are few, and each message looks them up many times.
+/// Spreads the tables of domains and lists over all shards but the first. The other tables are few,
+/// and each message looks them up many times, so they go into the first without being hashed.
 fn shard_of(name: &str) -> usize {
+    // This is a cheap test for the prefixes `domains/` and `lists/`.
     if !matches!(name.as_bytes(), [b'd', _, _, _, _, _, _, b'/', ..] | [b'l', _, _, _, _, b'/', ..])
     {
         return 0;
     }
-    let mix = |sum: usize, byte: u8| sum.wrapping_mul(31).wrapping_add(byte.into());
-    1 + name.bytes().fold(0, mix) % (SHARDS - 1)
+    let hash =
+        name.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into()));
+    1 + hash % (SHARDS - 1)
 }
 
 #[cfg(test)]

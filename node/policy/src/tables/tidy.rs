@@ -8,7 +8,7 @@ use memchr::{memchr, memchr_iter, memchr2};
 use super::line::{self, Kind, place};
 
 /// Returns the table with simple `key: value` lines in place of those that earlier versions
-/// misread. `None`: the table needs no change.
+/// misread, or `None` if it needs no change.
 ///
 /// Earlier versions misread blanks before a colon, blanks other than spaces and tabs, comments
 /// directly after an address, and blanks at the start of a line. Invalid lines stay unchanged, so
@@ -56,21 +56,20 @@ pub fn tidy(path: &str, text: &str) -> Option<String> {
 /// Whether all versions of the program read a line in the same way.
 pub(super) fn is_plain(line: &str, kind: Kind) -> bool {
     let bytes = line.as_bytes();
-    let blank = |byte: Option<&u8>| byte.is_none_or(|byte| matches!(byte, b' ' | b'\t' | b'\r'));
     let inner = line.trim_start();
     if inner.is_empty() || inner.starts_with('#') || kind == Kind::History {
         return true;
     }
-    if inner.len() < line.len() || !line.is_ascii() && line.contains(is_odd_blank) {
+    if inner.len() < line.len() || !line.is_ascii() && line.contains(is_unicode_blank) {
         return false;
     }
     if kind == Kind::List {
         return true;
     }
-    let begins_comment = |at: usize| blank(bytes.get(at - 1)) && !blank(bytes.get(at + 1));
-    if kind == Kind::Aliases && memchr_iter(b'#', bytes).any(begins_comment) {
+    if kind == Kind::Aliases && memchr_iter(b'#', bytes).any(|at| begins_word(bytes, at)) {
         return false;
     }
+
     let end = memchr2(b' ', b'\t', bytes).unwrap_or(bytes.len());
     let (word, rest) = line.split_at(end);
     if let Some(colon) = memchr(b':', word.as_bytes()) {
@@ -83,7 +82,16 @@ pub(super) fn is_plain(line: &str, kind: Kind) -> bool {
     !rest.starts_with(':') || rest.starts_with(": ") || line::split(line).1 == rest
 }
 
-fn is_odd_blank(c: char) -> bool {
+/// Whether the byte at `at`, which is not the first, follows a blank and is not followed by one.
+fn begins_word(line: &[u8], at: usize) -> bool {
+    is_blank_or_end(line, at - 1) && !is_blank_or_end(line, at + 1)
+}
+
+fn is_blank_or_end(line: &[u8], at: usize) -> bool {
+    line.get(at).is_none_or(|byte| matches!(byte, b' ' | b'\t' | b'\r'))
+}
+
+pub(super) fn is_unicode_blank(c: char) -> bool {
     c.is_whitespace() && !c.is_ascii()
 }
 

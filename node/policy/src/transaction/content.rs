@@ -36,7 +36,8 @@ pub enum ExceededLimit {
 
 impl ExceededLimit {
     pub fn of_header(facts: &HeaderFacts) -> Option<Self> {
-        (facts.received_count > RECEIVED_FIELDS_MAX).then_some(Self::Hops(facts.received_count))
+        let hops = facts.received_count;
+        if hops > RECEIVED_FIELDS_MAX { Some(Self::Hops(hops)) } else { None }
     }
 
     pub fn reply(self) -> Reply {
@@ -100,6 +101,7 @@ impl MailTransaction {
         } else {
             self.rewrite_envelope(&policy);
         }
+
         self.facts.id = Some(id);
         self.facts.user_domain = self.submission.as_ref().and_then(|given| given.domain.clone());
         let fix_up = self.submission.as_ref().map(|submission| FixUp {
@@ -110,14 +112,18 @@ impl MailTransaction {
             host_name: host_name.to_owned(),
             date: rfc5322_date(now),
         });
-        let needs = policy.inspects_content(&dialogue.personality.acl);
+
+        let mut needs = policy.inspects_content(&dialogue.personality.acl);
         let may_change =
             dialogue.connection.pending_actions.has_edits() || self.groups.differ_by_choices();
-        let needs = needs.or_else(|| may_change.then(Default::default));
+        if may_change && needs.is_none() {
+            needs = Some(ContentNeeds::default());
+        }
+
         let spares_signed = self.kind == SenderKind::Stranger;
         let keeps_author =
             spares_signed && needs.as_ref().is_some_and(|needs| needs.sender_authentication);
-        let policy = (!is_reinjection).then(|| (policy, self.rewriting.clone()));
+        let policy = if is_reinjection { None } else { Some((policy, self.rewriting.clone())) };
         (HeaderEditor { policy, spares_signed, keeps_author, fix_up }, needs)
     }
 
@@ -211,6 +217,7 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
             (header.fields, header.rewritten) = new;
             header.facts = scan_header(&header.fields);
         }
+
         let Some(fix) = self.fix_up else { return header };
         let own_addresses = match (&self.policy, &fix.authenticated) {
             (Some((policy, _)), Some(user)) => other_addresses_of(user, &header.facts, policy),
@@ -241,7 +248,8 @@ impl<P: Deref<Target = Configuration>> HeaderEditor<P> {
     }
 }
 
-/// Returns the addresses in `From` and `Sender` that are not the login of a user, but lead to their account.
+/// Returns the addresses in `From` and `Sender` that are not the login of a user, but lead to their
+/// account.
 fn other_addresses_of(user: &str, facts: &HeaderFacts, policy: &Configuration) -> Vec<String> {
     let mut own = Vec::new();
     for field in [&facts.authors, &facts.agents] {
@@ -263,21 +271,30 @@ fn drop_fields(header: &mut Vec<u8>, options: &Options, is_submitted: bool) {
     if options.drop_headers.is_empty() && more.is_empty() {
         return;
     }
-    let listed_name = |field: &RawField<'_>| {
-        let (name, _) = name_and_value(field.bytes)?;
-        let mut names = options.drop_headers.iter().chain(more);
-        names.find(|listed| listed.as_bytes().eq_ignore_ascii_case(name))
-    };
-    if fields(header).all(|field| listed_name(&field).is_none()) {
+    let names = options.drop_headers.iter().chain(more);
+    if fields(header).all(|field| listed_name(&field, names.clone()).is_none()) {
         return;
     }
+
     let signed = SignedNames::of(header);
-    let stays = |name: &String| {
-        let is_blind = ["Bcc", "Resent-Bcc"].iter().any(|blind| blind.eq_ignore_ascii_case(name));
-        signed.covers(name.as_bytes()) && !(is_submitted && is_blind)
-    };
-    let kept = fields(header).filter(|field| listed_name(field).is_none_or(stays));
-    *header = kept.map(|field| field.bytes).collect::<Vec<_>>().concat();
+    let remaining = fields(header).filter(|field| match listed_name(field, names.clone()) {
+        Some(name) => signed.covers(name.as_bytes()) && !(is_submitted && is_bcc(name)),
+        None => true,
+    });
+    *header = remaining.map(|field| field.bytes).collect::<Vec<_>>().concat();
+}
+
+/// Returns the one of `names` that a field has.
+fn listed_name<'n>(
+    field: &RawField<'_>,
+    mut names: impl Iterator<Item = &'n String>,
+) -> Option<&'n String> {
+    let (name, _) = name_and_value(field.bytes)?;
+    names.find(|listed| listed.as_bytes().eq_ignore_ascii_case(name))
+}
+
+fn is_bcc(name: &str) -> bool {
+    name.eq_ignore_ascii_case("Bcc") || name.eq_ignore_ascii_case("Resent-Bcc")
 }
 
 impl EditedHeader {

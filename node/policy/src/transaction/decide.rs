@@ -1,4 +1,7 @@
 //! The decision about a complete message.
+//!
+//! The rules run once for each of the [`Groups`] of recipients. The groups for which they give the
+//! same result form a [`Part`].
 
 use std::sync::Arc;
 
@@ -22,14 +25,27 @@ pub struct Accepted {
     pub discard: bool,
 }
 
+impl Accepted {
+    /// Whether the rules keep the message from the recipients to whom it is addressed.
+    fn is_diverted(&self) -> bool {
+        self.discard || self.edits.iter().any(Edit::diverts)
+    }
+}
+
 /// The fate of a message for some groups of its recipients.
 #[derive(Debug)]
 pub struct Part {
-    /// `Err`: refused.
+    /// The acceptance, or the reply that refuses the message.
     pub fate: Result<Accepted, Reply>,
     pub groups: Vec<usize>,
     /// The finding for these recipients, whose thresholds may differ from those of the others.
     pub bad_mail: Option<ClientEvent>,
+}
+
+impl Part {
+    fn has_same_result(&self, other: &Self) -> bool {
+        self.fate == other.fate && (self.fate.is_err() || self.bad_mail == other.bad_mail)
+    }
 }
 
 /// A group that refuses a message for good.
@@ -81,6 +97,7 @@ impl MailTransaction {
         self.facts.agents = std::mem::take(&mut header.facts.agents);
         self.facts.size = Some(size);
         self.facts.content_checks = checks;
+
         let by_choices = self.groups.differ_by_choices();
         if by_choices {
             let authors = self.facts.authors.addresses().iter().take(AUTHORS_MAX);
@@ -89,9 +106,11 @@ impl MailTransaction {
             self.groups.join(&senders);
             self.facts.earlier_acl_runs = Some(Arc::default());
         }
+
         let mut unwanted = Vec::new();
         let may_repeat = self.groups.count() > 1 || filters.is_some();
-        let variables = may_repeat.then(|| driver.dialogue().connection.variables.clone());
+        let variables =
+            if may_repeat { Some(driver.dialogue().connection.variables.clone()) } else { None };
         let mut parts: Vec<Part> = Vec::new();
         let mut group = 0;
         while group < self.groups.count() {
@@ -104,6 +123,7 @@ impl MailTransaction {
             }
             self.facts.settings = self.groups.settings(group);
             let decision = driver.check(Stage::Data, &self.facts).await;
+
             // A client with PRDR can be told of each refusal.
             let mut may_hold = by_choices && !self.parameters.prdr;
             if let Some(filters) = filters {
@@ -114,6 +134,7 @@ impl MailTransaction {
                 self.bad_mail = decision.bad_mail.or(self.bad_mail);
             }
             self.filtered |= decision.filtered;
+
             let refusal = decision.refusal(550, 451);
             if may_hold && refusal.as_ref().is_some_and(|reply| reply.code() >= 500) {
                 unwanted.push(Unwanted {
@@ -133,6 +154,7 @@ impl MailTransaction {
             parts.push(Part { fate, groups: vec![group], bad_mail: decision.bad_mail });
             group += 1;
         }
+
         let held: Vec<_> = unwanted
             .iter()
             .filter_map(|it| Some((it.group, self.quarantined(it, &parts)?)))
@@ -153,11 +175,10 @@ impl MailTransaction {
     /// So the held copy gets the changes and holds of a group for which they have run.
     fn quarantined(&self, unwanted: &Unwanted, parts: &[Part]) -> Option<Accepted> {
         let refusal = parts[unwanted.group].fate.as_ref().err()?;
-        let is_diverted = |it: &Accepted| it.discard || it.edits.iter().any(Edit::diverts);
         let model = (0..parts.len())
             .filter(|other| self.groups.differ_only_by_choices(unwanted.group, *other))
             .filter_map(|other| parts[other].fate.as_ref().ok())
-            .min_by_key(|accepted| (is_diverted(accepted), accepted.edits.len()))?;
+            .min_by_key(|accepted| (accepted.is_diverted(), accepted.edits.len()))?;
         let mut edits = model.edits.clone();
         edits.retain(|edit| !edit.diverts() && !matches!(edit, Edit::AddRecipient(_)));
         edits.push(Edit::Hold {
@@ -165,7 +186,7 @@ impl MailTransaction {
             score: unwanted.score,
             recheck: None,
             // A refusal must not give a user mail that the rules keep from everybody else.
-            is_spam: !unwanted.suspects_virus && !is_diverted(model),
+            is_spam: !unwanted.suspects_virus && !model.is_diverted(),
         });
         Some(Accepted { edits, discard: false })
     }
@@ -176,10 +197,14 @@ impl MailTransaction {
         if self.parameters.prdr && parts.len() > 1 {
             return None;
         }
-        let refusals = || parts.iter().filter_map(|part| part.fate.as_ref().err());
-        let temporary = refusals().find(|reply| reply.code() < 500);
-        let unanimous = refusals().next().filter(|_| refusals().count() == parts.len());
-        temporary.or(unanimous).cloned()
+        let mut refusals = parts.iter().filter_map(|part| part.fate.as_ref().err());
+        if let Some(temporary) = refusals.clone().find(|reply| reply.code() < 500) {
+            return Some(temporary.clone());
+        }
+        if parts.iter().any(|part| part.fate.is_ok()) {
+            return None;
+        }
+        refusals.next().cloned()
     }
 
     /// Returns the reply for a message that is safe.
@@ -193,8 +218,9 @@ impl MailTransaction {
         let mut each = Vec::new();
         if self.parameters.prdr && parts > 1 {
             each.push(Reply::plain(353, "A reply for each recipient follows"));
-            let of_group = |group: Option<usize>| group.map_or(last, |group| &replies[group]);
-            each.extend(self.groups.of_each().map(of_group).cloned());
+            for group in self.groups.of_each() {
+                each.push(group.map_or(last, |group| &replies[group]).clone());
+            }
         }
         FinalReplies { each, last: last.clone() }
     }
@@ -207,10 +233,7 @@ fn joined(parts: Vec<Part>) -> Vec<Part> {
     }
     let mut joined: Vec<Part> = Vec::new();
     for part in parts {
-        let is_same = |it: &&mut Part| {
-            it.fate == part.fate && (it.fate.is_err() || it.bad_mail == part.bad_mail)
-        };
-        match joined.iter_mut().find(is_same) {
+        match joined.iter_mut().find(|known| known.has_same_result(&part)) {
             Some(known) => known.groups.extend(part.groups),
             None => joined.push(part),
         }

@@ -44,7 +44,7 @@ pub struct Dialogue {
 }
 
 impl Dialogue {
-    /// [`Self::look_up_ends`] must follow.
+    /// Begins a dialogue. Call [`Self::look_up_ends`] next, to give it its personality.
     pub fn new(connection: Connection) -> Self {
         Self {
             ends: [connection.client, connection.server].map(|end| end.to_string()),
@@ -88,10 +88,10 @@ impl Dialogue {
             return Err(Refusal::Policy(closing("Too many commands without a message")));
         }
         // A content filter passes XFORWARD on. Its values are ignored, because the node knows them.
-        let is_xforward = |start: &[u8]| start.eq_ignore_ascii_case(b"XFORWARD ");
-        if this.personality.is_reinjection && line.get(..9).is_some_and(is_xforward) {
+        if this.personality.is_reinjection && is_xforward(line) {
             return Ok(Command::Xforward);
         }
+
         let bare_addresses = this.personality.takes_bare_addresses(this.is_relay_host);
         let is_ours = this.is_relay_host || this.connection.authenticated.is_some();
         let qualifies = match verb {
@@ -99,7 +99,7 @@ impl Dialogue {
             "RCPT" => is_ours || this.personality.qualify.recipients,
             _ => false,
         };
-        let policy = qualifies.then(|| driver.policy());
+        let policy = if qualifies { Some(driver.policy()) } else { None };
         let domain = policy.as_ref().map(|policy| policy.options().qualify_domain.as_str());
         let error = match command::parse_qualifying(line, bare_addresses, domain) {
             Ok(command) => return Ok(command),
@@ -192,13 +192,13 @@ impl Dialogue {
     /// Counts a protocol error. After too many, returns a second reply, which ends the session.
     pub fn count_error(&mut self) -> Option<Reply> {
         self.errors += 1;
-        (self.errors > SESSION_ERRORS_MAX).then(|| closing("Too many errors"))
+        if self.errors > SESSION_ERRORS_MAX { Some(closing("Too many errors")) } else { None }
     }
 
     /// After too many refused recipients, returns a second reply, which ends the session.
     pub fn too_many_refusals(&self) -> Option<Reply> {
         let is_over = self.refused_recipients > SESSION_REFUSED_RECIPIENTS_MAX;
-        is_over.then(|| closing("Too many unacceptable recipients"))
+        if is_over { Some(closing("Too many unacceptable recipients")) } else { None }
     }
 
     /// Notes that a command has begun or advanced a message.
@@ -234,6 +234,12 @@ impl Dialogue {
     }
 }
 
+fn is_xforward(line: &[u8]) -> bool {
+    const VERB: &[u8] = b"XFORWARD ";
+    line.get(..VERB.len()).is_some_and(|start| start.eq_ignore_ascii_case(VERB))
+}
+
+/// Reports a refusal to the driver, if there is one, and returns it as the error.
 fn report(driver: &impl Driver, stage: Stage, refusal: Option<Reply>) -> Result<(), Reply> {
     let Some(reply) = refusal else { return Ok(()) };
     driver.rejected(stage, None, None, &reply);

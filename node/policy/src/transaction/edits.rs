@@ -30,10 +30,6 @@ pub struct Disposition {
 impl MailTransaction {
     /// Applies a change of the envelope. Addresses without a domain get `qualify_domain`.
     pub fn apply(&mut self, edit: Edit, disposition: &mut Disposition, qualify_domain: &str) {
-        let qualified = |address: String| match AddrSpec::new(&address).parts() {
-            None if !address.is_empty() => format!("{address}@{qualify_domain}"),
-            _ => address,
-        };
         match edit {
             Edit::Hold { reason, score, recheck, is_spam } => {
                 let is_spam =
@@ -43,7 +39,7 @@ impl MailTransaction {
             Edit::Discard => disposition.discard = true,
             Edit::Label(label) => disposition.label = label,
             Edit::Sender(EnvelopeAddress { address, parameters }) => {
-                let address = qualified(address);
+                let address = qualified(address, qualify_domain);
                 if address.is_empty() || disposition.is_usable(&address) {
                     self.facts.sender = address;
                     change_sender_parameters(&mut self.parameters, &parameters);
@@ -56,10 +52,8 @@ impl MailTransaction {
                 }
             }
             Edit::AddRecipient(EnvelopeAddress { address, parameters }) => {
-                let address = qualified(address);
-                let meaning = AddrSpec::new(&address).meaning();
-                let is_it = |known: &Recipient| AddrSpec::new(&known.address).meaning() == meaning;
-                let is_new = !self.recipients.iter().any(is_it);
+                let address = qualified(address, qualify_domain);
+                let is_new = !self.has_recipient(&address);
                 if self.recipients.len() >= RECIPIENTS_MAX {
                     disposition.hold(
                         "filters have added too many recipients".to_owned(),
@@ -73,7 +67,7 @@ impl MailTransaction {
                 }
             }
             Edit::RemoveRecipient(address) => {
-                let address = qualified(address);
+                let address = qualified(address, qualify_domain);
                 // A milter may have seen the address before it was rewritten.
                 let change = self.rewritten.iter().find(|change| {
                     change.place == AddressPlace::EnvelopeRecipient
@@ -82,7 +76,7 @@ impl MailTransaction {
                 let address = change.map_or(&address, |change| &change.new);
                 self.recipients.retain(|known| !AddrSpec::new(&known.address).is_same(address));
             }
-            // The driver has the content.
+            // The driver applies these, because only it has the content.
             Edit::ReplaceBody(_)
             | Edit::ReplaceTrace(_)
             | Edit::AddField { .. }
@@ -95,6 +89,11 @@ impl MailTransaction {
         }
     }
 
+    fn has_recipient(&self, address: &str) -> bool {
+        let meaning = AddrSpec::new(address).meaning();
+        self.recipients.iter().any(|known| AddrSpec::new(&known.address).meaning() == meaning)
+    }
+
     /// Returns the address by which reports name a recipient that the sender has not chosen.
     fn first_given(&self) -> String {
         match self.recipients.first() {
@@ -105,8 +104,8 @@ impl MailTransaction {
 }
 
 impl Disposition {
-    /// The first reason counts, and the highest score. `recheck` is the filter that can release the
-    /// message later. Without it, people must decide.
+    /// Holds the message. Of several holds, the first reason and the highest score count. `recheck`
+    /// is the filter that can release the message later. Without it, a person must decide.
     fn hold(
         &mut self,
         reason: String,
@@ -134,6 +133,14 @@ impl Disposition {
             self.hold(format!("a rule or filter wants to use {address:?}: {fault}"), None, None);
         }
         fault.is_none()
+    }
+}
+
+/// Adds a domain to an address that has none, unless it is the null sender.
+fn qualified(address: String, domain: &str) -> String {
+    match AddrSpec::new(&address).parts() {
+        None if !address.is_empty() => format!("{address}@{domain}"),
+        _ => address,
     }
 }
 

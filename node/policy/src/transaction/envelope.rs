@@ -1,4 +1,4 @@
-//! MAIL and RCPT.
+//! Handles the commands `MAIL` and `RCPT`, which build the envelope of a transaction.
 
 use ppsw_base::{Recipient, SenderKind};
 use ppsw_mail::{
@@ -14,7 +14,7 @@ use super::{
     Dialogue, Driver, Groups, MailTransaction, Refusal, SESSION_MESSAGES_MAX, dialogue::closing,
 };
 use crate::{
-    AddressPlace, Extension, Service, Settings, Stage, Transaction, Verdict,
+    AddressPlace, Configuration, Extension, Service, Settings, Stage, Transaction, Verdict,
     language::list::domain_literal,
 };
 
@@ -23,7 +23,7 @@ use crate::{
 pub const RECIPIENTS_MAX: usize = 1_000;
 
 impl MailTransaction {
-    /// Decides about MAIL. `in_transaction`: the driver has one already.
+    /// Decides about MAIL. `in_transaction` is set if the driver has an open transaction already.
     pub async fn begin(
         driver: &mut impl Driver,
         in_transaction: bool,
@@ -38,6 +38,7 @@ impl MailTransaction {
         if in_transaction {
             return Err(Refusal::out_of_sequence("Sender already given"));
         }
+
         Dialogue::look_up_ends(driver);
         if driver.dialogue().messages >= SESSION_MESSAGES_MAX {
             let reply = closing("Too many messages in one session");
@@ -48,6 +49,7 @@ impl MailTransaction {
         if !are_offered(driver, &parameters) {
             return Err(Refusal::Protocol(CommandError::UnknownParameter("MAIL").reply()));
         }
+
         let sender = mailbox(sender, parameters.smtputf8)?.unwrap_or_default();
         let mut mail = Box::new(Self::new(sender, parameters));
         if let Err(reply) = mail.check_sender(driver).await {
@@ -116,6 +118,7 @@ impl MailTransaction {
         if dsn && (!dialogue.connection.is_esmtp || dialogue.hides(Extension::Dsn)) {
             return Err(Refusal::Protocol(CommandError::UnknownParameter("RCPT").reply()));
         }
+
         let given = mailbox(path, self.parameters.smtputf8)?;
         let is_literal = given.as_ref().is_some_and(|given| is_own_postmaster(driver, given));
         let address = given
@@ -125,6 +128,7 @@ impl MailTransaction {
             let text = "Too many recipients; send the others in another transaction";
             return Err(self.postpone(driver, &address, text));
         }
+
         self.facts.recipient = Some(address.clone());
         self.facts.recipient_was_bare = parameters.was_bare || is_literal;
         let decision = driver.check(Stage::Rcpt, &self.facts).await;
@@ -133,6 +137,7 @@ impl MailTransaction {
         if refusal.is_none() && decision.submission.is_some() {
             self.submission = decision.submission;
         }
+
         if decision.verdict == Verdict::Discard {
             self.groups.add_discarded();
             let owner = driver.policy().owner(&address);
@@ -174,11 +179,9 @@ impl MailTransaction {
         let Some(first) = self.recipients.first() else { return Ok(()) };
         let policy = driver.policy();
         let dialogue = driver.dialogue();
-        let is_srs = |address: &str| {
-            let rewriting = policy.rewrite(address, AddressPlace::EnvelopeRecipient);
-            rewriting.is_some_and(|rewriting| rewriting.reverses_srs)
-        };
-        if self.has_unproven_sender(dialogue) && is_srs(&first.address) != is_srs(address) {
+        if self.has_unproven_sender(dialogue)
+            && is_srs(&policy, &first.address) != is_srs(&policy, address)
+        {
             let text = "Mail to SRS addresses needs a transaction of its own";
             return Err(self.postpone(driver, address, text));
         }
@@ -209,6 +212,12 @@ impl MailTransaction {
     }
 }
 
+/// Whether a recipient is one of our valid SRS addresses.
+fn is_srs(policy: &Configuration, recipient: &str) -> bool {
+    let rewriting = policy.rewrite(recipient, AddressPlace::EnvelopeRecipient);
+    rewriting.is_some_and(|rewriting| rewriting.reverses_srs)
+}
+
 /// Whether a recipient is the postmaster at the server's own IP address, and so means
 /// `<postmaster>`. A policy whose routers name that address decides for itself.
 fn is_own_postmaster(driver: &mut impl Driver, recipient: &str) -> bool {
@@ -227,21 +236,29 @@ fn are_offered(driver: &mut impl Driver, parameters: &MailParameters) -> bool {
     let policy = driver.policy();
     let dialogue = &*driver.dialogue();
     let is_esmtp = dialogue.connection.is_esmtp;
-    let offers = |extension| is_esmtp && !dialogue.hides(extension);
-    // AUTH is offered for passwords, and to clients that may name their users.
-    let offers_auth = || {
-        !dialogue.hides(Extension::Auth)
-            && (policy.takes_password(&dialogue.connection) || dialogue.is_trusted(&policy))
-    };
     let dsn = parameters.return_headers_only.is_some() || parameters.envelope_id.is_some();
-    (parameters.size.is_none() || offers(Extension::Size))
-        && (parameters.eight_bit.is_none() || offers(Extension::EightBitMime))
-        && (!parameters.smtputf8 || offers(Extension::SmtpUtf8))
-        && (!dsn || offers(Extension::Dsn))
+    (parameters.size.is_none() || offers(dialogue, Extension::Size))
+        && (parameters.eight_bit.is_none() || offers(dialogue, Extension::EightBitMime))
+        && (!parameters.smtputf8 || offers(dialogue, Extension::SmtpUtf8))
+        && (!dsn || offers(dialogue, Extension::Dsn))
         && (!parameters.prdr || (is_esmtp && dialogue.offers_prdr(&policy)))
         && (!parameters.requires_tls || dialogue.offers_requiretls())
-        // Sendmail may give `AUTH=<>` unasked, which claims nothing.
-        && parameters.auth.as_deref().is_none_or(|auth| auth == "<>" && is_esmtp || offers_auth())
+        && parameters.auth.as_deref().is_none_or(|auth| accepts_auth(dialogue, &policy, auth))
+}
+
+fn offers(dialogue: &Dialogue, extension: Extension) -> bool {
+    dialogue.connection.is_esmtp && !dialogue.hides(extension)
+}
+
+/// Whether the client may give this value for the parameter `AUTH`.
+fn accepts_auth(dialogue: &Dialogue, policy: &Configuration, value: &str) -> bool {
+    // Sendmail may give `AUTH=<>` unasked, which claims nothing.
+    if value == "<>" && dialogue.connection.is_esmtp {
+        return true;
+    }
+    // AUTH is offered for passwords, and to clients that may name their users.
+    !dialogue.hides(Extension::Auth)
+        && (policy.takes_password(&dialogue.connection) || dialogue.is_trusted(policy))
 }
 
 /// Returns the address in a path. Without SMTPUTF8, it must be ASCII (RFC 6531 §3.5).

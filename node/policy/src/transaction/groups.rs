@@ -17,18 +17,24 @@ const GROUPS_MAX: usize = 50;
 #[derive(Debug, Default)]
 pub struct Groups {
     settings: Vec<Settings>,
-    /// The group of each recipient, in the order of their commands. `None`: it is discarded.
+    /// The group of each recipient in the order of their commands, or `None` for a discarded one.
     members: Vec<Option<usize>>,
 }
 
 impl Groups {
-    /// Whether a recipient with these settings can be added. `apart` says whether the values from
-    /// the policy may differ. Users' own choices always may.
-    pub(super) fn has_room(&self, settings: &Settings, apart: bool) -> bool {
-        let known = || self.settings.iter().map(|it| &it.by_name);
-        self.settings.is_empty()
-            || known().any(|it| *it == settings.by_name)
-            || apart && known().collect::<BTreeSet<_>>().len() < GROUPS_MAX
+    /// Whether a recipient with these settings can be added. `may_differ` says whether the values
+    /// from the policy may differ. Users' own choices always may.
+    pub(super) fn has_room(&self, settings: &Settings, may_differ: bool) -> bool {
+        if self.settings.is_empty()
+            || self.settings.iter().any(|known| known.by_name == settings.by_name)
+        {
+            return true;
+        }
+        if !may_differ {
+            return false;
+        }
+        let distinct: BTreeSet<_> = self.settings.iter().map(|known| &known.by_name).collect();
+        distinct.len() < GROUPS_MAX
     }
 
     /// Whether users' choices may give the message different fates.
@@ -67,8 +73,8 @@ impl Groups {
     pub fn split<T: PartialEq>(&mut self, group: usize, fate: impl Fn(usize) -> T) {
         let mut first = None;
         let mut moved = false;
-        let kept = self.members.iter_mut().flatten().enumerate();
-        for (number, own) in kept.filter(|(_, own)| **own == group) {
+        let members = self.members.iter_mut().flatten().enumerate();
+        for (number, own) in members.filter(|(_, own)| **own == group) {
             if *first.get_or_insert_with(|| fate(number)) != fate(number) {
                 *own = self.settings.len();
                 moved = true;
@@ -80,8 +86,8 @@ impl Groups {
 
     /// Returns the numbers of a group's members among the recipients that are not discarded.
     pub(super) fn numbers(&self, group: usize) -> Vec<usize> {
-        let kept = self.members.iter().flatten().enumerate();
-        kept.filter(|(_, own)| **own == group).map(|(number, _)| number).collect()
+        let members = self.members.iter().flatten().enumerate();
+        members.filter(|(_, own)| **own == group).map(|(number, _)| number).collect()
     }
 
     pub(super) fn add_discarded(&mut self) {
@@ -100,8 +106,8 @@ impl Groups {
     /// Returns those of `recipients`, which are all that are not discarded, that belong to one of
     /// these groups.
     pub fn members(&self, recipients: &[Recipient], groups: &[usize]) -> Vec<Recipient> {
-        let kept = self.members.iter().flatten().zip(recipients);
-        kept.filter(|(group, _)| groups.contains(group)).map(|(_, to)| to.clone()).collect()
+        let members = self.members.iter().flatten().zip(recipients);
+        members.filter(|(group, _)| groups.contains(group)).map(|(_, to)| to.clone()).collect()
     }
 
     /// Returns the group of each recipient, in the order of their commands.

@@ -55,7 +55,7 @@ impl Dialogue {
     ) -> Option<Command<'a>> {
         let command = command::parse(line, true).ok();
         if let Some(command) = command.or_else(|| command::parse_sloppy(line, domain)) {
-            return Self::is_own_client(driver, None).await.then_some(command);
+            return if Self::is_own_client(driver, None).await { Some(command) } else { None };
         }
         let command = command::parse_odd_hello(line)?;
         let may_log_in = driver.dialogue().personality.role == Role::Submission;

@@ -36,25 +36,25 @@ impl MailTransaction {
         trace.to_field()
     }
 
+    /// Describes the client and its connection, as the envelope records them.
     pub fn origin(&self, dialogue: &Dialogue) -> Origin {
         let connection = &dialogue.connection;
         let [client, server] = dialogue.ends.clone();
-        let or_empty = |text: &Option<String>| text.clone().unwrap_or_default();
         // Only the word of an authenticated client counts (RFC 4954 §5).
         let auth_sender = match &connection.authenticated {
-            Some(_) => or_empty(&self.parameters.auth),
+            Some(_) => self.parameters.auth.clone().unwrap_or_default(),
             None => String::new(),
         };
         Origin {
             client,
-            client_name: or_empty(&connection.client_name),
-            helo: or_empty(&connection.helo),
+            client_name: connection.client_name.clone().unwrap_or_default(),
+            helo: connection.helo.clone().unwrap_or_default(),
             server,
             personality: dialogue.personality.acl.clone(),
             protocol: self.protocol(connection),
-            authenticated: or_empty(&connection.authenticated),
+            authenticated: connection.authenticated.clone().unwrap_or_default(),
             auth_sender,
-            tls: or_empty(&connection.tls),
+            tls: connection.tls.clone().unwrap_or_default(),
         }
     }
 

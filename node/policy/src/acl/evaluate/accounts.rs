@@ -27,7 +27,7 @@ use crate::{
         diagnostic::Place,
         personality::{Personality, Role},
     },
-    rate::Outcome,
+    rate::RateOutcome,
     tables::local_part::split_suffix,
 };
 
@@ -122,7 +122,7 @@ impl Evaluation<'_> {
         let is_over = match password.rate() {
             Some(rate) => {
                 let key = format!("\0password {}", password.id());
-                self.charge(rate, &key).await != Outcome::Within
+                self.charge(rate, &key).await != RateOutcome::Within
             }
             None => true,
         };
@@ -217,7 +217,8 @@ impl Evaluation<'_> {
     pub(super) async fn accepts_sender(&self) -> bool {
         let Transaction { sender, authors, settings, content_checks: checks, .. } =
             self.transaction;
-        let (Some(choices), Some(checks)) = (&settings.choices, checks) else { return false };
+        let Some(choices) = &settings.choices else { return false };
+        let Some(checks) = checks else { return false };
         let by_author = authors.form() == FromForm::Valid
             && authors.addresses().iter().all(|author| choices.accepts(author));
         if !by_author && !choices.accepts(sender) {
@@ -235,10 +236,8 @@ impl Evaluation<'_> {
     /// Softens the opinion of a spam filter as far as the recipient wants that.
     pub(super) fn apply_choices(&mut self, result: &mut FilterResult) {
         self.suspects_virus |= result.found_malware || result.hints_at_virus;
-        let (Some(choices), Some(score)) = (&self.transaction.settings.choices, result.score)
-        else {
-            return;
-        };
+        let Some(choices) = &self.transaction.settings.choices else { return };
+        let Some(score) = result.score else { return };
         if result.found_malware || result.hints_at_virus {
             return;
         }

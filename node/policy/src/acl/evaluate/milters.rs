@@ -54,7 +54,8 @@ impl Evaluation<'_> {
                 Verb::Deny | Verb::Drop => {
                     let mut open =
                         tests_of(rule).filter(|test| self.constant_result(test) != Some(true));
-                    if let (Some(only), None) = (open.next(), open.next())
+                    if let Some(only) = open.next()
+                        && open.next().is_none()
                         && only.negated
                     {
                         passed.extend(milters_of(only));

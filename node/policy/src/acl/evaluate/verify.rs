@@ -79,7 +79,7 @@ impl Evaluation<'_> {
             }
         };
         let address = if is_sender { Unverified::Sender } else { Unverified::Recipient };
-        self.connection.unverified = (truth == Truth::Later).then_some(address);
+        self.connection.unverified = if truth == Truth::Later { Some(address) } else { None };
         self.reason = reason;
         (truth, by_host)
     }

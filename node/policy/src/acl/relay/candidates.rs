@@ -379,7 +379,7 @@ impl<'v> CandidateVisitor<'v> {
             return key.ends_with('@');
         }
         let below = Example::fixed(&format!(".{}", key.trim_start_matches(['*', '.'])));
-        key == "*" || Example::chosen("x").then(&below).is_foreign_below(self.suffixes)
+        key == "*" || Example::chosen("x").followed_by(&below).is_foreign_below(self.suffixes)
     }
 
     /// Visits what a key may stand for in any kind of search.
@@ -454,8 +454,8 @@ impl<'v> CandidateVisitor<'v> {
             (AddressPart::Whole, Some(at)) => {
                 self.visit_spellings(example);
                 // A search also finds an address with a suffix.
-                let tagged = example.slice(0..at).then(&Example::chosen("+x7"));
-                self.pass_to_visitor(&tagged.then(&example.slice(at..length)));
+                let tagged = example.slice(0..at).followed_by(&Example::chosen("+x7"));
+                self.pass_to_visitor(&tagged.followed_by(&example.slice(at..length)));
             }
             (AddressPart::Whole, None) => {
                 self.with_local_parts(example);
@@ -467,9 +467,9 @@ impl<'v> CandidateVisitor<'v> {
     }
 
     fn with_local_parts(&mut self, domain: &Example) {
-        let rest = Example::fixed("@").then(domain);
+        let rest = Example::fixed("@").followed_by(domain);
         for local_part in LOCAL_PARTS {
-            self.visit_spellings(&Example::chosen(local_part).then(&rest));
+            self.visit_spellings(&Example::chosen(local_part).followed_by(&rest));
         }
     }
 
@@ -477,11 +477,11 @@ impl<'v> CandidateVisitor<'v> {
         if local_part.text().is_empty() {
             return;
         }
-        let start = local_part.then(&Example::fixed("@"));
+        let start = local_part.followed_by(&Example::fixed("@"));
         for domain in DOMAINS {
-            self.visit_spellings(&start.then(&Example::chosen(domain)));
+            self.visit_spellings(&start.followed_by(&Example::chosen(domain)));
         }
-        self.pass_to_visitor(&start.then(&Example::fixed(self.qualify_domain)));
+        self.pass_to_visitor(&start.followed_by(&Example::fixed(self.qualify_domain)));
     }
 
     /// Lists and tables ignore case, but a regular expression may not.

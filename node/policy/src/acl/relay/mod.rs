@@ -35,8 +35,8 @@ use crate::{
     tables::Search,
 };
 use question::{AccessRuling, ClientInputId, QuestionSubjectId, UntrustedClient};
-use sets::{Answer, SessionSet};
-use solve::{Constraint, ConstraintProblem, Outcome};
+use sets::{Assignment, SessionSet};
+use solve::{Constraint, ConstraintProblem, Solution};
 use variables::Variables;
 use walk::RelaySearch;
 
@@ -229,9 +229,9 @@ impl<'a> RelaySearch<'_, 'a> {
     /// Returns answers that contradict each other.
     fn find_texts(
         &self,
-        answers: &[Answer],
+        answers: &[Assignment],
         budget: &Cell<usize>,
-    ) -> Result<HashMap<ClientInputId, String>, Vec<Answer>> {
+    ) -> Result<HashMap<ClientInputId, String>, Vec<Assignment>> {
         let mut problems: Vec<ConstraintProblem<'_, 'a>> = Vec::new();
         for answer in answers {
             let Some((slot, question)) = self.questions.get(&answer.0) else { continue };
@@ -249,11 +249,11 @@ impl<'a> RelaySearch<'_, 'a> {
         let mut texts = HashMap::new();
         for problem in problems {
             match problem.solve() {
-                Outcome::Text(example) => {
+                Solution::Text(example) => {
                     texts.insert(problem.slot, example.text().to_owned());
                 }
-                Outcome::Conflict(conflict) => return Err(conflict),
-                Outcome::Undecided => {}
+                Solution::Conflict(conflict) => return Err(conflict),
+                Solution::Undecided => {}
             }
         }
         Ok(texts)
@@ -261,7 +261,7 @@ impl<'a> RelaySearch<'_, 'a> {
 
     fn describe_relay_path(
         &self,
-        answers: &[Answer],
+        answers: &[Assignment],
         texts: &HashMap<ClientInputId, String>,
     ) -> Path<'a> {
         let contains = self.sets.membership_test(answers);

@@ -21,7 +21,7 @@ impl SessionSet {
 }
 
 /// The answer to a question, which is given by its number.
-pub(super) type Answer = (usize, bool);
+pub(super) type Assignment = (usize, bool);
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Node {
@@ -65,7 +65,7 @@ impl SessionSets {
     }
 
     /// Returns the sessions with this answer.
-    pub(super) fn with_answer(&mut self, (question, truth): Answer) -> SessionSet {
+    pub(super) fn with_answer(&mut self, (question, truth): Assignment) -> SessionSet {
         if truth {
             self.intern(Node { question, if_false: SessionSet::NONE, if_true: SessionSet::ALL })
         } else {
@@ -91,7 +91,7 @@ impl SessionSets {
     }
 
     /// Returns answers that put a session into the set, preferring false ones.
-    pub(super) fn example_answers(&self, mut set: SessionSet) -> Option<Vec<Answer>> {
+    pub(super) fn example_answers(&self, mut set: SessionSet) -> Option<Vec<Assignment>> {
         let mut answers = Vec::new();
         while let Some(node) = self.node(set) {
             let truth = node.if_false == SessionSet::NONE;
@@ -105,7 +105,7 @@ impl SessionSets {
     /// are false.
     pub(super) fn membership_test(
         &self,
-        answers: &[Answer],
+        answers: &[Assignment],
     ) -> impl Fn(SessionSet) -> bool + use<> {
         let mut truths = vec![false; self.questions];
         for (question, truth) in answers {
@@ -197,7 +197,7 @@ mod tests {
                     _ => (sets.minus(a, b), in_a & !in_b),
                 };
                 for row in 0..16 {
-                    let answers: Vec<Answer> = (0..4).map(|it| (it, row >> it & 1 == 1)).collect();
+                    let answers: Vec<Assignment> = (0..4).map(|it| (it, row >> it & 1 == 1)).collect();
                     assert_eq!(sets.membership_test(&answers)(set), table >> row & 1 == 1);
                 }
                 assert_eq!(sets.example_answers(set).is_some(), table != 0);

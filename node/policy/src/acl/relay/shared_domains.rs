@@ -1,11 +1,11 @@
 //! Finds the domain that opens a path, if anybody can get a name below it.
 
-use super::{SharedDomain, candidates, sets::Answer, walk::RelaySearch};
+use super::{SharedDomain, candidates, sets::Assignment, walk::RelaySearch};
 use crate::language::{example::Suffixes, fact::Fact};
 
 impl RelaySearch<'_, '_> {
     /// Returns a shared domain below which a stranger needs a name to give these answers.
-    pub(super) fn shared_domain(&self, answers: &[Answer]) -> Option<SharedDomain> {
+    pub(super) fn shared_domain(&self, answers: &[Assignment]) -> Option<SharedDomain> {
         if self.stranger.suffixes == Suffixes::Icann {
             return None;
         }

@@ -6,7 +6,7 @@
 use super::{
     candidates::{self, Coverage},
     question::{ClientInputId, Question, QuestionSubject, UntrustedClient},
-    sets::Answer,
+    sets::Assignment,
 };
 use crate::language::example::Example;
 
@@ -20,14 +20,14 @@ const EXCEPTIONS_MAX: usize = 256;
 /// A question, and the answer that a path needs.
 pub(super) struct Constraint<'q, 'a> {
     pub(super) question: &'q Question<'a>,
-    pub(super) answer: Answer,
+    pub(super) answer: Assignment,
 }
 
-pub(super) enum Outcome {
+pub(super) enum Solution {
     /// This text meets all constraints.
     Text(Example),
     /// No text gives all these answers.
-    Conflict(Vec<Answer>),
+    Conflict(Vec<Assignment>),
     Undecided,
 }
 
@@ -41,15 +41,15 @@ pub(super) struct ConstraintProblem<'q, 'a> {
 }
 
 impl<'q, 'a> ConstraintProblem<'q, 'a> {
-    pub(super) fn solve(&self) -> Outcome {
+    pub(super) fn solve(&self) -> Solution {
         if let Some(text) = self.find_text() {
-            return Outcome::Text(text);
+            return Solution::Text(text);
         }
         let mut positive = self.constraints.iter().filter(|constraint| constraint.answer.1);
         let conflict = positive.find_map(|constraint| self.contradicting_constraints(constraint));
         match conflict.or_else(|| self.refute_defaults()) {
-            Some(answers) if self.budget.get() > 0 => Outcome::Conflict(answers),
-            _ => Outcome::Undecided,
+            Some(answers) if self.budget.get() > 0 => Solution::Conflict(answers),
+            _ => Solution::Undecided,
         }
     }
 
@@ -80,7 +80,7 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
     }
 
     /// Returns constraints that exclude every text which meets this one, together with this one.
-    fn contradicting_constraints(&self, wanted: &Constraint<'q, 'a>) -> Option<Vec<Answer>> {
+    fn contradicting_constraints(&self, wanted: &Constraint<'q, 'a>) -> Option<Vec<Assignment>> {
         let mut conflict = vec![wanted.answer];
         let coverage = candidates::visit(wanted.question, self.slot, self.stranger, &mut |text| {
             if !self.satisfies(wanted, text) {
@@ -99,7 +99,7 @@ impl<'q, 'a> ConstraintProblem<'q, 'a> {
     }
 
     /// Returns constraints that exclude every text, as `deny senders="*"` does.
-    fn refute_defaults(&self) -> Option<Vec<Answer>> {
+    fn refute_defaults(&self) -> Option<Vec<Assignment>> {
         let mut conflict = Vec::new();
         for text in candidates::default_texts(self.slot.fact, self.stranger) {
             let mut negative = self.constraints.iter().filter(|constraint| !constraint.answer.1);

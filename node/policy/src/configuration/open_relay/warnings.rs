@@ -17,7 +17,7 @@ use crate::{
             networks::{Network, networks_of},
         },
     },
-    configuration::{Configuration, simulated::everybody_is_good},
+    configuration::{Configuration, simulated::permissive_context},
     files::POLICY,
     language::example::Suffixes,
     tables::TableError,
@@ -43,7 +43,7 @@ impl Configuration {
     }
 
     fn warnings_about(&self, personality: &str, routes_foreign_domains: bool) -> Vec<TableError> {
-        let eval_context = everybody_is_good(ROUTING_STRANGER);
+        let eval_context = permissive_context(ROUTING_STRANGER);
         let verifier = self.simulated_verifier();
         let context = eval_context.context(&verifier, None);
         let search = Search { configuration: self, context, personality, routes_foreign_domains };

@@ -1,4 +1,5 @@
-//! Addresses that are made from values.
+//! Reads the addresses that templates make. A *value* is the text of a placeholder or a capture,
+//! which a client may have chosen. Everything else was *written* by the administrator.
 
 use ppsw_mail::{
     AddrSpec,
@@ -15,8 +16,8 @@ use crate::language::{
 /// An address that a policy or a table makes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NewAddress {
-    /// With the quotation marks that it needs. If it has no values, it is as it was written, and may
-    /// be invalid.
+    /// The local part, with the quotation marks that it needs. If it has no values, it is as it was
+    /// written, and may be invalid.
     pub(crate) local: String,
     pub(crate) domain: Option<String>,
     /// A value that is not from the recipient has put a route into the local part.

@@ -1,4 +1,5 @@
-//! The words of a command that are made from values.
+//! Reads the words of a command. A value from the client must not be able to leave the directory
+//! that the administrator has written, or to become an option.
 
 use super::{Meaning, Misfit, OpenName};
 use crate::language::filled::Span;

@@ -1,4 +1,5 @@
-//! Domains and host names that are made from values.
+//! Reads the domains and host names that templates make, and refuses values from the client that
+//! would add anything but labels.
 
 use std::net::IpAddr;
 

@@ -208,7 +208,7 @@ impl TransportOptions {
     }
 
     /// Checks all options together. Returns `None` after it has reported an error.
-    pub(super) fn options(
+    pub(super) fn finish(
         self,
         node: &KdlNode,
         tls: Tls,
@@ -222,6 +222,7 @@ impl TransportOptions {
         if self.certificate_name.is_some() && tls == Tls::Never {
             return Err("tls-certificate has no effect with tls=\"never\"");
         }
+
         let certificate = match (self.certificate_file, self.key_file) {
             (Some(_), _) if self.certificate_name.is_some() => {
                 return Err("expected either tls-certificate or tls-certificate-file, not both");
@@ -236,6 +237,7 @@ impl TransportOptions {
             (None, Some(_)) => return Err("tls-key-file needs tls-certificate-file"),
             (None, None) => self.certificate_name.map(OwnCertificate::Named).map(Arc::new),
         };
+
         let needs_host = self.options.via.is_some() || self.options.source.is_some();
         if self.options.socket.is_some() && (needs_host || tls == Tls::Verify) {
             return Err("socket excludes via, source and tls=\"verify\"; use a TCP port for those");
@@ -249,6 +251,7 @@ impl TransportOptions {
         if self.options.tls_match.is_some() && tls != Tls::Verify {
             return Err("tls-match is for tls=\"verify\"");
         }
+
         if self.options.changes.as_ref().is_some_and(|it| it.original_recipient.is_some()) {
             // All recipients of a transaction would see the field.
             self.options.max_recipients = 1;
@@ -256,6 +259,7 @@ impl TransportOptions {
         Ok(ClientOptions { auth, certificate, ..self.options })
     }
 
+    /// Combines `auth` and the `auth-*` options. An error says which of them do not go together.
     fn auth(&mut self, tls: Tls) -> Result<Option<Auth>, &'static str> {
         const PLAINTEXT: &str = "auth needs tls=\"must\" or tls=\"verify\": passwords and tokens are never sent in plaintext";
         let given = (self.mechanism, self.user.take(), self.password_file.take());

@@ -40,7 +40,7 @@ pub(super) const WORDS: [&str; 9] = [
 const TEMP_ERRORS: [i32; 2] = [73, 75];
 
 pub(super) fn compile(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Command> {
-    let mut made = Command {
+    let mut compiled = Command {
         program: Template::of_pieces(Vec::new()).typed(),
         arguments: Vec::new(),
         operands: Vec::new(),
@@ -56,41 +56,38 @@ pub(super) fn compile(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Com
     let mut command = Vec::new();
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
-        let text = |compiler: &mut Compiler<'_>, expected: &str| {
-            setting.text(expected, &mut compiler.errors).map(str::to_owned)
-        };
         match setting.name {
             "command" => {
-                let source = text(compiler, "a program and its arguments")?;
+                let source = owned_text(&setting, "a program and its arguments", compiler)?;
                 command = words(&source, setting.span, compiler);
-                compiler.warn(
-                    setting.span,
-                    &source,
-                    interpreted_value(&command).map(str::to_owned),
-                );
+                let warning = interpreted_value(&command).map(str::to_owned);
+                compiler.warn(setting.span, &source, warning);
             }
-            "user" => made.user = text(compiler, "a user, or UID:GID"),
-            "via" => made.via = text(compiler, "the name of a node"),
-            "timeout" => made.timeout = time(&setting, compiler)?,
+            "user" => compiled.user = owned_text(&setting, "a user, or UID:GID", compiler),
+            "via" => compiled.via = owned_text(&setting, "the name of a node", compiler),
+            "timeout" => compiled.timeout = time(&setting, compiler)?,
             "max-output" => {
                 let entry = setting.value("a size", &mut compiler.errors)?;
                 let size = size(entry, &mut compiler.errors)?;
-                made.max_output = size.min(PIPE_OUTPUT_BYTES_MAX);
+                compiled.max_output = size.min(PIPE_OUTPUT_BYTES_MAX);
             }
-            "return-fail-output" => made.return_fail_output = setting.flag(&mut compiler.errors),
+            "return-fail-output" => {
+                compiled.return_fail_output = setting.flag(&mut compiler.errors)
+            }
             "temp-errors" => {
-                let source = text(compiler, "exit codes")?;
+                let source = owned_text(&setting, "exit codes", compiler)?;
                 let codes = source.split_whitespace().map(str::parse::<u8>);
                 match codes.collect::<Result<Vec<u8>, _>>() {
-                    Ok(codes) => made.temp_errors = codes.into_iter().map(i32::from).collect(),
+                    Ok(codes) => compiled.temp_errors = codes.into_iter().map(i32::from).collect(),
                     Err(_) => compiler.errors.at(setting.span, "expected exit codes, 0 to 255"),
                 }
             }
-            "message-prefix" => made.prefix = text(compiler, "a text")?,
-            "message-suffix" => made.suffix = text(compiler, "a text")?,
+            "message-prefix" => compiled.prefix = owned_text(&setting, "a text", compiler)?,
+            "message-suffix" => compiled.suffix = owned_text(&setting, "a text", compiler)?,
             other => compiler.errors.unknown(setting.span, "option of pipe", other, WORDS),
         }
     }
+
     let end_of_options = command.iter().position(|word| word.literal() == Some("--"));
     let operands = command.split_off(end_of_options.map_or(command.len(), |at| at + 1));
     let mut words = command.into_iter();
@@ -98,10 +95,18 @@ pub(super) fn compile(node: &KdlNode, compiler: &mut Compiler<'_>) -> Option<Com
         compiler.errors.at(node.name().span(), "pipe needs command=");
         return None;
     };
-    made.program = program.typed();
-    made.arguments = words.map(Template::typed).collect();
-    made.operands = operands.into_iter().map(Template::typed).collect();
-    Some(made)
+    compiled.program = program.typed();
+    compiled.arguments = words.map(Template::typed).collect();
+    compiled.operands = operands.into_iter().map(Template::typed).collect();
+    Some(compiled)
+}
+
+fn owned_text(
+    setting: &Setting<'_>,
+    expected: &str,
+    compiler: &mut Compiler<'_>,
+) -> Option<String> {
+    setting.text(expected, &mut compiler.errors).map(str::to_owned)
 }
 
 fn time(setting: &Setting<'_>, compiler: &mut Compiler<'_>) -> Option<Duration> {
@@ -127,7 +132,8 @@ fn words(source: &str, span: SourceSpan, compiler: &mut Compiler<'_>) -> Vec<Tem
     templates.collect::<Option<Vec<_>>>().unwrap_or_default()
 }
 
-/// Describes a value that the program itself would run, where no slot can protect it.
+/// Returns a warning if the program would execute a value from the client, as `sh -c` and `env` do.
+/// Keeping the value within one argument is no protection then.
 fn interpreted_value(command: &[Template]) -> Option<&'static str> {
     let (_, program) = command.first()?.literal()?.rsplit_once('/')?;
     let mut arguments = command.iter().skip(1);
@@ -146,7 +152,7 @@ fn interpreted_value(command: &[Template]) -> Option<&'static str> {
     let mut pieces = run.pieces().iter();
     let has_value =
         pieces.any(|piece| matches!(piece, Piece::Placeholder(it) if !it.facts().is_empty()));
-    has_value.then_some(fault)
+    if has_value { Some(fault) } else { None }
 }
 
 fn is_script_option(word: &str) -> bool {
@@ -158,9 +164,11 @@ fn is_setting(word: &Template) -> bool {
     matches!(word.pieces().first(), Some(Piece::Text(text)) if text.starts_with('-') || text.contains('='))
 }
 
-/// Returns `None` if a quote is not closed.
+/// Splits a command into words and removes their quotes. Returns `None` if a quote is not closed.
 fn split(source: &str) -> Option<Vec<String>> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word: Option<String> = None;
+    let mut quote = None;
     // Blanks inside `{table:…}` belong to the field.
     let mut depth = 0_usize;
     for c in source.chars() {
@@ -181,8 +189,11 @@ fn split(source: &str) -> Option<Vec<String>> {
             }
         }
     }
+    if quote.is_some() {
+        return None;
+    }
     words.extend(word);
-    quote.is_none().then_some(words)
+    Some(words)
 }
 
 #[cfg(test)]

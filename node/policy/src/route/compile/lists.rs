@@ -32,7 +32,8 @@ pub(super) fn routers(
     transport: Option<usize>,
     compiler: &mut Compiler<'_>,
 ) -> Option<Vec<Router>> {
-    let (name, span) = (compiler.name(node)?.to_owned(), node.name().span());
+    let name = compiler.name(node)?.to_owned();
+    let span = node.name().span();
     let mut domains = None;
     for setting in Setting::inner(node, &mut compiler.errors) {
         setting.only(&[], &mut compiler.errors);
@@ -52,6 +53,7 @@ pub(super) fn routers(
     Builder { name, place, span, domains, transport, compiler }.all()
 }
 
+/// The settings of a `lists` router, which all routers that are built from it share.
 struct Builder<'a, 'b> {
     name: String,
     place: Place,
@@ -120,10 +122,12 @@ impl Builder<'_, '_> {
             one_time: true,
             keeps_suffix: false,
         };
-        let (affix, errors_to) = (Some(with_suffixes(suffixes)), Some(self.template(errors_to)?));
+        let affix = Some(with_suffixes(suffixes));
+        let errors_to = Some(self.template(errors_to)?);
         Some(Router { affix, errors_to, ..self.router(part, action) })
     }
 
+    /// Builds a router that redirects to the `-owner` address of the list.
     fn owner(&mut self, part: &str) -> Option<Router> {
         let to = To::Text(self.template(OWNER)?);
         let action = Action::Redirect {
@@ -140,6 +144,7 @@ impl Builder<'_, '_> {
         Action::Accept { transport: self.transport }
     }
 
+    /// Builds a router for the list domains. Its name is that of the `lists` router plus `part`.
     fn router(&self, part: &str, action: Action) -> Router {
         let (list, text) = self.domains.clone();
         let router = Router::new(format!("{}{part}", self.name), self.place.clone(), action);

@@ -53,13 +53,18 @@ pub(super) const WORDS: [&str; 10] = [
     "tls-tables",
 ];
 
-/// Returns the options of a kind of router. `None`: it is not one of these.
+/// Returns the options of a kind of router, if it is one of [`KINDS`].
 pub(super) fn options(kind: &str) -> Option<&'static [&'static str]> {
     KINDS.iter().find(|(name, _)| *name == kind).map(|(_, options)| *options)
 }
 
+/// Returns a redirection whose other options are off.
+const fn redirect(to: To, allow_fail: bool) -> Action {
+    Action::Redirect { to, allow_fail, check_ancestor: false, one_time: false, keeps_suffix: false }
+}
+
 /// The settings of a router whose names are in [`WORDS`].
-pub(super) struct Written<'a> {
+pub(super) struct TabledRouter<'a> {
     /// The kind of the router.
     pub(super) kind: &'a str,
     pub(super) span: SourceSpan,
@@ -67,12 +72,12 @@ pub(super) struct Written<'a> {
     pub(super) settings: Vec<Setting<'a>>,
 }
 
-impl Written<'_> {
+impl TabledRouter<'_> {
     /// Gives a router its action. Returns `None` after it has reported an error.
     pub(super) fn complete(
         &self,
         router: &mut Router,
-        parts: RouterOptions,
+        options: RouterOptions,
         compiler: &mut Compiler<'_>,
     ) -> Option<()> {
         for (at, setting) in self.settings.iter().enumerate() {
@@ -80,13 +85,7 @@ impl Written<'_> {
                 compiler.errors.at(setting.span, format!("{:?} is given twice", setting.name));
             }
         }
-        let redirect = |to, allow_fail| Action::Redirect {
-            to,
-            allow_fail,
-            check_ancestor: false,
-            one_time: false,
-            keeps_suffix: false,
-        };
+
         router.verifies_targets = self.is_on("verify-targets", compiler);
         router.action = match self.kind {
             "aliases" => {
@@ -109,12 +108,14 @@ impl Written<'_> {
             "bcc" => {
                 router.names_envelope =
                     self.get("envelope").is_some_and(|setting| setting.flag(&mut compiler.errors));
-                (router.unseen, router.no_verify, router.is_blind) = (true, true, true);
+                router.unseen = true;
+                router.no_verify = true;
+                router.is_blind = true;
                 let why = "only for the original recipients of mail that came from outside";
                 router.conditions.insert(0, (Precondition::Original, why.into()));
-                redirect(self.needed(parts.to, "to", compiler)?, false)
+                redirect(self.required(options.to, "to", compiler)?, false)
             }
-            "nexthop" => Action::NextHop(Box::new(self.next_hop(parts, compiler)?)),
+            "nexthop" => Action::NextHop(Box::new(self.next_hop(options, compiler)?)),
             "forwarding" => {
                 // Whether a user exists must not depend on the address that they have chosen.
                 router.no_verify = true;
@@ -125,7 +126,7 @@ impl Written<'_> {
         Some(())
     }
 
-    fn next_hop(&self, parts: RouterOptions, compiler: &mut Compiler<'_>) -> Option<NextHop> {
+    fn next_hop(&self, options: RouterOptions, compiler: &mut Compiler<'_>) -> Option<NextHop> {
         let order = match self.get("search") {
             Some(setting) => {
                 let name = setting.text("a search order", &mut compiler.errors)?;
@@ -150,7 +151,7 @@ impl Written<'_> {
         let tables_only =
             self.get("tables-only").is_some_and(|setting| setting.flag(&mut compiler.errors));
         if tables_only {
-            self.needed(
+            self.required(
                 self.get("tables").or_else(|| self.get("sender-transports")),
                 "tables",
                 compiler,
@@ -163,13 +164,13 @@ impl Written<'_> {
             sender_relayhosts: self.search("sender-relayhosts", Order::Address, compiler),
             sender_transports: self.search("sender-transports", Order::Address, compiler),
             tls_levels: self.search("tls-tables", Order::Domain(Parents::Dotted), compiler),
-            not_found: parts.not_found.unwrap_or(NotFound::Defer),
+            not_found: options.not_found.unwrap_or(NotFound::Defer),
             usual: DnsLookup {
                 mx_domains: List::default(),
                 widen: Vec::new(),
-                ignore_hosts: parts.ignore_hosts,
+                ignore_hosts: options.ignore_hosts,
                 same_domain_copy: true,
-                transport: self.needed(parts.transport, "transport", compiler)?,
+                transport: self.required(options.transport, "transport", compiler)?,
             },
         })
     }
@@ -191,11 +192,12 @@ impl Written<'_> {
     }
 
     fn tables(&self, compiler: &mut Compiler<'_>) -> Option<Search> {
-        self.needed(self.get("tables"), "tables", compiler)?;
+        self.required(self.get("tables"), "tables", compiler)?;
         self.search("tables", Order::Address, compiler)
     }
 
-    fn needed<T>(&self, value: Option<T>, name: &str, compiler: &mut Compiler<'_>) -> Option<T> {
+    /// Passes on the value of a required option, and reports an error if it is missing.
+    fn required<T>(&self, value: Option<T>, name: &str, compiler: &mut Compiler<'_>) -> Option<T> {
         if value.is_none() {
             compiler.errors.at(self.span, format!("{} needs {name}=", self.kind));
         }

@@ -45,7 +45,7 @@ pub(crate) enum BadValue {
 
 /// The way in which an entry disposes of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum Disposition {
     Transport(usize),
     Error,
     Retry,
@@ -56,23 +56,26 @@ pub(crate) enum Way {
 pub(crate) fn entry<'v>(
     value: Span<'v>,
     transports: &[Transport],
-) -> Result<(Option<Way>, Span<'v>), BadValue> {
+) -> Result<(Option<Disposition>, Span<'v>), BadValue> {
     let (first, rest) = value.split_once(&[':']).unwrap_or_else(|| (value, Span::default()));
     let name = first.shown();
-    let way = match (transports.iter().position(|transport| transport.name == name), name) {
-        (Some(index), _) => Some(Way::Transport(index)),
-        (None, "") => None,
-        (None, "error") => Some(Way::Error),
-        (None, "retry") => Some(Way::Retry),
-        (None, "discard") => Some(Way::Discard),
+    if let Some(index) = transports.iter().position(|transport| transport.name == name) {
+        return Ok((Some(Disposition::Transport(index)), rest.trim()));
+    }
+
+    let disposition = match name {
+        "" => None,
+        "error" => Some(Disposition::Error),
+        "retry" => Some(Disposition::Retry),
+        "discard" => Some(Disposition::Discard),
         // In a map, the colon of `KEY :NEXTHOP` separates the value from the key, and is lost.
-        (None, _) if name.contains(['[', '.']) => return Ok((None, value)),
-        (None, _) if first.written().is_none() => {
+        _ if name.contains(['[', '.']) => return Ok((None, value)),
+        _ if first.written().is_none() => {
             return Err(Misfit::new(name, "the name of a transport").into());
         }
-        (None, _) => return Err(BadValue::Transport(name.to_owned())),
+        _ => return Err(BadValue::Transport(name.to_owned())),
     };
-    Ok((way, rest.trim()))
+    Ok((disposition, rest.trim()))
 }
 
 /// A next hop.
@@ -102,9 +105,9 @@ pub(crate) fn hops(text: Span<'_>) -> Result<Vec<Hop>, BadValue> {
     Ok(hops)
 }
 
-/// Explains a word that is no next hop.
+/// Returns the error for a word that is not a valid next hop.
 fn no_hop(word: Span<'_>) -> BadValue {
-    // If a plain label in each slot makes it one, a value is at fault and not the table.
+    // If the word is valid with "1" in place of each value from the client, the table is correct.
     let plain: String = word.runs().map(|run| run.origin.map_or(run.text, |_| "1")).collect();
     if hop(&plain).is_some() {
         Misfit::new(word.shown(), "a next hop").into()
@@ -125,28 +128,22 @@ fn hop(text: &str) -> Option<Hop> {
     let name = canonical(inner.unwrap_or(host));
     if let Ok(address) = name.strip_prefix("ipv6:").unwrap_or(&name).parse::<IpAddr>() {
         // Without brackets, the end of an IPv6 address could be a port.
-        let is_clear = inner.is_some() || address.is_ipv4();
+        if inner.is_none() && address.is_ipv6() {
+            return None;
+        }
         let host = address.to_string();
-        return is_clear.then(|| Hop {
-            text: text.to_owned(),
-            host,
-            port,
-            by_mx: false,
-            open_name: None,
-        });
+        return Some(Hop { text: text.to_owned(), host, port, by_mx: false, open_name: None });
     }
-    let is_label = |label: &str| {
-        !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
-    };
-    let is_name = name.split('.').all(is_label);
+
+    if !name.split('.').all(is_label) {
+        return None;
+    }
     let by_mx = inner.is_none();
-    is_name.then(|| Hop {
-        text: text.to_owned(),
-        host: name.into_owned(),
-        port,
-        by_mx,
-        open_name: None,
-    })
+    Some(Hop { text: text.to_owned(), host: name.into_owned(), port, by_mx, open_name: None })
+}
+
+fn is_label(label: &str) -> bool {
+    !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b))
 }
 
 /// Splits off the port of a next hop.
