@@ -12,7 +12,7 @@ use axum::{
 use futures::StreamExt as _;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use ppsw_base::NodeId;
-use ppsw_proto::control::{NEEDED_ROLES, NeededRole};
+use ppsw_proto::control::{NEEDED_ROLES, NeededRole, Removal};
 use tokio::sync::{mpsc, watch};
 use tonic::{
     Status,
@@ -58,11 +58,13 @@ pub(crate) async fn check(
 ) -> Response {
     let caller = caller(&request);
     let mut path = request.uri().path().trim_start_matches('/').split('/');
-    let (service, method) = (path.next().unwrap_or_default(), path.next().unwrap_or_default());
+    let service = path.next().unwrap_or_default();
+    let method = path.next().unwrap_or_default();
     let admitted = caller.and_then(|caller| {
         guard.admit(service, method, caller.as_ref())?;
         Ok(caller)
     });
+
     match admitted {
         Ok(Some(caller)) => {
             // Nodes have no long requests that would matter.
@@ -80,12 +82,13 @@ pub(crate) async fn check(
     }
 }
 
-/// Ends the response to an operator when the credential is revoked: `trace` and `events` last for hours.
+/// Ends a response when the caller's credential is revoked. `trace` and `events` last for hours.
 fn while_valid(guard: Arc<Guard>, caller: Peer, response: Response) -> Response {
-    let (mut state, watcher, peer) = (guard.state.clone(), Arc::clone(&guard), caller.clone());
+    let mut states = guard.state.clone();
+    let watcher = Arc::clone(&guard);
+    let peer = caller.clone();
     let ended = async move {
-        let refused = |state: &Arc<State>| watcher.still_valid(&peer, state).is_err();
-        if state.wait_for(refused).await.is_err() {
+        if states.wait_for(|state| watcher.still_valid(&peer, state).is_err()).await.is_err() {
             // The node stops, which ends the response soon.
             std::future::pending::<()>().await;
         }
@@ -104,6 +107,7 @@ fn while_valid(guard: Arc<Guard>, caller: Peer, response: Response) -> Response 
 }
 
 impl Guard {
+    /// Checks that a caller may use a method. Only joining needs no certificate.
     fn admit(&self, service: &str, method: &str, caller: Option<&Peer>) -> Result<(), Status> {
         if service == "ppsw.control.v1.Join" {
             return Ok(());
@@ -119,31 +123,35 @@ impl Guard {
                 caller.cluster, self.cluster
             )));
         }
+
         // Only nodes call nodes: for control, and for every Raft group.
-        let may: &[Role] = match service {
+        let allowed: &[Role] = match service {
             "ppsw.control.v1.Admin" => roles_for(method),
             _ => &[Role::Node],
         };
         let is_own_drain = caller.role == Role::Node && OWN_DRAIN.contains(&method);
-        if !may.contains(&caller.role) && !is_own_drain {
-            return Err(wrong_role(may, caller.role));
+        if !allowed.contains(&caller.role) && !is_own_drain {
+            return Err(wrong_role(allowed, caller.role));
         }
         if method == "Rejoin" {
-            // The node may repeat this call after a lost answer, when its old number is gone already. Its key
-            // decides.
+            // The node may repeat this call after a lost answer, when its old number is gone
+            // already. It is then recognised by its key.
             return Ok(());
         }
+
         let state = self.state.borrow().clone();
         self.still_valid(caller, &state)?;
-        let known = || state.credentials.contains_key(&(caller.name.clone(), caller.created.0));
-        if caller.role != Role::Node && state.known() && !known() {
-            // If many wait, this one is recorded at a later request.
+        if caller.role != Role::Node
+            && state.known()
+            && !state.credentials.contains_key(&(caller.name.clone(), caller.created.0))
+        {
+            // If the channel is full, the credential is recorded at a later request.
             let _ = self.strangers.try_send(caller.clone());
         }
         Ok(())
     }
 
-    /// Refuses removed nodes, revoked credentials and retired CAs: the certificates would still be valid.
+    /// Refuses removed nodes, revoked credentials and retired CAs, which TLS would still accept.
     fn still_valid(&self, caller: &Peer, state: &State) -> Result<(), Status> {
         if !state.trusts(&caller.issuer) {
             return Err(Status::unauthenticated(format!(
@@ -152,7 +160,7 @@ impl Guard {
             )));
         }
         if let Some(node) = caller.node {
-            // Node numbers only grow. An unknown higher one belongs to a node that joined a moment ago.
+            // Node numbers only grow, so an unknown higher one belongs to a node that just joined.
             let replica = self.replica.borrow();
             return match [state, &replica].into_iter().find(|state| state.has_left(node)) {
                 Some(state) => Err(has_left(node, state)),
@@ -192,33 +200,32 @@ pub(crate) fn may_want(role: Role, wanted: &Wanted) -> Result<(), Status> {
 }
 
 /// The refusal of a caller with the wrong role. `ppswctl` replaces "this command" by its name.
-pub(crate) fn wrong_role(may: &[Role], role: Role) -> Status {
-    let may = may.iter().map(|role| role.as_str()).collect::<Vec<_>>().join(" or ");
+pub(crate) fn wrong_role(allowed: &[Role], role: Role) -> Status {
+    let allowed = allowed.iter().map(|role| role.as_str()).collect::<Vec<_>>().join(" or ");
     let article = if role == Role::Admin || role == Role::Operator { "an" } else { "a" };
     Status::permission_denied(format!(
-        "this command needs {may} credentials; these are {article} {}'s",
+        "this command needs {allowed} credentials; these are {article} {}'s",
         role.as_str()
     ))
 }
 
 /// The refusal that tells a node that it was removed.
 pub(crate) fn has_left(node: NodeId, state: &State) -> Status {
-    let why = state.removed.get(&node).map_or_else(
-        || format!("node {node} is no longer a member of the cluster"),
-        |removal| {
-            let (by, reason) = (&removal.by, &removal.reason);
+    let why = match state.removed.get(&node) {
+        Some(Removal { by, reason, .. }) => {
             format!("node {node} was removed from the cluster by {by}: {reason}")
-        },
-    );
+        }
+        None => format!("node {node} is no longer a member of the cluster"),
+    };
     let mut status = Status::permission_denied(why);
     status.metadata_mut().insert(REMOVED, MetadataValue::from_static("1"));
     status
 }
 
-/// Returns the reason if a node answered that the caller was removed. TLS has checked that the answer is from a
-/// member.
+/// Returns the reason if a node answered that the caller was removed. TLS has checked that the
+/// answer is from a member.
 pub(crate) fn removed(status: &Status) -> Option<String> {
-    status.metadata().contains_key(REMOVED).then(|| status.message().to_owned())
+    message_if_marked(status, REMOVED)
 }
 
 /// The refusal of a node that cannot start yet, with a sentence that says why.
@@ -230,7 +237,11 @@ pub(crate) fn waits(why: String) -> Status {
 
 /// Returns the reason if a node answered that it cannot start yet.
 pub(crate) fn obstacle(status: &Status) -> Option<String> {
-    status.metadata().contains_key(WAITS).then(|| status.message().to_owned())
+    message_if_marked(status, WAITS)
+}
+
+fn message_if_marked(status: &Status, key: &str) -> Option<String> {
+    if status.metadata().contains_key(key) { Some(status.message().to_owned()) } else { None }
 }
 
 /// Reads the certificate of the request's connection. `None` if there is none.

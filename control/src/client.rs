@@ -36,6 +36,16 @@ pub enum ConnectError {
     Unreachable { address: String, why: String },
 }
 
+impl ConnectError {
+    fn credentials(folder: &Path, error: &dyn Error) -> Self {
+        Self::Credentials { folder: folder.display().to_string(), why: error.to_string() }
+    }
+
+    fn unreachable(address: &str, error: &dyn Error) -> Self {
+        Self::Unreachable { address: address.to_owned(), why: deepest(error) }
+    }
+}
+
 /// The files of a credential folder.
 #[derive(Clone)]
 pub struct Credentials {
@@ -57,12 +67,20 @@ impl Credentials {
     /// # Errors
     /// If a file is missing or cannot be used.
     pub fn load(folder: &Path) -> Result<Self, ConnectError> {
-        let wrong = |why| ConnectError::Credentials { folder: folder.display().to_string(), why };
-        let read =
-            |name: &str| files::read(&folder.join(name)).map_err(|error| wrong(error.to_string()));
-        let (ca, certificate, key) = (read("ca.pem")?, read("cert.pem")?, read("key.pem")?);
-        pki::check_own(&ca, &certificate, &key, SystemClock.now()).map_err(wrong)?;
-        Ok(Self { ca, certificate, key })
+        let credentials =
+            Self::read(folder).map_err(|error| ConnectError::credentials(folder, &error))?;
+        let Self { ca, certificate, key } = &credentials;
+        pki::check_own(ca, certificate, key, SystemClock.now())
+            .map_err(|error| ConnectError::credentials(folder, &error))?;
+        Ok(credentials)
+    }
+
+    fn read(folder: &Path) -> io::Result<Self> {
+        Ok(Self {
+            ca: files::read(&folder.join("ca.pem"))?,
+            certificate: files::read(&folder.join("cert.pem"))?,
+            key: files::read(&folder.join("key.pem"))?,
+        })
     }
 }
 
@@ -72,29 +90,29 @@ impl Operator {
     /// # Errors
     /// If no node of this cluster answers there.
     pub async fn connect(address: &str, credentials: &Credentials) -> Result<Self, ConnectError> {
-        let unreachable = |error: &dyn Error| ConnectError::Unreachable {
-            address: address.to_owned(),
-            why: deepest(error),
-        };
-        let verifier = AnyNode::new(&credentials.ca).map_err(|error| unreachable(&error))?;
+        let verifier = AnyNode::new(&credentials.ca)
+            .map_err(|error| ConnectError::unreachable(address, &error))?;
         let tls = ClientTlsConfig::new()
-            // This name is not checked: the verifier accepts every node of the cluster, and nothing else.
+            // This name is not checked. The verifier accepts exactly the nodes of the cluster.
             .domain_name(dial::ANY_NODE_EVEN_WAITING)
             .identity(TlsIdentity::from_pem(
-                // With the link between two CAs, a node that does not know the new one yet accepts this.
+                // `ca` links a new CA to the old one, for nodes that do not know the new one yet.
                 format!("{}{}", credentials.certificate, credentials.ca),
                 &credentials.key,
             ))
             .timeout(limits::CONNECT_TIMEOUT);
-        let channel = dial::endpoint(address)
+        let endpoint = dial::endpoint(address)
             .and_then(|endpoint| endpoint.tls_config_with_verifier(tls, Arc::new(verifier)))
-            .map_err(|error| unreachable(&error))?
-            .connect()
-            .await
-            .map_err(|error| match is_foreign(&error) {
-                true => ConnectError::Foreign { address: address.to_owned(), why: deepest(&error) },
-                false => unreachable(&error),
-            })?;
+            .map_err(|error| ConnectError::unreachable(address, &error))?;
+
+        let channel = match endpoint.connect().await {
+            Ok(channel) => channel,
+            Err(error) if is_foreign(&error) => {
+                let why = deepest(&error);
+                return Err(ConnectError::Foreign { address: address.to_owned(), why });
+            }
+            Err(error) => return Err(ConnectError::unreachable(address, &error)),
+        };
         let client = AdminClient::new(channel.clone())
             .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
             .max_encoding_message_size(limits::MESSAGE_BYTES_MAX);
@@ -134,19 +152,22 @@ impl Operator {
 
 /// Whether TLS refused the certificate of the server.
 pub(crate) fn is_foreign(error: &(dyn Error + 'static)) -> bool {
-    let of_tls = |cause: &(dyn Error + 'static)| {
-        let inner = || cause.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref();
-        let tls = cause.downcast_ref::<rustls::Error>().or_else(inner);
-        matches!(tls, Some(rustls::Error::InvalidCertificate(_)))
-    };
     let mut cause = Some(error);
     while let Some(error) = cause {
-        if of_tls(error) {
+        if matches!(as_tls_error(error), Some(rustls::Error::InvalidCertificate(_))) {
             return true;
         }
         cause = error.source();
     }
     false
+}
+
+/// Returns the TLS error that an error is, or that it wraps as an I/O error.
+fn as_tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
+    match error.downcast_ref::<io::Error>() {
+        Some(wrapper) => wrapper.get_ref()?.downcast_ref(),
+        None => error.downcast_ref(),
+    }
 }
 
 /// Returns the innermost cause of an error. The transport wraps it in "transport error".

@@ -1,5 +1,5 @@
-//! Data that all parts of a node's control plane share, and requests to other nodes for their reports. Nothing is
-//! started here.
+//! The data that all parts of a node's control plane share, and the reports that nodes give each
+//! other. Nothing is started here.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +9,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use futures::future::join_all;
@@ -26,17 +26,17 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     access,
-    dial::{self, Client, Dialer},
+    dial::{self, PeerDialer},
     error::NotReady,
     events::EventLog,
     hooks::{NodeHooks, Unconfigured},
     identity::Identity,
     limits,
     pki::{self, PkiError},
-    secrets::vault::Vault,
+    secrets::vault::{Vault, VaultError},
     state::{
         ControlMachine, State,
-        filter::{Filter, Remembered},
+        filter::{Filter, Selections},
         rules::RuleCache,
     },
     versions::store::VersionStore,
@@ -88,7 +88,7 @@ pub struct PlaneOptions {
 /// Data that the parts of a control plane share.
 pub(crate) struct Context {
     pub(crate) node: NodeId,
-    /// Its certificates change while the node runs.
+    /// The certificates and keys of this node, which can be replaced while it runs.
     pub(crate) identity: watch::Sender<Arc<Identity>>,
     /// TLS settings for new connections to this node.
     pub(crate) server_tls: watch::Sender<Arc<ServerConfig>>,
@@ -97,16 +97,17 @@ pub(crate) struct Context {
     pub(crate) clock_check: Mutex<clock::ClockCheck>,
     pub(crate) condition: Mutex<condition::Condition>,
     pub(crate) census: Mutex<Arc<crate::Census>>,
-    pub(crate) remembered: Mutex<Remembered>,
+    /// The recipients that operators have been asked to confirm.
+    pub(crate) remembered: Mutex<Selections>,
     /// Each connection that this node carries for the mail of a peer holds a clone.
     pub(crate) carried: Arc<()>,
     pub(crate) hooks: Arc<dyn NodeHooks>,
-    pub(crate) dialer: Arc<Dialer>,
+    pub(crate) dialer: Arc<PeerDialer>,
     pub(crate) groups: Groups,
     pub(crate) spool: Spool,
     pub(crate) control: Group,
     pub(crate) machine: Arc<ControlMachine>,
-    /// The newest state that this node knows. During a replay of the log, this is not the state of the replica.
+    /// The newest state that this node knows. The replica is behind it while it replays its log.
     pub(crate) state: watch::Sender<Arc<State>>,
     /// The cluster as this node last knew it when it started.
     pub(crate) recalled: Arc<State>,
@@ -161,8 +162,8 @@ impl Context {
         Ok(())
     }
 
-    /// Returns the state to show to operators: if the control group has not answered yet, the last one that this node
-    /// knew before it started.
+    /// Returns the state to show to operators. Until the control group has answered, this is the
+    /// last one that the node knew before it started.
     pub(crate) fn last_state(&self) -> Arc<State> {
         let state = self.state();
         if state.known() { state } else { Arc::clone(&self.recalled) }
@@ -172,17 +173,24 @@ impl Context {
         self.clock.now()
     }
 
+    /// Returns the time since `begun`, by the monotonic clock.
+    pub(crate) fn elapsed(&self, begun: Instant) -> Duration {
+        self.clock.instant().saturating_duration_since(begun)
+    }
+
     /// Parses the conditions of an operator. Mail of locked users counts as held.
     pub(crate) fn filter(&self, filter: Option<pb::QueueFilter>) -> Result<Filter, tonic::Status> {
         let number = filter.as_ref().and_then(|filter| filter.remembered);
-        let found = number.map(|number| self.remembered.locked().get(number));
-        Ok(Filter::new(filter, self.now())?.with_locks(self.state().locks.clone()).within(found))
+        let selection = number.map(|number| self.remembered.locked().get(number));
+        let filter = Filter::new(filter, self.now())?;
+        Ok(filter.with_locks(self.state().locks.clone()).within(selection))
     }
 
     pub(crate) fn draining(&self) -> bool {
         self.state().drained(self.node) || self.was_drained.load(Ordering::Relaxed)
     }
 
+    /// Returns this node's home partition, which has the same number as the node.
     pub(crate) fn home(&self) -> PartitionId {
         // At most NODE_ID_MAX.
         PartitionId::try_from(self.node).unwrap_or(PartitionId::MAX)
@@ -193,12 +201,14 @@ impl Context {
         self.spool.partitions().into_iter().filter(|p| p.group().leads()).collect()
     }
 
+    /// Returns all reasons why this node is not ready for mail.
     pub(crate) fn not_ready(&self) -> Vec<NotReady> {
         let gaps = self.unconfigured().reasons.into_iter().map(NotReady::Other);
         self.troubles().into_iter().chain(gaps).collect()
     }
 
-    /// Returns what the configuration lacks. A node that is about to run the active version needs no advice on its own directory.
+    /// Returns what the configuration lacks. A node that is about to switch to the active version
+    /// needs no advice on its own directory.
     fn unconfigured(&self) -> Unconfigured {
         match self.store.behind(&self.state()) {
             Some(_) => Unconfigured::default(),
@@ -220,42 +230,55 @@ impl Context {
         }
         reasons.extend(self.store.behind(&self.state()));
         reasons.extend(self.unknown_as_witness().map(NotReady::Other));
-        let home = self.home();
-        match self.spool.get(home).map(|partition| partition.group()) {
-            _ if self.is_witness() => {}
-            None => reasons.push(NotReady::Other(format!("partition {home} has not started yet"))),
-            Some(group) if !group.leads() => {
-                // A replica remembers its leader when that is gone.
-                reasons.push(NotReady::Other(group.leader().filter(|_| group.is_led()).map_or_else(
-                    || format!("partition {home} has no leader"),
-                    |leader| format!("partition {home} is led by node {leader}"),
-                )));
-            }
-            Some(group) if !group.expects_lease() => {
-                reasons.push(NotReady::Other(format!("partition {home} has no majority")));
-            }
-            Some(group) if group.headroom() == 0 => reasons.push(NotReady::DiskLow(format!(
-                "disk low: fewer than a majority of the voters of partition {home} have space for mail"
-            ))),
-            Some(_) => {}
+        if !self.is_witness() {
+            reasons.extend(self.home_trouble());
         }
         reasons.extend(self.disk_low().map(NotReady::DiskLow));
         reasons
     }
 
+    /// Returns why the home partition cannot accept mail on this node.
+    fn home_trouble(&self) -> Option<NotReady> {
+        let home = self.home();
+        let Some(group) = self.spool.get(home).map(|partition| partition.group()) else {
+            return Some(NotReady::Other(format!("partition {home} has not started yet")));
+        };
+        if !group.leads() {
+            // A replica still remembers a leader that is gone.
+            let text = match group.leader() {
+                Some(leader) if group.is_led() => {
+                    format!("partition {home} is led by node {leader}")
+                }
+                _ => format!("partition {home} has no leader"),
+            };
+            return Some(NotReady::Other(text));
+        }
+        if !group.expects_lease() {
+            return Some(NotReady::Other(format!("partition {home} has no majority")));
+        }
+        if group.headroom() == 0 {
+            return Some(NotReady::DiskLow(format!(
+                "disk low: fewer than a majority of the voters of partition {home} have space for \
+                 mail"
+            )));
+        }
+        None
+    }
+
     /// Explains how a node with a new address finds the others, if theirs have changed too.
     fn moved_without_peers(&self) -> Option<String> {
         let recorded = &self.recalled.members.get(&self.node)?.control;
-        (*recorded != self.options.listen.to_string() && self.options.peers.is_empty()).then(|| {
-            "if the other nodes have new addresses too, list them as `peers` in ppswd.toml"
-                .to_owned()
-        })
+        if *recorded == self.options.listen.to_string() || !self.options.peers.is_empty() {
+            return None;
+        }
+        let hint = "if the other nodes have new addresses too, list them as `peers` in ppswd.toml";
+        Some(hint.to_owned())
     }
 
     /// Explains why the disk of the log is low, if it is.
     pub(crate) fn disk_low(&self) -> Option<String> {
         let space = self.groups.log().space();
-        (space.headroom() == 0).then(|| low(&space))
+        if space.headroom() == 0 { Some(explain_low_disk(&space)) } else { None }
     }
 
     /// Publishes an event to everyone who watches.
@@ -309,11 +332,16 @@ impl Context {
             detours: self.hooks.detours(),
             kept: self.kept.locked().clone(),
             damaged: damage::report(self.groups.damage()),
-            confirmed_revision: self.control.has_lease().then(|| self.newest_state().revision),
+            confirmed_revision: self.confirmed_revision(),
         }
     }
 
-    /// Returns the progress of a drain, with the first few deliveries that a stop might double.
+    /// Returns the revision of the state if this node is certain that there is no newer one.
+    fn confirmed_revision(&self) -> Option<u64> {
+        if self.control.has_lease() { Some(self.newest_state().revision) } else { None }
+    }
+
+    /// Returns the progress of a drain, with the first few deliveries that a stop might duplicate.
     fn drain_report(&self) -> pb::DrainProgress {
         let mut progress = self.drain_progress.borrow().clone();
         if progress.phase() == pb::drain_progress::Phase::None {
@@ -336,8 +364,11 @@ impl Context {
         if node == self.node {
             return Some(self.report());
         }
-        let call = |mut client: Client| async move { client.report(pb::ReportRequest {}).await };
-        let answer = self.dialer.call(node, limits::REPORT_TIMEOUT, call).await;
+        let call = self.dialer.call(node, limits::REPORT_TIMEOUT, |mut client| async move {
+            client.report(pb::ReportRequest {}).await
+        });
+        let answer = call.await;
+
         let refusal = answer.as_ref().err();
         match refusal.and_then(access::obstacle) {
             Some(why) => self.obstacles.locked().insert(node, why),
@@ -383,19 +414,14 @@ impl Context {
     }
 
     /// Returns the vault that encrypts the secrets in the control state.
-    pub(crate) fn vault(&self) -> Result<Vault, String> {
+    pub(crate) fn vault(&self) -> Result<Vault, VaultError> {
         let identity = self.identity();
-        let without_key = || {
-            format!(
-                "node {} has no CA key (data/identity/ca-key.pem), so it cannot encrypt or decrypt passwords",
-                self.node
-            )
-        };
-        let key = identity.ca_key.as_deref().ok_or_else(without_key)?;
+        let key = identity.ca_key.as_deref().ok_or(VaultError::NoCaKey(self.node))?;
         let vault = Vault::new(key, &identity.cluster)?;
-        let ca = identity.authority().map_err(|error| error.to_string())?;
-        let ca = ca.ok_or_else(without_key)?;
-        let name = pki::ca_name(ca.certificate()).map_err(|error| error.to_string())?;
+        let ca = identity.authority()?.ok_or(VaultError::NoCaKey(self.node))?;
+        let name = pki::ca_name(ca.certificate())?;
+
+        // If the CA has been replaced, its key only unlocks the vault of the first CA.
         let state = self.newest_state();
         match state.authorities.iter().find(|ca| ca.name == name) {
             Some(ca) if !ca.sealed_vault.is_empty() => vault.decrypt_vault(&ca.sealed_vault),
@@ -410,9 +436,11 @@ impl Context {
         std::iter::once(own).chain(for_smtp).collect()
     }
 
-    /// Returns the certificates that the nodes share: the CA, credentials, the CAs of fetched domains, and those for mail.
+    /// Returns the certificates that the nodes share: the CA, credentials, the CAs of fetched
+    /// domains, and those for mail.
     pub(crate) fn shared_certificates(&self) -> Vec<pb::CertificateInfo> {
-        let (state, identity) = (self.state(), self.identity());
+        let state = self.state();
+        let identity = self.identity();
         let ca = info("ca", &pki::ca_name(&identity.ca).unwrap_or_default(), &identity.ca);
         let domains = state.https_domains.values().filter(|domain| !domain.ca_pem.is_empty());
         let domains = domains.map(|domain| info("domain", &domain.domain, &domain.ca_pem));
@@ -421,7 +449,7 @@ impl Context {
         own.chain(domains).chain(for_smtp).collect()
     }
 
-    /// Returns the state of this replica if it leads the control group, because `state` may be a moment behind.
+    /// Like [`Self::state`], but the leader reads its replica, which may be a moment ahead.
     pub(crate) fn newest_state(&self) -> Arc<State> {
         if self.control.leads() { self.machine.watch().borrow().clone() } else { self.state() }
     }
@@ -440,12 +468,13 @@ fn info(kind: &str, name: &str, pem: &str) -> pb::CertificateInfo {
 
 /// Describes the disk of the log. `None` before the first measurement.
 fn disk_space(space: &Space) -> Option<pb::DiskSpace> {
-    let (free_bytes, low) = (space.free_bytes, space.headroom() == 0);
-    (free_bytes != u64::MAX).then_some(pb::DiskSpace { free_bytes, low })
+    if space.free_bytes == u64::MAX {
+        return None;
+    }
+    Some(pb::DiskSpace { free_bytes: space.free_bytes, low: space.headroom() == 0 })
 }
 
-/// Explains why a disk is low.
-fn low(space: &Space) -> String {
+fn explain_low_disk(space: &Space) -> String {
     const M: u64 = 1 << 20;
     let Space { free_bytes, free_inodes, limits, short } = *space;
     if short {

@@ -1,5 +1,5 @@
-//! New credentials for operators: their files, and what they may be called. `ppswctl` asks the cluster for one; root can
-//! make one on a node without it.
+//! Creates credentials for operators, each a key with a client certificate. `ppswctl` asks the
+//! cluster to sign one. On a node, root can also make one without the cluster.
 
 use std::{io, ops::RangeInclusive, path::Path, time::Duration};
 
@@ -22,6 +22,17 @@ const LIFETIMES: RangeInclusive<Duration> =
 
 /// Longest name. It appears in logs and tables.
 const NAME_BYTES_MAX: usize = 64;
+
+/// Why a credential cannot be made as requested.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum InvalidCredential {
+    #[error(
+        "expected a name of 1 to {NAME_BYTES_MAX} letters, digits, `.`, `_`, `-` and `@`, not {0:?}"
+    )]
+    Name(String),
+    #[error("expected a lifetime from a minute to ten years")]
+    Lifetime,
+}
 
 /// A credential that is being made. Its key does not leave this machine.
 pub struct NewCredential<'a> {
@@ -46,7 +57,7 @@ impl<'a> NewCredential<'a> {
     /// Returns the request to the cluster.
     ///
     /// # Errors
-    /// From the library.
+    /// If the certificate request cannot be made.
     pub fn request(
         &self,
         name: String,
@@ -68,11 +79,11 @@ impl<'a> NewCredential<'a> {
     }
 }
 
-/// Makes a credential with the CA's key in `data`. The cluster need not answer; it lists the credential when it is first
-/// used.
+/// Makes a credential with the CA's key in `data`. The cluster need not answer, and learns of the
+/// credential when it is first used.
 ///
 /// # Errors
-/// If this node does not have the CA's key, `folder` has a credential already, or a file cannot be written.
+/// If this node lacks the CA's key, `folder` has a credential already, or a file cannot be written.
 pub fn make_credential(
     data: &Path,
     name: &str,
@@ -81,7 +92,7 @@ pub fn make_credential(
     folder: &Path,
 ) -> Result<(), PlaneError> {
     let lifetime = lifetime.unwrap_or(LIFETIME);
-    check(name, lifetime).map_err(PlaneError::Refused)?;
+    check(name, lifetime).map_err(|error| PlaneError::Refused(error.to_string()))?;
     let credential = NewCredential::new(folder)?;
     let identity = Identity::load(data)?;
     let Some(authority) = identity.authority()? else {
@@ -90,6 +101,7 @@ pub fn make_credential(
             identity::dir(data).join("ca-key.pem").display()
         )));
     };
+
     let now = SystemClock.now();
     let revoked = AddressBook::load(data)?.revoked.get(name).copied();
     let wanted = wanted(name, role, now, lifetime, revoked);
@@ -97,8 +109,8 @@ pub fn make_credential(
     credential.store(&identity.ca, certificate)
 }
 
-/// Returns what a new credential says. `revoked` is when the name was last revoked, which ends everything that was made
-/// before. That clock may have been ahead.
+/// Describes a new credential. `revoked` is when its name was last revoked. The credential is dated
+/// after that, even if the revoking node's clock was ahead, because it would be refused otherwise.
 pub(crate) fn wanted(
     name: &str,
     role: Role,
@@ -115,19 +127,14 @@ pub(crate) fn wanted(
     }
 }
 
-/// Checks name and lifetime of a new credential.
-///
-/// # Errors
-/// The expected form, for the operator.
-pub(crate) fn check(name: &str, lifetime: Duration) -> Result<(), String> {
-    let good = |c: char| c.is_ascii_alphanumeric() || "._-@".contains(c);
-    if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.chars().all(good) {
-        return Err(format!(
-            "expected a name of 1 to {NAME_BYTES_MAX} letters, digits, `.`, `_`, `-` and `@`, not {name:?}"
-        ));
+/// Checks the name and the lifetime of a new credential.
+pub(crate) fn check(name: &str, lifetime: Duration) -> Result<(), InvalidCredential> {
+    let has_valid_chars = name.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c));
+    if name.is_empty() || name.len() > NAME_BYTES_MAX || !has_valid_chars {
+        return Err(InvalidCredential::Name(name.to_owned()));
     }
     if !LIFETIMES.contains(&lifetime) {
-        return Err("expected a lifetime from a minute to ten years".to_owned());
+        return Err(InvalidCredential::Lifetime);
     }
     Ok(())
 }

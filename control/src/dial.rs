@@ -38,7 +38,7 @@ use crate::{
 pub(crate) type Client = NodeClient<Channel>;
 
 /// Opens channels to members by their number.
-pub(crate) struct Dialer {
+pub(crate) struct PeerDialer {
     cluster: String,
     book: Mutex<PeerAddresses>,
     /// When each node last answered a call.
@@ -52,7 +52,7 @@ struct PeerAddresses {
     found: BTreeMap<NodeId, String>,
     /// Members that have rejoined under a new number, or are being removed by force.
     lost: BTreeSet<NodeId>,
-    /// The channel without a kind is not for Raft, but for lookups.
+    /// The open channels. Those for Raft have a kind, and the one for DNS lookups has `None`.
     channels: HashMap<(NodeId, Option<PeerChannel>), Channel>,
 }
 
@@ -62,7 +62,7 @@ impl PeerAddresses {
     }
 }
 
-impl Dialer {
+impl PeerDialer {
     /// Creates a dialer that uses this node's certificate.
     #[must_use]
     pub(crate) fn new(identity: &Identity) -> Self {
@@ -91,10 +91,13 @@ impl Dialer {
     pub(crate) fn update(&self, addresses: BTreeMap<NodeId, String>) {
         let mut book = self.book.locked();
         let PeerAddresses { addresses: known, found, channels, .. } = &mut *book;
-        let used = |node: &NodeId| found.get(node).or_else(|| known.get(node));
-        let is_unchanged = |node: &NodeId| known.get(node) == addresses.get(node);
-        channels.retain(|(node, _), _| is_unchanged(node) || used(node) == addresses.get(node));
-        found.retain(|node, _| is_unchanged(node));
+        channels.retain(|(node, _), _| {
+            let new = addresses.get(node);
+            let recorded = known.get(node);
+            let in_use = found.get(node).or(recorded);
+            new == recorded || new == in_use
+        });
+        found.retain(|node, _| known.get(node) == addresses.get(node));
         *known = addresses;
     }
 
@@ -116,7 +119,7 @@ impl Dialer {
         self.node_by(node, PeerChannel::Control)
     }
 
-    /// Makes one call to a member. An unknown address and a missed time limit are errors like those of the call itself.
+    /// Makes one call to a member. It also fails if the address is unknown or `limit` passes.
     pub(crate) async fn call<T, Call>(
         &self,
         node: NodeId,
@@ -189,6 +192,7 @@ impl Dialer {
         book.addresses.keys().copied().collect()
     }
 
+    /// Returns the channel that all callers share, and opens it at the first use.
     fn shared(&self, node: NodeId, which: Option<PeerChannel>) -> Option<Channel> {
         let mut book = self.book.locked();
         if let Some(channel) = book.channels.get(&(node, which)) {
@@ -227,7 +231,7 @@ impl Dialer {
     }
 }
 
-impl Dial for Dialer {
+impl Dial for PeerDialer {
     fn nodes(&self) -> Vec<NodeId> {
         self.known()
     }
@@ -273,32 +277,33 @@ fn client_tls(identity: &Identity) -> ClientTlsConfig {
 /// # Errors
 /// If a certificate or the key cannot be used.
 pub(crate) fn server_tls(identity: &Identity) -> Result<Arc<ServerConfig>, PkiError> {
-    let unfit = |error: &dyn std::error::Error| {
-        PkiError::Unfit(format!("the certificates in data/identity cannot be used: {error}"))
-    };
     let provider = Arc::new(aws_lc_rs::default_provider());
     let roots = pki::roots(&identity.ca)?;
     let clients = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
         .allow_unauthenticated()
         .build()
-        .map_err(|error| unfit(&error))?;
+        .map_err(unusable_identity)?;
     let chain = CertificateDer::pem_slice_iter(chain(identity).as_bytes())
         .collect::<Result<_, _>>()
-        .map_err(|error| unfit(&error))?;
-    let key =
-        PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).map_err(|error| unfit(&error))?;
+        .map_err(unusable_identity)?;
+    let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).map_err(unusable_identity)?;
+
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .and_then(|tls| tls.with_client_cert_verifier(clients).with_single_cert(chain, key))
-        .map_err(|error| unfit(&error))?;
+        .map_err(unusable_identity)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Arc::new(config))
 }
 
-/// The TLS server name of a client that takes any node of the cluster. `ppswctl` sent it up to 0.5.0.
+fn unusable_identity(error: impl std::error::Error) -> PkiError {
+    PkiError::Unfit(format!("the certificates in data/identity cannot be used: {error}"))
+}
+
+/// The TLS server name of a client that accepts any node. `ppswctl` sent it up to 0.5.0.
 pub(crate) const ANY_NODE: &str = "any-node.ppswitch.internal";
 
-/// The same for a client that knows what to do with a node that cannot start yet.
+/// Like [`ANY_NODE`], for a client that can also deal with a node that cannot start yet.
 pub(crate) const ANY_NODE_EVEN_WAITING: &str = "any-node-even-waiting.ppswitch.internal";
 
 /// Returns the certificate of this node with those of the CAs. Joining machines check these, and

@@ -28,8 +28,8 @@ const PENDING_KEY: &str = "joining-key.pem";
 /// Time between two tries while the cluster elects a leader.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// Creates a cluster with one node in `data`: the CA, the node's certificate, and credentials for an admin and a
-/// viewer (`ca.pem`, `cert.pem`, `key.pem`) in the folders `admin` and `viewer`.
+/// Creates a cluster with one node in `data`, with its CA and the node's certificate. Writes a
+/// credential (`ca.pem`, `cert.pem`, `key.pem`) into each of the folders `admin` and `viewer`.
 ///
 /// # Errors
 /// If there is an identity already, or a file cannot be written.
@@ -45,9 +45,11 @@ pub async fn init(
     let (authority, ca_key) = Authority::found(&cluster, now)?;
     let key = pki::new_key()?;
     let certificate = authority.sign_node(&pki::request(&key)?, FIRST, now)?;
+
     let ca = authority.certificate();
     credential::store(admin, ca, &authority.operator(Role::Admin, now)?)?;
     credential::store(viewer, ca, &authority.operator(Role::Viewer, now)?)?;
+
     let identity = Identity {
         node: FIRST,
         cluster,
@@ -63,12 +65,14 @@ pub async fn init(
     Ok(())
 }
 
-/// Joins a cluster: checks its CA against the token, then requests a certificate and a node number. After a failure,
-/// the next join gets the same number, as long as `data` is kept. Without `peer`, it asks the node that the token names.
-/// With `machine`, the peer first compares it with the members and connects back, so the caller must be listening.
+/// Joins a cluster: checks its CA against the token, then requests a certificate and a node number.
+/// After a failure, the next join gets the same number, as long as `data` is kept.
+///
+/// Without `peer`, it asks the node that the token names. With `machine`, that node first compares
+/// the machine with the members and connects back to it, so the caller must be listening.
 ///
 /// # Errors
-/// If there is an identity already, the token is invalid or belongs to another cluster, or no node answers.
+/// If there is an identity already, the token is not valid for this cluster, or no node answers.
 pub async fn join(
     data: &Path,
     listen: SocketAddr,
@@ -83,6 +87,7 @@ pub async fn join(
         let why = "the token contains no address; add --peer with the control address of a node";
         PlaneError::Refused(why.to_owned())
     })?;
+
     files::make_private_dir(data)?;
     let key = identity::pending_key(&data.join(PENDING_KEY))?;
     let request = EnrolRequest {
@@ -105,6 +110,7 @@ pub async fn join(
             "{peer} answered with a CA that does not match the token"
         )));
     }
+
     let members = reply
         .members
         .into_iter()
@@ -135,7 +141,7 @@ fn refuse_member(data: &Path) -> Result<(), PlaneError> {
     Ok(())
 }
 
-/// Keeps the `reason` of the last failure.
+/// Repeats the request while the cluster is unavailable, and stores the last failure in `reason`.
 async fn enrol_until_answered(
     peer: &str,
     fingerprint: &str,
@@ -164,20 +170,20 @@ async fn enrol(
     request: &EnrolRequest,
 ) -> Result<EnrolReply, tonic::Status> {
     let tls = ClientTlsConfig::new()
-        // This name is not checked: the verifier accepts every node of the token's cluster, and nothing else.
+        // This name is not checked. The verifier accepts exactly the nodes of the token's cluster.
         .domain_name(dial::ANY_NODE)
         .timeout(limits::CONNECT_TIMEOUT);
-    let channel = dial::endpoint(peer)
-        .and_then(|e| e.tls_config_with_verifier(tls, Arc::new(AnyNode::pinned(fingerprint))))
+    let verifier = Arc::new(AnyNode::pinned(fingerprint));
+    let endpoint = dial::endpoint(peer)
+        .and_then(|endpoint| endpoint.tls_config_with_verifier(tls, verifier))
         .map_err(|error| {
             tonic::Status::invalid_argument(format!(
                 "expected the peer as HOST:PORT, not `{peer}`: {}",
                 deepest(&error)
             ))
-        })?
-        .connect()
-        .await
-        .map_err(|error| not_connected(peer, &error))?;
+        })?;
+
+    let channel = endpoint.connect().await.map_err(|error| not_connected(peer, &error))?;
     let reply = JoinClient::new(channel).enrol(request.clone()).await?;
     Ok(reply.into_inner())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ppsw_base::UnixMs;
 use ppsw_proto::control::{CertificateInfo, StatusReply};
 
-/// Certificates are reported this long before they expire, as by the alert `PpswCertificateExpires`.
+/// How early an expiry is reported. The alert `PpswCertificateExpires` uses the same time.
 const NOTICE: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Returns what is wrong with a certificate, or will soon be.
@@ -18,18 +18,21 @@ pub fn warning(info: &CertificateInfo, now: UnixMs) -> Option<String> {
     if !needs_replacing(info) || expires > now.plus(NOTICE) {
         return None;
     }
+
     let what = subject(info);
+    if expires <= now {
+        return Some(format!("{what} has expired"));
+    }
     let days = expires.since(now).as_secs() / (24 * 3600);
     Some(match days {
-        _ if expires <= now => format!("{what} has expired"),
         0 => format!("{what} expires today"),
         1 => format!("{what} expires in 1 day"),
         days => format!("{what} expires in {days} days"),
     })
 }
 
-/// Whether somebody must act before a certificate expires. Those from ACME may never be valid for much longer than the
-/// notice, so they count only while their renewal has a problem.
+/// Whether somebody must act before a certificate expires. Those from ACME may never be valid for
+/// much longer than [`NOTICE`], so they count only while their renewal has a problem.
 pub(crate) fn needs_replacing(info: &CertificateInfo) -> bool {
     info.expires_ms > 0 && (info.kind != "acme" || !info.problem.is_empty())
 }
@@ -47,17 +50,17 @@ pub fn subject(info: &CertificateInfo) -> String {
     }
 }
 
-/// Returns all certificates without the names of operators. Those of a single node come with its number, unless their
-/// name says it.
+/// Returns all certificates, with the names of operators removed. One that belongs to a single node
+/// comes with that node's number, unless its name contains the number already.
 pub fn public_certificates(
     status: &StatusReply,
 ) -> impl Iterator<Item = (Option<u64>, CertificateInfo)> + '_ {
     let reports = status.nodes.iter().filter_map(|node| node.report.as_ref());
     let of_nodes = reports.flat_map(|report| {
-        let one = |info: &CertificateInfo| {
-            (Some(report.node).filter(|_| info.kind != "node"), info.clone())
-        };
-        report.certificates.iter().map(one)
+        report.certificates.iter().map(|info| {
+            let node = if info.kind == "node" { None } else { Some(report.node) };
+            (node, info.clone())
+        })
     });
     let shared = status.certificates.iter().map(|info| {
         let name = if info.kind == "credential" { "of an operator" } else { info.name.as_str() };

@@ -1,5 +1,5 @@
-//! File access of this crate: small files such as keys, which are replaced atomically, and blobs, which are large,
-//! written in chunks, and never changed.
+//! All file access of this crate. Small files such as keys are replaced atomically. Blobs are
+//! large, are written in chunks, and never change.
 #![allow(clippy::disallowed_methods, reason = "this is the module that owns the crate's files")]
 
 use std::{
@@ -26,7 +26,7 @@ pub(crate) enum Access {
 /// # Errors
 /// The text names the file.
 pub(crate) fn read(path: &Path) -> io::Result<String> {
-    fs::read_to_string(path).map_err(|error| named(path, &error))
+    fs::read_to_string(path).map_err(|error| with_path(path, &error))
 }
 
 /// Like [`read`], but returns `None` if the file does not exist.
@@ -37,29 +37,31 @@ pub(crate) fn read_optional(path: &Path) -> io::Result<Option<String>> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(named(path, &error)),
+        Err(error) => Err(with_path(path, &error)),
     }
 }
 
-/// Replaces a file atomically and durably: after a crash, either the old or the new content is there.
+/// Replaces a file atomically and durably. A crash leaves either the old or the new content.
 ///
 /// # Errors
 /// The text names the file.
 pub(crate) fn write(path: &Path, content: impl AsRef<[u8]>, access: Access) -> io::Result<()> {
+    replace(path, content.as_ref(), access).map_err(|error| with_path(path, &error))
+}
+
+fn replace(path: &Path, content: &[u8], access: Access) -> io::Result<()> {
     let mut fresh = path.as_os_str().to_owned();
     fresh.push(".new");
     let fresh = Path::new(&fresh);
     let mode = if access == Access::Secret { 0o600 } else { 0o644 };
-    let put = || -> io::Result<()> {
-        let _ = fs::remove_file(fresh);
-        let mut file =
-            fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(fresh)?;
-        file.write_all(content.as_ref())?;
-        file.sync_all()?;
-        fs::rename(fresh, path)?;
-        sync_parent(path)
-    };
-    put().map_err(|error| named(path, &error))
+
+    // A crash may have left this file behind, possibly with other permissions.
+    let _ = fs::remove_file(fresh);
+    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(fresh)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    fs::rename(fresh, path)?;
+    sync_parent(path)
 }
 
 /// Creates a directory that only its owner can access, with its parents.
@@ -68,11 +70,11 @@ pub(crate) fn write(path: &Path, content: impl AsRef<[u8]>, access: Access) -> i
 /// The text names the directory.
 pub(crate) fn make_private_dir(path: &Path) -> io::Result<()> {
     if let Some(parent) = path.parent() {
-        fs::create_dir_all(parent).map_err(|error| named(parent, &error))?;
+        fs::create_dir_all(parent).map_err(|error| with_path(parent, &error))?;
     }
     match fs::DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
-        other => other.map_err(|error| named(path, &error)),
+        other => other.map_err(|error| with_path(path, &error)),
     }
 }
 
@@ -81,7 +83,7 @@ pub(crate) fn make_private_dir(path: &Path) -> io::Result<()> {
 /// # Errors
 /// The text names the directory. Fails if the new name is a directory that is not empty.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to).and_then(|()| sync_parent(to)).map_err(|error| named(to, &error))
+    fs::rename(from, to).and_then(|()| sync_parent(to)).map_err(|error| with_path(to, &error))
 }
 
 /// Removes a file if it exists.
@@ -90,12 +92,12 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
 /// All but `NotFound`.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(named(path, &error)),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(with_path(path, &error)),
         _ => Ok(()),
     }
 }
 
-/// Lists the names in a directory that begin with `prefix`. Returns none if the directory does not exist.
+/// Lists the names in a directory that begin with `prefix`. A missing directory counts as empty.
 ///
 /// # Errors
 /// The text names the directory.
@@ -103,11 +105,11 @@ pub(crate) fn names(dir: &Path, prefix: &str) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(named(dir, &error)),
+        Err(error) => return Err(with_path(dir, &error)),
     };
     let mut found = Vec::new();
     for entry in entries {
-        let name = entry.map_err(|error| named(dir, &error))?.file_name();
+        let name = entry.map_err(|error| with_path(dir, &error))?.file_name();
         found.extend(name.into_string().ok().filter(|name| name.starts_with(prefix)));
     }
     found.sort();
@@ -118,7 +120,7 @@ pub(crate) fn names(dir: &Path, prefix: &str) -> io::Result<Vec<String>> {
 pub(crate) struct Incoming {
     file: fs::File,
     path: PathBuf,
-    named: bool,
+    is_finished: bool,
 }
 
 impl Incoming {
@@ -127,8 +129,8 @@ impl Incoming {
     /// # Errors
     /// The text names the file.
     pub(crate) fn create(path: PathBuf) -> io::Result<Self> {
-        let file = fs::File::create(&path).map_err(|error| named(&path, &error))?;
-        Ok(Self { file, path, named: false })
+        let file = fs::File::create(&path).map_err(|error| with_path(&path, &error))?;
+        Ok(Self { file, path, is_finished: false })
     }
 
     /// Appends a chunk.
@@ -136,7 +138,7 @@ impl Incoming {
     /// # Errors
     /// The text names the file.
     pub(crate) fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
-        self.file.write_all(chunk).map_err(|error| named(&self.path, &error))
+        self.file.write_all(chunk).map_err(|error| with_path(&self.path, &error))
     }
 
     /// Syncs the content and renames the file. The new name is durable after [`sync_dir`].
@@ -144,16 +146,16 @@ impl Incoming {
     /// # Errors
     /// The text names the file.
     pub(crate) fn finish(mut self, to: &Path) -> io::Result<()> {
-        self.file.sync_data().map_err(|error| named(&self.path, &error))?;
-        fs::rename(&self.path, to).map_err(|error| named(to, &error))?;
-        self.named = true;
+        self.file.sync_data().map_err(|error| with_path(&self.path, &error))?;
+        fs::rename(&self.path, to).map_err(|error| with_path(to, &error))?;
+        self.is_finished = true;
         Ok(())
     }
 }
 
 impl Drop for Incoming {
     fn drop(&mut self) {
-        if !self.named {
+        if !self.is_finished {
             let _ = fs::remove_file(&self.path);
         }
     }
@@ -164,7 +166,7 @@ impl Drop for Incoming {
 /// # Errors
 /// The text names the directory.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
-    fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| named(dir, &error))
+    fs::File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| with_path(dir, &error))
 }
 
 /// Reads a file of at most `bytes_max` bytes.
@@ -172,17 +174,15 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
 /// # Errors
 /// The text names the file.
 pub(crate) fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
-    let all = || -> io::Result<Vec<u8>> {
-        let mut file = fs::File::open(path)?;
-        let length = file.metadata()?.len();
-        if length > bytes_max {
-            return Err(io::Error::other(format!("{length} bytes; at most {bytes_max} are read")));
-        }
-        let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or(0));
-        file.read_to_end(&mut bytes)?;
-        Ok(bytes)
-    };
-    all().map_err(|error| named(path, &error))
+    let (mut file, length) = open(path)?;
+    if length > bytes_max {
+        let error = io::Error::other(format!("{length} bytes; at most {bytes_max} are read"));
+        return Err(with_path(path, &error));
+    }
+
+    let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or(0));
+    file.read_to_end(&mut bytes).map_err(|error| with_path(path, &error))?;
+    Ok(bytes)
 }
 
 /// Opens a file for reading, and returns its length too.
@@ -190,12 +190,9 @@ pub(crate) fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
 /// # Errors
 /// The text names the file.
 pub(crate) fn open(path: &Path) -> io::Result<(fs::File, u64)> {
-    let open = || -> io::Result<(fs::File, u64)> {
-        let file = fs::File::open(path)?;
-        let length = file.metadata()?.len();
-        Ok((file, length))
-    };
-    open().map_err(|error| named(path, &error))
+    let file = fs::File::open(path).map_err(|error| with_path(path, &error))?;
+    let metadata = file.metadata().map_err(|error| with_path(path, &error))?;
+    Ok((file, metadata.len()))
 }
 
 /// Returns the length of a file. `None` if it does not exist.
@@ -209,11 +206,9 @@ pub(crate) fn length(path: &Path) -> Option<u64> {
 /// # Errors
 /// The text names the file.
 pub(crate) fn touch(path: &Path, now: UnixMs) -> io::Result<()> {
-    let touch = || {
-        let file = fs::File::options().append(true).open(path)?;
-        file.set_modified(UNIX_EPOCH + Duration::from_millis(now.0))
-    };
-    touch().map_err(|error| named(path, &error))
+    let time = UNIX_EPOCH + Duration::from_millis(now.0);
+    let file = fs::File::options().append(true).open(path);
+    file.and_then(|file| file.set_modified(time)).map_err(|error| with_path(path, &error))
 }
 
 /// Returns when a file was last written or needed.
@@ -236,7 +231,7 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     }
 }
 
-fn named(path: &Path, error: &io::Error) -> io::Error {
+fn with_path(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
@@ -248,7 +243,7 @@ pub fn write_secret_file(path: &Path, content: &[u8]) -> io::Result<()> {
     write(path, content, Access::Secret)
 }
 
-/// Replaces a file atomically and durably by one that everybody can read, as far as the umask allows.
+/// Replaces a file atomically and durably by one that everybody can read, if the umask allows.
 ///
 /// # Errors
 /// If it cannot be written. Then the old file stays.

@@ -45,7 +45,8 @@ impl<T> NodeHooks for T where
 
 /// The functions by which the control plane drains a node.
 pub trait DrainHooks: Send + Sync + 'static {
-    /// Starts or ends a drain. A draining node is not ready, refuses new sessions, and finishes running transactions.
+    /// Starts or ends a drain. A draining node is not ready, refuses new sessions, and finishes
+    /// running transactions.
     fn set_draining(&self, draining: bool);
     /// Returns the number of SMTP sessions with an open transaction.
     fn open_transactions(&self) -> usize;
@@ -75,12 +76,13 @@ pub struct Unanswered {
 /// The functions by which a node finds its own faults, and does work that another node cannot.
 #[async_trait]
 pub trait HealingHooks: Send + Sync + 'static {
-    /// Tests the resolver, the scanners that have failed here, and those with these names. Returns the results that are
-    /// compared with those of the peers, if the node has any.
+    /// Tests the resolver, the scanners that have failed here, and those with these names. Returns
+    /// the results that are compared with those of the peers, if the node has any.
     async fn check_services(&self, _scanners: &[String], _has_peers: bool) -> Vec<pb::SelfCheck> {
         Vec::new()
     }
-    /// Returns the faults that mail has revealed. Strangers can cause these, so the node does not stand aside for them.
+    /// Returns the faults that mail has revealed. Strangers can cause these, so the node does not
+    /// stand aside for them.
     fn faults(&self) -> Vec<pb::NodeFault> {
         Vec::new()
     }
@@ -95,7 +97,7 @@ pub trait HealingHooks: Send + Sync + 'static {
     /// Connects to a mail server as for this node's own mail. Also returns the name to greet with.
     ///
     /// # Errors
-    /// `NetworkUnreachable` if this node has no route or no such source address, or else the error of the network.
+    /// `NetworkUnreachable` without a route or this source address, or else the network's error.
     async fn connect(
         &self,
         _egress: &pb::Egress,
@@ -117,9 +119,9 @@ pub trait StatusHooks: Send + Sync + 'static {
     }
     /// Returns the outcomes of all nodes in each hour of the last week.
     fn traffic_hours(&self) -> crate::flow::usual::Hours {
-        <_>::default()
+        crate::flow::usual::Hours::default()
     }
-    /// Returns the results of the steps on which mail depends, together with the mail that waits for them.
+    /// Returns how the steps that mail depends on have fared, with the mail that waits for them.
     fn flow_steps(&self, _waiting: &crate::flow::evidence::ByStep) -> Vec<pb::StepReport> {
         Vec::new()
     }
@@ -141,7 +143,7 @@ pub trait StatusHooks: Send + Sync + 'static {
     fn has_soft_bounce_option(&self) -> bool {
         false
     }
-    /// Returns the results of deliveries since the process started. The spool counts accepted messages.
+    /// Returns the results of this process's deliveries. The spool counts accepted messages.
     fn delivered(&self) -> pb::Totals;
     /// Returns the certificates that mail clients see, and the CAs for theirs.
     fn certificates(&self) -> Vec<pb::CertificateInfo> {
@@ -168,8 +170,8 @@ pub trait SharedStateHooks: Send + Sync + 'static {
     fn apply_update(&self, update: pb::ClientNews) {
         let _ = update;
     }
-    /// Returns everything that the node knows about a topic of shared state, in pages. `None` if the topic is unknown,
-    /// or the node is still starting.
+    /// Returns everything that the node knows about a topic of shared state, in pages. Returns
+    /// `None` if the topic is unknown, or the node is still starting.
     async fn snapshot(&self, _topic: &str) -> Option<Vec<pb::ClientNews>> {
         None
     }
@@ -210,7 +212,7 @@ pub trait QueueHooks: Send + Sync + 'static {
     fn scheduler_state(&self, _partition: PartitionId, _message: MessageId) -> pb::SchedulerState {
         pb::SchedulerState::Unspecified
     }
-    /// Returns a function that explains why a message has not been tried, if a destination is the reason.
+    /// Returns a function that says why a message is untried, if its destination is the reason.
     fn why_waiting(&self) -> Box<dyn Fn(MessageId) -> Option<String> + Send + Sync> {
         Box::new(|_| None)
     }
@@ -243,7 +245,7 @@ pub trait QueueHooks: Send + Sync + 'static {
     ) -> Result<pb::ProgramEnd, String> {
         Err("this node runs no programs".to_owned())
     }
-    /// Returns who records what happens to the messages of all partitions.
+    /// Returns the observer that records what happens to the messages of all partitions.
     fn observer(&self) -> Option<Arc<dyn Observer>> {
         None
     }
@@ -276,15 +278,15 @@ pub trait ConfigurationHooks: Send + Sync + 'static {
     ) -> Result<pb::ChangeUserReply, HookError> {
         Err(HookError::Starting)
     }
-    /// Compiles the files of a version into a configuration, on a thread of its own because large tables take
-    /// seconds. Unchanged tables are shared with other configurations.
+    /// Compiles the files of a version into a configuration. This uses a thread of its own, because
+    /// large tables take seconds. Unchanged tables are shared with other configurations.
     ///
     /// # Errors
     /// The errors in the files, or why they cannot be read.
     async fn compile(&self, files: Files) -> Result<Arc<dyn Compiled>, CompileError>;
     /// Returns the running configuration. `None` while the node starts.
     fn running(&self) -> Option<Arc<dyn Compiled>>;
-    /// Compares `new` with the running configuration, for samples of these partitions and of the mail log.
+    /// Compares `new` with the running configuration, on samples of the queue and the mail log.
     ///
     /// # Errors
     /// The node is starting.
@@ -303,7 +305,7 @@ pub trait ConfigurationHooks: Send + Sync + 'static {
     fn grace_has_deferred(&self) -> bool {
         false
     }
-    /// Compares two contents of a file, with at most `limit` changed entries. `None` stands for a missing file.
+    /// Lists up to `limit` differences between two contents of a file. `None` is a missing file.
     fn diff(
         &self,
         path: &str,
@@ -388,7 +390,7 @@ pub trait DiagnosticHooks: Send + Sync + 'static {
         request: pb::RouteRequest,
         files: Option<Files>,
     ) -> Result<pb::RouteReply, HookError>;
-    /// Streams the dialogue of matching SMTP sessions, until the stream is dropped or its time is up.
+    /// Streams the dialogue of matching SMTP sessions, until it is dropped or its time is up.
     ///
     /// # Errors
     /// See [`HookError`].
@@ -417,7 +419,7 @@ pub trait DiagnosticHooks: Send + Sync + 'static {
     ) -> Result<Box<dyn DryRun>, HookError>;
 }
 
-/// The gaps in the configuration of a node's listeners. The node is not ready until they are filled.
+/// The gaps in the configuration of a node's listeners, which keep the node from being ready.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Unconfigured {
     /// There is no policy at all.
@@ -475,8 +477,8 @@ pub trait Compiled: Any + Send + Sync {
     }
     /// Returns the number of entries in the table at a path.
     fn entries_of(&self, path: &str) -> u64;
-    /// Returns a configuration in which a table of a domain or list has another content. The cost depends only on the
-    /// size of that table. Blocks.
+    /// Returns a configuration in which a table of a domain or list has another content. The cost
+    /// depends only on the size of that table. Blocks.
     ///
     /// # Errors
     /// The errors in the content.
@@ -501,7 +503,7 @@ pub trait Compiled: Any + Send + Sync {
     fn synonyms(&self, name: &str) -> Vec<String> {
         vec![name.to_owned()]
     }
-    /// Returns the entries that record who comes and goes if `after` replaces this configuration.
+    /// Returns the entries that record the added and removed users if `after` replaces this one.
     /// If `edited` names tables, no others differ. Blocks.
     fn turnover(&self, _after: &dyn Compiled, _edited: &[String], _moment: Moment) -> Vec<Entry> {
         Vec::new()
@@ -510,11 +512,13 @@ pub trait Compiled: Any + Send + Sync {
     async fn revived_by(&self, _earlier: &dyn Compiled) -> Vec<String> {
         Vec::new()
     }
-    /// Returns the times at which 0.5.0 may have taken somebody with a new password for a newcomer. Blocks.
+    /// Returns the times at which release 0.5.0 may have mistaken a user with a new password for a
+    /// new user. Blocks.
     fn doubtful_arrivals(&self) -> BTreeSet<u64> {
         BTreeSet::new()
     }
-    /// Returns the entries that free the mail of these people. `push` has the versions before and after that time. It is
+    /// Returns the entries that release the mail which was withheld at one of the
+    /// [`Self::doubtful_arrivals`]. `push` has the versions before and after that time. It is
     /// `None` if only `users/passwd` was changed then. Blocks.
     fn free_withheld_mail(&self, _at_ms: u64, _push: Option<[&dyn Compiled; 2]>) -> Vec<Entry> {
         Vec::new()

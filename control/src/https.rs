@@ -3,10 +3,44 @@
 use std::fmt;
 
 use ppsw_proto::control as pb;
-use rustls::pki_types::{CertificateDer, pem::PemObject};
+use rustls::pki_types::{
+    CertificateDer,
+    pem::{self, PemObject},
+};
 use zeroize::Zeroizing;
 
 use crate::limits;
+
+const LABEL_BYTES_MAX: usize = 63;
+
+/// What is wrong with the settings of a fetched domain.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SettingsError {
+    #[error("expected a domain of a-z, 0-9, `-`, `_` and dots, not {0:?}")]
+    Domain(String),
+    #[error("{0}")]
+    Url(String),
+    #[error("expected a user name of 1 to {max} bytes without `:`, not {user:?}")]
+    User { user: String, max: usize },
+    #[error("expected a password of 1 to {max} bytes, saw {bytes}")]
+    PasswordLength { bytes: usize, max: usize },
+    #[error("the password contains a control character")]
+    PasswordCharacter,
+    #[error("a CA file has at most {} bytes", limits::CA_PEM_BYTES_MAX)]
+    CaTooLong,
+    #[error("the CA file is not a PEM file: {0}")]
+    CaNotPem(pem::Error),
+    #[error("a certificate of the CA file cannot be used: {0}")]
+    CaUnusable(rustls::Error),
+    #[error("the CA file has no certificate; expected PEM")]
+    CaEmpty,
+}
+
+impl From<SettingsError> for tonic::Status {
+    fn from(error: SettingsError) -> Self {
+        Self::invalid_argument(error.to_string())
+    }
+}
 
 /// A password. It is never logged, and its memory is wiped.
 pub struct Password(Zeroizing<String>);
@@ -28,16 +62,15 @@ impl Password {
         &self.0
     }
 
-    /// # Errors
-    /// If it does not fit into an HTTP header.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    /// Checks that the password fits into an HTTP header.
+    pub(crate) fn check(&self) -> Result<(), SettingsError> {
         if self.0.is_empty() || self.0.len() > limits::PASSWORD_BYTES_MAX {
             let max = limits::PASSWORD_BYTES_MAX;
-            return Err(format!("expected a password of 1 to {max} bytes, saw {}", self.0.len()));
+            return Err(SettingsError::PasswordLength { bytes: self.0.len(), max });
         }
         // RFC 7617 section 2.
         if self.0.chars().any(char::is_control) {
-            return Err("the password contains a control character".to_owned());
+            return Err(SettingsError::PasswordCharacter);
         }
         Ok(())
     }
@@ -99,57 +132,53 @@ impl fmt::Debug for Url {
 }
 
 /// Checks the settings of a domain, except the password.
-///
-/// # Errors
-/// The first error, for the operator.
-pub(crate) fn check(request: &pb::SetHttpsRequest) -> Result<Url, String> {
+pub(crate) fn check(request: &pb::SetHttpsRequest) -> Result<Url, SettingsError> {
     check_domain(&request.domain)?;
-    let url = Url::parse(&request.url)?;
+    let url = Url::parse(&request.url).map_err(SettingsError::Url)?;
     let user = &request.user;
     // RFC 7617 section 2: the first colon ends the user name.
     if user.is_empty()
         || user.len() > limits::NAME_BYTES_MAX
         || user.chars().any(|c| c == ':' || c.is_control())
     {
-        return Err(format!(
-            "expected a user name of 1 to {} bytes without `:`, not {user:?}",
-            limits::NAME_BYTES_MAX
-        ));
-    }
-    if request.ca_pem.len() > limits::CA_PEM_BYTES_MAX {
-        return Err(format!("a CA file has at most {} bytes", limits::CA_PEM_BYTES_MAX));
+        return Err(SettingsError::User { user: user.clone(), max: limits::NAME_BYTES_MAX });
     }
     if !request.ca_pem.is_empty() {
-        let certificates = CertificateDer::pem_slice_iter(request.ca_pem.as_bytes())
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(|error| format!("the CA file is not a PEM file: {error}"))?;
-        let mut roots = rustls::RootCertStore::empty();
-        for certificate in &certificates {
-            roots
-                .add(certificate.clone())
-                .map_err(|error| format!("a certificate of the CA file cannot be used: {error}"))?;
-        }
-        if certificates.is_empty() {
-            return Err("the CA file has no certificate; expected PEM".to_owned());
-        }
+        check_ca(&request.ca_pem)?;
     }
     Ok(url)
 }
 
-/// # Errors
-/// If a managed domain cannot have this name.
-pub(crate) fn check_domain(domain: &str) -> Result<(), String> {
-    let label = |label: &str| {
-        !label.is_empty()
-            && label.len() <= 63
-            && label
-                .bytes()
-                .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-_".contains(&b))
-    };
-    if domain.len() <= limits::NAME_BYTES_MAX && domain.split('.').all(label) {
+fn check_ca(pem: &str) -> Result<(), SettingsError> {
+    if pem.len() > limits::CA_PEM_BYTES_MAX {
+        return Err(SettingsError::CaTooLong);
+    }
+    let certificates = CertificateDer::pem_slice_iter(pem.as_bytes())
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(SettingsError::CaNotPem)?;
+    if certificates.is_empty() {
+        return Err(SettingsError::CaEmpty);
+    }
+
+    let mut roots = rustls::RootCertStore::empty();
+    for certificate in certificates {
+        roots.add(certificate).map_err(SettingsError::CaUnusable)?;
+    }
+    Ok(())
+}
+
+/// Checks that a managed domain can have this name.
+pub(crate) fn check_domain(domain: &str) -> Result<(), SettingsError> {
+    if domain.len() <= limits::NAME_BYTES_MAX && domain.split('.').all(is_label) {
         return Ok(());
     }
-    Err(format!("expected a domain of a-z, 0-9, `-`, `_` and dots, not {domain:?}"))
+    Err(SettingsError::Domain(domain.to_owned()))
+}
+
+fn is_label(label: &str) -> bool {
+    !label.is_empty()
+        && label.len() <= LABEL_BYTES_MAX
+        && label.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'))
 }
 
 #[cfg(test)]
@@ -195,7 +224,7 @@ mod tests {
             ("www.x.example/a", "not a valid URL"),
             ("https://", "not a valid URL"),
         ] {
-            let why = told(url).unwrap_err();
+            let why = told(url).unwrap_err().to_string();
             assert!(why.contains(expected) && !why.contains("hunter2"), "{url}: {why}");
         }
         assert!(told(&format!("https://x.example/{}", "a".repeat(limits::URL_BYTES_MAX))).is_err());
@@ -207,7 +236,7 @@ mod tests {
         let with = |change: &dyn Fn(&mut pb::SetHttpsRequest)| {
             let mut request = good.clone();
             change(&mut request);
-            check(&request).err()
+            check(&request).err().map(|error| error.to_string())
         };
         assert_eq!(with(&|_| {}), None);
         for domain in ["", "D.example", "../x", "a..b", ".a", "a b", "a/b"] {

@@ -1,5 +1,7 @@
-//! The identity of a node in `data/identity/`, written by `init` or `join`, and the address book, with which the node
-//! finds the others before the control group answers. Only certificates and the CA's key change later.
+//! The files in `data/identity/`.
+//!
+//! The *identity* is written by `init` or `join`, and only its certificates and the CA's key change
+//! later. The *address book* lets the node find the others before the control group answers.
 
 use std::{
     collections::BTreeMap,
@@ -46,8 +48,8 @@ pub struct AddressBook {
     pub drained: bool,
     /// This node has had replicas. Without its log, it must not start under the same number.
     pub started: bool,
-    /// This node has initialised its home partition. It must never do so again, because others may have the partition
-    /// now.
+    /// This node has initialised its home partition. It must never do so again, because other nodes
+    /// may have the partition now.
     #[serde(default)]
     pub home_made: bool,
     /// Revision of the newest known state. Older states are ignored.
@@ -65,6 +67,7 @@ pub struct Address {
     pub control: String,
 }
 
+/// The content of `identity.json`.
 #[derive(Serialize, Deserialize)]
 struct Record {
     version: u32,
@@ -118,8 +121,10 @@ impl Identity {
         self.store_as(&dir(data), data, book)
     }
 
-    /// Replaces the certificates and the CA's key, as far as they differ from `before`. The order of the files matters:
-    /// `ca.pem` has the certificate for either key of the CA, so a crash leaves files that fit together.
+    /// Replaces the certificates and the CA's key, as far as they differ from `before`.
+    ///
+    /// `ca.pem` is written first. It has a certificate for both the old and the new key of the CA,
+    /// so a crash leaves files that fit together.
     ///
     /// # Errors
     /// If a file cannot be written.
@@ -155,26 +160,26 @@ impl Identity {
     pub(crate) fn store_as(&self, name: &Path, data: &Path, book: &AddressBook) -> io::Result<()> {
         let fresh = data.join("identity.new");
         files::make_private_dir(&fresh)?;
-        let put = |name: &str, text: &str, access| files::write(&fresh.join(name), text, access);
-        put("ca.pem", &self.ca, Access::Public)?;
-        put("cert.pem", &self.certificate, Access::Public)?;
-        put("key.pem", &self.key, Access::Secret)?;
+        files::write(&fresh.join("ca.pem"), &self.ca, Access::Public)?;
+        files::write(&fresh.join("cert.pem"), &self.certificate, Access::Public)?;
+        files::write(&fresh.join("key.pem"), &self.key, Access::Secret)?;
         if let Some(ca_key) = &self.ca_key {
-            put("ca-key.pem", ca_key, Access::Secret)?;
+            files::write(&fresh.join("ca-key.pem"), ca_key, Access::Secret)?;
         }
+
         let record = Record {
             version: VERSION,
             node: self.node,
             cluster: self.cluster.clone(),
             founder: self.founder,
         };
-        put("members.json", &json(book)?, Access::Public)?;
-        put("identity.json", &json(&record)?, Access::Public)?;
+        files::write(&fresh.join("members.json"), json(book)?, Access::Public)?;
+        files::write(&fresh.join("identity.json"), json(&record)?, Access::Public)?;
         files::rename(&fresh, name)
     }
 }
 
-/// Returns the cluster and the number of the node with this data directory, if its files still say so.
+/// Returns the cluster and the node that a data directory belongs to, if that can still be read.
 #[must_use]
 pub fn of_data(data: &Path) -> Option<(String, NodeId)> {
     let text = files::read_optional(&dir(data).join("identity.json")).ok()??;
@@ -237,8 +242,8 @@ impl AddressBook {
     }
 }
 
-/// Returns the key of an unfinished join, or creates one. The cluster recognises the machine by its key, so that a repeated
-/// request gets the same node number.
+/// Returns the key of an unfinished join, or creates one. The cluster recognises the machine by its
+/// key, so that a repeated request gets the same node number.
 pub(crate) fn pending_key(path: &Path) -> Result<String, PlaneError> {
     if let Some(key) = files::read_optional(path)? {
         return Ok(key);

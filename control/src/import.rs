@@ -1,7 +1,7 @@
 //! Adds messages of another cluster to the queue (`ppswd salvage --into`).
 //!
-//! All go to one partition, which refuses a message that it has imported before. So that this holds when that partition
-//! changes, all others are asked first, as far as they have a leader.
+//! All messages go to one partition, which refuses those that it has imported before. An earlier
+//! run may have chosen another partition, so all partitions that have a leader are asked first.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -41,7 +41,8 @@ pub(crate) async fn find(
         ));
     }
     state.require_level(IMPORT_LEVEL).map_err(Status::unavailable)?;
-    formers(&request)?;
+    former_ids(&request)?;
+
     let mut ids = BTreeSet::new();
     let nodes: Vec<NodeId> = state.members.keys().copied().collect();
     let mut partitions = Vec::new();
@@ -49,9 +50,11 @@ pub(crate) async fn find(
         ids.extend(reply.ids);
         partitions.extend(reply.partitions);
     }
-    let is_silent = |id: &&PartitionId| !partitions.iter().any(|found| found.partition == **id);
-    let silent: Vec<PartitionId> = state.partitions.keys().filter(is_silent).copied().collect();
-    // A node of this cluster has only what the others had, too. But a silent partition delivers nothing.
+    let mut silent: Vec<PartitionId> = state.partitions.keys().copied().collect();
+    silent.retain(|id| partitions.iter().all(|found| found.partition != *id));
+
+    // The cluster already has the messages in a log of its own, unless a recovery has lost them.
+    // Those of a silent partition are imported anyway, because it delivers nothing.
     if request.cluster == context.identity().cluster && !request.diverged {
         let known = request.messages.iter().filter(|message| {
             let pb::FormerMessage { partition, term, index, .. } = **message;
@@ -59,6 +62,7 @@ pub(crate) async fn find(
         });
         ids.extend(known.map(|message| message.id.clone()));
     }
+
     let into = choose(&state, &partitions)?;
     Ok(pb::FindImportedReply {
         ids: ids.into_iter().collect(),
@@ -70,16 +74,16 @@ pub(crate) async fn find(
 
 /// Returns the first partition that stays and can remember more messages.
 fn choose(state: &State, partitions: &[pb::PartitionImports]) -> Result<PartitionId, Status> {
-    let staying = || partitions.iter().filter(|found| !state.is_orphan(found.partition));
-    if staying().next().is_none() {
+    let staying: Vec<_> =
+        partitions.iter().filter(|found| !state.is_orphan(found.partition)).collect();
+    if staying.is_empty() {
         return Err(Status::unavailable(
             "no partition has a leader that could take the mail: start more nodes, or run `ppswd recover` if they are lost",
         ));
     }
-    let has_room = |found: &&pb::PartitionImports| {
-        usize::try_from(found.remembered).is_ok_and(|remembered| remembered < IMPORTS_MAX)
-    };
-    staying().filter(has_room).map(|found| found.partition).min().ok_or_else(|| {
+
+    let with_room = staying.into_iter().filter(|found| found.remembered < IMPORTS_MAX as u64);
+    with_room.map(|found| found.partition).min().ok_or_else(|| {
         Status::resource_exhausted(format!(
             "each partition has imported {IMPORTS_MAX} messages within 30 days, which is the limit: add nodes"
         ))
@@ -103,7 +107,7 @@ pub(crate) async fn find_here(
     context: &Context,
     request: &pb::FindImportedRequest,
 ) -> Result<pb::FindImportedReply, Status> {
-    let formers = formers(request)?;
+    let formers = former_ids(request)?;
     let is_own = request.cluster == context.identity().cluster;
     let mut reply = pb::FindImportedReply::default();
     // Without a lease, another node may have imported more.
@@ -124,24 +128,29 @@ pub(crate) async fn find_here(
 /// Whether a partition has a message of its own cluster, or has the entry that brought it.
 async fn has(partition: &Partition, id: MessageId, message: &pb::FormerMessage) -> bool {
     // A process that went back in time may have used an id twice.
-    let is_same = |received: u64| message.received_ms.is_none_or(|theirs| theirs == received);
-    if partition.get(id).is_some_and(|queued| is_same(queued.envelope.received.0)) {
+    if let Some(queued) = partition.get(id)
+        && message.received_ms.is_none_or(|received| received == queued.envelope.received.0)
+    {
         return true;
     }
-    match message.checksum.filter(|_| message.partition == partition.id()) {
-        Some(checksum) => partition.has_applied(message.index, checksum).await,
-        None => false,
+    match message.checksum {
+        Some(checksum) if message.partition == partition.id() => {
+            partition.has_applied(message.index, checksum).await
+        }
+        _ => false,
     }
 }
 
-fn formers(request: &pb::FindImportedRequest) -> Result<Vec<Former>, Status> {
+/// Parses the ids that the messages had in their former cluster.
+fn former_ids(request: &pb::FindImportedRequest) -> Result<Vec<Former>, Status> {
     if request.messages.len() > MESSAGES_MAX {
         return Err(Status::invalid_argument(format!("expected at most {MESSAGES_MAX} messages")));
     }
-    let former = |message: &pb::FormerMessage| {
-        Ok(Former { cluster: request.cluster.clone(), id: read_id(&message.id)? })
-    };
-    request.messages.iter().map(former).collect()
+    let mut ids = Vec::new();
+    for message in &request.messages {
+        ids.push(Former { cluster: request.cluster.clone(), id: read_id(&message.id)? });
+    }
+    Ok(ids)
 }
 
 fn read_id(text: &str) -> Result<MessageId, Status> {
@@ -175,7 +184,8 @@ pub(crate) async fn send(
 ) -> Result<pb::ImportReply, Status> {
     let leader = leader(context, partition).await;
     let client = leader.and_then(|leader| context.dialer.node_by(leader, PeerChannel::Bulk));
-    Ok(client.ok_or_else(|| away(partition))?.import(pieces).await?.into_inner())
+    let mut client = client.ok_or_else(|| no_leader(partition))?;
+    Ok(client.import(pieces).await?.into_inner())
 }
 
 /// Returns the node that leads a partition.
@@ -184,9 +194,8 @@ async fn leader(context: &Context, partition: PartitionId) -> Option<NodeId> {
         return replica.group().leader();
     }
     for node in context.state().partitions.get(&partition)? {
-        let report = context.report_of(*node).await;
-        let groups = report.into_iter().flat_map(|report| report.groups);
-        if groups.into_iter().any(|group| group.id == partition && group.leads) {
+        let Some(report) = context.report_of(*node).await else { continue };
+        if report.groups.iter().any(|group| group.id == partition && group.leads) {
             return Some(*node);
         }
     }
@@ -215,23 +224,20 @@ pub(crate) async fn here(
 ) -> Result<pb::ImportReply, Status> {
     let pb::ImportHead { partition, cluster, id, record } = head;
     let import = Import::read(&cluster, read_id(&id)?, record).map_err(Status::invalid_argument)?;
-    let there = context.spool.get(partition).ok_or_else(|| away(partition))?;
-    if there.has_imported(import.former()) {
+    let replica = context.spool.get(partition).ok_or_else(|| no_leader(partition))?;
+    if replica.has_imported(import.former()) {
         return Ok(pb::ImportReply::default());
     }
-    let failed = |error: AcceptError| match error {
-        AcceptError::TooLarge { .. } => Status::invalid_argument(error.to_string()),
-        AcceptError::NoSpace => Status::resource_exhausted(error.to_string()),
-        _ => Status::unavailable(error.to_string()),
-    };
-    let mut writer = context.spool.begin_in(partition).map_err(failed)?;
-    let (new, mut bytes) = (writer.id(), 0);
+
+    let mut writer = context.spool.begin_in(partition).map_err(not_accepted)?;
+    let new = writer.id();
+    let mut bytes = 0;
     while let Some(chunk) = next(&mut chunks).await? {
         bytes += chunk.content.len() as u64;
         if bytes > import.body_bytes() {
             break;
         }
-        writer.write(&chunk.content).await.map_err(failed)?;
+        writer.write(&chunk.content).await.map_err(not_accepted)?;
     }
     if bytes != import.body_bytes() {
         return Err(Status::invalid_argument(format!(
@@ -239,17 +245,28 @@ pub(crate) async fn here(
             import.body_bytes()
         )));
     }
-    match writer.import(&import, COMMIT_TIMEOUT).await.map_err(failed)? {
+
+    match writer.import(&import, COMMIT_TIMEOUT).await.map_err(not_accepted)? {
         Reply::Done | Reply::Value(_) => {
             context.hooks.imported(new, &import);
             Ok(pb::ImportReply { id: new.to_string() })
         }
-        Reply::Refused(_) if there.has_imported(import.former()) => Ok(pb::ImportReply::default()),
+        Reply::Refused(_) if replica.has_imported(import.former()) => {
+            Ok(pb::ImportReply::default())
+        }
         // Another leader has aborted the upload.
         Reply::Refused(why) => Err(Status::unavailable(why)),
     }
 }
 
-fn away(partition: PartitionId) -> Status {
+fn not_accepted(error: AcceptError) -> Status {
+    match error {
+        AcceptError::TooLarge { .. } => Status::invalid_argument(error.to_string()),
+        AcceptError::NoSpace => Status::resource_exhausted(error.to_string()),
+        _ => Status::unavailable(error.to_string()),
+    }
+}
+
+fn no_leader(partition: PartitionId) -> Status {
     Status::unavailable(format!("partition {partition} has no leader at the moment"))
 }

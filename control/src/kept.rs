@@ -1,5 +1,5 @@
-//! The copies that a node keeps of replicas which had diverged: the directories `log.kept-GROUP-TIME` in its data
-//! directory (docs/internals/consensus.md, "Diverged replicas").
+//! The copies that a node keeps of diverged replicas. They are the directories
+//! `log.kept-GROUP-TIME` in its data directory (docs/internals/consensus.md, "Diverged replicas").
 
 use std::{io, path::Path};
 
@@ -34,13 +34,19 @@ pub fn is_copy(dir: &Path) -> bool {
 /// If the directory cannot be read.
 pub fn list(data: &Path) -> io::Result<Vec<pb::KeptCopy>> {
     let prefix = format!("log.{PREFIX}");
-    let describe = |name: String| {
-        let group = name.strip_prefix(&prefix)?.split_once('-')?.0.parse().ok()?;
+    let mut copies = Vec::new();
+    for name in files::names(data, &prefix)? {
+        let Some(group) = group_in_name(&name, &prefix) else { continue };
         let path = data.join(name);
         let has_mail = group != CONTROL_GROUP && !files::exists(&path.join(QUEUED));
-        Some(pb::KeptCopy { group, path: path.display().to_string(), has_mail })
-    };
-    Ok(files::names(data, &prefix)?.into_iter().filter_map(describe).collect())
+        copies.push(pb::KeptCopy { group, path: path.display().to_string(), has_mail });
+    }
+    Ok(copies)
+}
+
+fn group_in_name(name: &str, prefix: &str) -> Option<GroupId> {
+    let (group, _time) = name.strip_prefix(prefix)?.split_once('-')?;
+    group.parse().ok()
 }
 
 /// Records that the mail of a copy is in the queue again.
@@ -53,15 +59,20 @@ pub(crate) fn mark_queued(copy: &Path) -> io::Result<()> {
 #[must_use]
 pub fn describe(kept: &pb::KeptCopy) -> String {
     let pb::KeptCopy { group, path, has_mail } = kept;
-    match (*group, has_mail) {
-        (CONTROL_GROUP, _) => format!(
-            "it had committed entries that the control group lacks: when the cluster works again, repeat recent changes, and delete {path}"
-        ),
-        (_, true) => format!(
-            "it had committed entries that partition {group} lacks: their mail is being queued again from {path}"
-        ),
-        (_, false) => format!(
-            "it had committed entries that partition {group} lacks: their mail was queued again, so repeat recent holds and drops, and delete {path}"
-        ),
+    if *group == CONTROL_GROUP {
+        format!(
+            "it had committed entries that the control group lacks: when the cluster works again, \
+             repeat recent changes, and delete {path}"
+        )
+    } else if *has_mail {
+        format!(
+            "it had committed entries that partition {group} lacks: their mail is being queued \
+             again from {path}"
+        )
+    } else {
+        format!(
+            "it had committed entries that partition {group} lacks: their mail was queued again, \
+             so repeat recent holds and drops, and delete {path}"
+        )
     }
 }

@@ -1,13 +1,16 @@
-//! The control plane: membership of the cluster, placement of partitions, drains, versions of policy and tables, and
-//! the gRPC services between nodes and for operators.
+//! The control plane: membership of the cluster, placement of partitions, drains, versions of
+//! policy and tables, and the gRPC services between nodes and for operators.
 //!
 //! Layers, from the bottom:
 //!
 //! * [`pki`], [`token`]: certificates and join tokens;
-//! * [`state`]: the state machine of the control group, and what follows from its state. It does no I/O;
-//! * [`flow`], [`report`]: the verdict on the flow of mail, and the results of commands. They do no I/O either;
-//! * [`identity`], `credential`, [`kept`], `dial`, `reach`: the files of nodes and operators, and connections to other nodes;
-//! * `context`: data that all parts of a running node share, with its version store and event log. It starts nothing;
+//! * [`state`]: the state machine of the control group, and what follows from it, without I/O;
+//! * [`flow`], [`report`]: the verdict on the flow of mail, and the results of commands, also
+//!   without I/O;
+//! * [`identity`], `credential`, [`kept`], `dial`, `reach`: the files of nodes and operators, and
+//!   connections to other nodes;
+//! * `context`: data that all parts of a running node share, with its version store and event log.
+//!   It starts nothing;
 //! * `reconcile`, [`versions`], `events`, `serve`: the parts that run;
 //! * [`Plane`]: the public handle, which starts and stops the parts. They never use it.
 //!

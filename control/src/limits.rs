@@ -1,17 +1,17 @@
-//! Limits that several files share, with their reasons. A limit of a single file is at the top of that file.
+//! Limits that several files share. A limit that only one file uses is at the top of that file.
 
 use std::time::Duration;
 
 // === the cluster ===
 
-/// Voters of the control group. Five survive the loss of two nodes; more would only make commits slower.
+/// Voters of the control group. Five survive the loss of two nodes, and more would slow commits.
 pub const CONTROL_VOTERS_MAX: usize = 5;
 
 /// Default number of voters of a partition, which survives the loss of one node.
 pub const PARTITION_VOTERS: usize = 3;
 
-/// Other nodes take the votes of one that is silent for this long. This is longer than a reboot, which is not worth copying replicas, and
-/// much shorter than the time in which a second node is likely to fail.
+/// Other nodes take the votes of one that is silent for this long. This is longer than a reboot,
+/// which is not worth copying replicas, and too short for a second failure to be likely.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(10 * 60);
 
 /// Highest number of a node: it has two base-62 digits in a message id.
@@ -28,11 +28,11 @@ pub const HANDOVER_RETRY: Duration = Duration::from_secs(3);
 /// Time to connect to a node, including TLS.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A connection ends when the peer's kernel has acknowledged nothing for this long. On a long link, that allows for a packet
-/// which is lost twice.
+/// A connection ends when the peer's kernel has acknowledged nothing for this long. On a long link,
+/// that allows for a packet which is lost twice.
 pub const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(3);
 
-/// After how long without a message a connection sends an HTTP/2 ping, and how long the answer may take.
+/// How long a connection is idle before it sends an HTTP/2 ping, and how long the answer may take.
 #[derive(Clone, Copy, Debug)]
 pub struct KeepAlive {
     pub interval: Duration,
@@ -47,12 +47,14 @@ pub const KEEP_ALIVE_CALLS: KeepAlive =
 pub const KEEP_ALIVE_FILES: KeepAlive =
     KeepAlive { interval: Duration::from_secs(1), timeout: Duration::from_secs(15) };
 
-/// For connections with entries, and for the server. A ping may wait behind a frame of [`FRAME_BYTES`], which takes half a minute
-/// on a long link that loses packets. Appends have their own time limit, and [`UNACKNOWLEDGED_MAX`] finds a dead peer.
+/// For connections with entries, and for the server. A ping may wait behind a frame of
+/// [`FRAME_BYTES`], which takes half a minute on a long link that loses packets. Appends have their
+/// own time limit, and [`UNACKNOWLEDGED_MAX`] finds a dead peer.
 pub const KEEP_ALIVE_ENTRIES: KeepAlive =
     KeepAlive { interval: Duration::from_secs(3), timeout: Duration::from_secs(60) };
 
-/// HTTP/2 flow-control window. The largest appends (4 × 256 KiB for each of several messages) must fit in.
+/// The HTTP/2 flow-control window. It must hold the largest appends, which have 4 × 256 KiB for
+/// each of several messages.
 pub const WINDOW_BYTES: u32 = 8 << 20;
 
 /// Largest HTTP/2 frame. Large frames need fewer wake-ups for each append.
@@ -64,17 +66,20 @@ pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Time to commit a command of the control group: enough for several elections of 2 s.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a node waits until it knows a state that others have already applied. Several times `RECONCILE_INTERVAL`, after
-/// which it asks for the state anyway, because the node may be overloaded.
+/// How long a node waits to learn of a state that others have already applied. It asks for the
+/// state every [`RECONCILE_INTERVAL`], and gets several such rounds in case it is overloaded.
 pub const STATE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time for a node to report its status. With a longer one, `ppswctl status` would seem to hang when a node is down.
+/// Time for a node to report its status. It is short, so that `ppswctl status` does not seem to
+/// hang when a node is down.
 pub const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Time for a node to lend shares of rate limits. Sessions do not wait this long, but whatever a node lends after it is lost.
+/// Time for a node to lend shares of rate limits. Sessions do not wait this long, but whatever a
+/// node lends after it is lost.
 pub const BORROW_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Time for a voter to show that it stores entries and reaches the others. One that needs longer would make clients wait.
+/// Time for a voter to show that it stores entries and reaches the others. One that needs longer
+/// would make clients wait.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The different addresses of each kind that the check of a new version keeps.
@@ -83,7 +88,7 @@ pub const IMPACT_ADDRESSES_MAX: usize = 20;
 /// Time for a node's check of its disk, resolver or scanner. It allows for a second name server.
 pub const SELF_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time for a second attempt to connect to a mail server. It is short, because every dead host costs it.
+/// Time for a second attempt to connect to a mail server. It is short, as every dead host costs it.
 pub const SECOND_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time for a node to send the next page of its queue.
@@ -95,7 +100,7 @@ pub const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Largest certificate request. Anybody who can connect may send one.
 pub const CSR_BYTES_MAX: usize = 16 << 10;
 
-/// How long nodes keep the message history: longer than most questions about a message take to come up.
+/// How long nodes keep the message history. Most questions about a message come up sooner.
 pub const HISTORY_AGE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Longest time for which events can be watched.
@@ -124,7 +129,7 @@ pub const PASSWORD_BYTES_MAX: usize = 1024;
 /// CA certificates of one domain: three or four of them fit.
 pub const CA_PEM_BYTES_MAX: usize = 16 << 10;
 
-/// Text of a problem with a fetched file, or of all remarks about it: as much as a notification shows.
+/// Longest text about the problems of a fetched file. A notification shows no more than this.
 pub const PROBLEM_BYTES_MAX: usize = 8 << 10;
 
 // === versions of policy and tables ===
@@ -144,7 +149,8 @@ pub const PATH_BYTES_MAX: usize = 300;
 /// User tables in one change: all tables of a domain and of some lists.
 pub const CHANGE_PATHS_MAX: usize = 100;
 
-/// Largest edit in the journal: some hundred lines with their history. A larger one replaces whole files.
+/// Largest edit in the journal, which is some hundred lines with their history. A larger one
+/// replaces whole files.
 pub const EDIT_BYTES_MAX: usize = 128 << 10;
 
 /// Size of the journal. It is folded at a quarter of this, so it only fills up if folding fails.
@@ -162,10 +168,11 @@ pub const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Operators who upload files to one node at the same time.
 pub const UPLOADS_MAX: usize = 4;
 
-/// Time until a majority has prepared a version: a gigabyte over a slow network, compiled on a busy machine.
+/// Time for a majority to prepare a version. It allows for a gigabyte that is sent over a slow
+/// network and compiled on a busy machine.
 pub const PREPARE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// How long a node keeps a prepared version that is not activated. By then, the push has been given up.
+/// How long a node keeps a prepared version that is not activated. By then, the push has given up.
 pub const PREPARED_LIFETIME: Duration = Duration::from_secs(600);
 
 /// How long a node keeps a blob that nothing refers to, so that an interrupted push can go on.

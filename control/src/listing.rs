@@ -12,7 +12,8 @@ use crate::{
     state::{Pattern, lock_text},
 };
 
-/// The `expires` of every message, because scripts read it. `given_up` is the real time.
+/// The fixed lifetime behind the field `expires`, which only remains because scripts read it. The
+/// field `given_up` has the real time.
 const MESSAGE_LIFETIME: Duration = Duration::from_secs(5 * 24 * 3600);
 
 /// Reason of a message that the queue verb `hold` holds.
@@ -30,12 +31,16 @@ pub fn item(
     let held = lock.is_some() || message.state == MessageState::Held;
     let lock = lock.map(lock_text).unwrap_or_default();
     let quarantine = envelope.quarantine.as_ref().filter(|_| held);
-    let reason = match quarantine {
-        _ if !held => String::new(),
-        _ if !lock.is_empty() => lock.clone(),
-        Some(quarantine) => quarantine.reason.clone(),
-        None => BY_OPERATOR.to_owned(),
+    let reason = if !held {
+        String::new()
+    } else if !lock.is_empty() {
+        lock.clone()
+    } else if let Some(quarantine) = quarantine {
+        quarantine.reason.clone()
+    } else {
+        BY_OPERATOR.to_owned()
     };
+
     let next = message.recipients.iter().filter(|r| r.is_open()).map(|r| r.next_due).min();
     let next = next.map(|due| due.max(message.not_before)).filter(|_| !held);
     pb::QueueItem {
@@ -45,7 +50,7 @@ pub fn item(
         received_ms: envelope.received.0,
         next_retry_ms: next.map_or(0, |due| due.0),
         expires_ms: envelope.received.plus(MESSAGE_LIFETIME).0,
-        // Only the policy knows.
+        // This depends on the policy, so a running node fills it in.
         given_up_ms: 0,
         size: message.size,
         state: if held { "held" } else { "queued" }.to_owned(),
@@ -96,7 +101,7 @@ fn recipient(attempt: &Attempt) -> pb::QueueRecipient {
     }
 }
 
-/// The fields that scripts see.
+/// Describes a message for scripts.
 #[must_use]
 pub fn item_json(item: &pb::QueueItem) -> Value {
     let recipients = item.recipients.iter().map(|r| {
@@ -104,12 +109,11 @@ pub fn item_json(item: &pb::QueueItem) -> Value {
             "address": r.address,
             "state": r.state,
             "attempts": r.attempts,
-            "last_error": (!r.last_error.is_empty()).then_some(&r.last_error),
+            "last_error": non_empty(&r.last_error),
             "next_retry": rfc3339(r.next_due_ms),
         })
     });
     let origin = item.origin.clone().unwrap_or_default();
-    let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     json!({
         "id": item.id,
         "sender": item.sender,
@@ -124,17 +128,21 @@ pub fn item_json(item: &pb::QueueItem) -> Value {
         "node": item.node,
         "partition": item.partition,
         "unconfirmed": item.unconfirmed,
-        "user": given(&origin.authenticated),
-        "sent_by": given(&item.sent_by),
-        "author": given(&item.author),
+        "user": non_empty(&origin.authenticated),
+        "sent_by": non_empty(&item.sent_by),
+        "author": non_empty(&item.author),
         "signs": item.signs,
-        "label": given(&item.label),
-        "client": given(address(&origin.client)),
-        "client_name": given(&origin.client_name),
-        "lock": given(&item.lock),
-        "reason": given(&item.reason),
+        "label": non_empty(&item.label),
+        "client": non_empty(address(&origin.client)),
+        "client_name": non_empty(&origin.client_name),
+        "lock": non_empty(&item.lock),
+        "reason": non_empty(&item.reason),
         "score": item.score,
     })
+}
+
+fn non_empty(text: &str) -> Option<&str> {
+    if text.is_empty() { None } else { Some(text) }
 }
 
 /// The address of a client, without its port.
@@ -144,16 +152,20 @@ pub fn address(client: &str) -> &str {
     address.trim_start_matches('[').trim_end_matches(']')
 }
 
-/// Lines for people: the message, and its recipients that are left to deliver. A delivered one is shown only if it was
-/// asked for.
+/// Describes a message for people, with a line for each recipient. A delivered recipient is shown
+/// only if it matches `asked`.
 #[must_use]
 pub fn item_lines(item: &pb::QueueItem, now_ms: u64, asked: Option<&Pattern>) -> String {
-    let held = match item.reason.as_str() {
-        _ if item.state != "held" => String::new(),
-        "" | BY_OPERATOR => " *** held ***".to_owned(),
-        _ if !item.lock.is_empty() => " *** held ***".to_owned(),
-        reason => format!(" *** held *** {reason}"),
+    let shows_reason =
+        item.lock.is_empty() && !item.reason.is_empty() && item.reason != BY_OPERATOR;
+    let held = if item.state != "held" {
+        String::new()
+    } else if shows_reason {
+        format!(" *** held *** {}", item.reason)
+    } else {
+        " *** held ***".to_owned()
     };
+
     let mut lines = format!(
         "{:>7} {:>9} {} <{}>{}{}",
         span(now_ms.saturating_sub(item.received_ms)),
@@ -183,7 +195,7 @@ pub fn span(milliseconds: u64) -> String {
     }
 }
 
-/// RFC 3339 in UTC; `null` for 0.
+/// Formats a time as RFC 3339 in UTC. The time 0 becomes `null`.
 #[must_use]
 pub fn rfc3339(unix_ms: u64) -> Value {
     let time =

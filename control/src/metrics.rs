@@ -1,4 +1,4 @@
-//! Descriptions of the metrics of the control plane. `docs/reference/metrics.md` repeats them word for word.
+//! Describes the control plane's metrics. `docs/reference/metrics.md` repeats the texts verbatim.
 
 pub(crate) mod gauges;
 

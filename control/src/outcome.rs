@@ -1,5 +1,7 @@
-//! Outcomes of delivery attempts on their way to the node that leads the partition. The log has another encoding of
-//! an outcome, but the released version 0.1.0 only understands this one between nodes.
+//! Forwards the outcome of a delivery attempt to the node that leads its partition.
+//!
+//! Outcomes are encoded differently here than in the log, because release 0.1.0 only understands
+//! this encoding between nodes.
 
 use std::time::Duration;
 
@@ -18,16 +20,35 @@ use ppsw_spool::{
 use prost::Message as _;
 use tokio::time::sleep;
 
-use crate::{context::Context, dial::Client};
+use crate::context::Context;
 
 /// Time between two tries while the partition has no leader.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Time for one node to record an outcome.
-const TRY: Duration = Duration::from_secs(5);
+const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Records an outcome with the leader of its partition, however often that changes. The caller sets the deadline.
-/// Recording an outcome twice is harmless.
+/// Why an outcome cannot be encoded for another node, or decoded.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum WireError {
+    #[error("an outcome that creates a long or held message cannot be forwarded")]
+    NotForwardable,
+    #[error("no outcome")]
+    NoOutcome,
+    #[error("a message without an envelope")]
+    NoEnvelope,
+    #[error("expected a message id, not {0:?}")]
+    InvalidId(String),
+    #[error("a result with a verdict of a newer version")]
+    UnknownVerdict,
+    #[error("a reason that cannot be read: {0}")]
+    InvalidReason(prost::DecodeError),
+    #[error("an invalid provenance: {0}")]
+    InvalidProvenance(String),
+}
+
+/// Records an outcome with the leader of its partition, however often that changes. The caller sets
+/// the deadline. Recording an outcome twice is harmless.
 ///
 /// # Errors
 /// If the outcome has something that cannot be forwarded.
@@ -35,7 +56,7 @@ pub(crate) async fn forward(
     context: &Context,
     partition: PartitionId,
     outcome: &Outcome,
-) -> Result<(), String> {
+) -> Result<(), WireError> {
     let wire = to_proto(outcome)?;
     let mut hint = None;
     loop {
@@ -43,7 +64,7 @@ pub(crate) async fn forward(
         let candidates =
             leader.map_or_else(|| wanted_voters(context, partition), |leader| vec![leader]);
         for node in candidates {
-            match record_at(context, node, partition, (outcome, &wire)).await {
+            match record_at(context, node, partition, outcome, &wire).await {
                 Ok(()) => return Ok(()),
                 Err(leader) => hint = leader,
             }
@@ -63,9 +84,9 @@ pub(crate) async fn record(
     context: &Context,
     request: pb::RecordRequest,
     deadline: Duration,
-) -> Result<pb::RecordReply, String> {
+) -> Result<pb::RecordReply, WireError> {
     use pb::record_reply::Result as Wire;
-    let outcome = from_proto(request.outcome.ok_or("no outcome")?)?;
+    let outcome = from_proto(request.outcome.ok_or(WireError::NoOutcome)?)?;
     let result = match context.spool.get(request.partition) {
         None => Wire::NotLeader(0),
         Some(partition) => match partition.record(outcome, deadline).await {
@@ -84,17 +105,20 @@ fn wanted_voters(context: &Context, partition: PartitionId) -> Vec<NodeId> {
     context.state().partitions.get(&partition).cloned().unwrap_or_default()
 }
 
+/// Tries to record an outcome at one node, which may be this one.
+///
 /// # Errors
 /// The current leader, if it is known.
 async fn record_at(
     context: &Context,
     node: NodeId,
     partition: PartitionId,
-    (outcome, wire): (&Outcome, &pb::Outcome),
+    outcome: &Outcome,
+    wire: &pb::Outcome,
 ) -> Result<(), Option<NodeId>> {
     if node == context.node {
         let here = context.spool.get(partition).ok_or(None)?;
-        return match here.record(outcome.clone(), TRY).await {
+        return match here.record(outcome.clone(), RECORD_TIMEOUT).await {
             Ok(()) => Ok(()),
             Err(RecordError::Propose(ProposeError::NotLeader { leader })) => {
                 Err(leader.filter(|n| *n != context.node))
@@ -102,35 +126,31 @@ async fn record_at(
             Err(_) => Err(None),
         };
     }
+
     let request = pb::RecordRequest {
         partition,
         outcome: Some(wire.clone()),
-        deadline_ms: u32::try_from(TRY.as_millis()).unwrap_or(u32::MAX),
+        deadline_ms: u32::try_from(RECORD_TIMEOUT.as_millis()).unwrap_or(u32::MAX),
     };
-    let call = |mut client: Client| async move { client.record(request).await };
-    match context.dialer.call(node, TRY, call).await.map_err(|_| None)?.result {
+    let call = context
+        .dialer
+        .call(node, RECORD_TIMEOUT, |mut client| async move { client.record(request).await });
+    match call.await.map_err(|_| None)?.result {
         Some(pb::record_reply::Result::Done(_)) => {
             metrics::counter!("ppsw_forwarded_outcomes_total").increment(1);
             Ok(())
         }
-        Some(pb::record_reply::Result::NotLeader(leader)) => {
-            Err((leader != 0 && leader != node).then_some(leader))
+        Some(pb::record_reply::Result::NotLeader(leader)) if leader != 0 && leader != node => {
+            Err(Some(leader))
         }
         _ => Err(None),
     }
 }
 
 /// Decodes an outcome.
-fn from_proto(outcome: pb::Outcome) -> Result<Outcome, String> {
+fn from_proto(outcome: pb::Outcome) -> Result<Outcome, WireError> {
     let results = outcome.results.into_iter().map(read_result).collect::<Result<_, _>>()?;
-    let creates = outcome
-        .creates
-        .into_iter()
-        .map(|created| {
-            let envelope = created.envelope.ok_or("a message without an envelope")?;
-            Ok(Created::new(read_id(&created.id)?, read_envelope(envelope)?, created.content))
-        })
-        .collect::<Result<_, String>>()?;
+    let creates = outcome.creates.into_iter().map(read_created).collect::<Result<_, _>>()?;
     Ok(Outcome {
         message: read_id(&outcome.message)?,
         results,
@@ -143,7 +163,7 @@ fn from_proto(outcome: pb::Outcome) -> Result<Outcome, String> {
 }
 
 /// Encodes an outcome. Fails rather than leave out what this format cannot say.
-fn to_proto(outcome: &Outcome) -> Result<pb::Outcome, String> {
+fn to_proto(outcome: &Outcome) -> Result<pb::Outcome, WireError> {
     Ok(pb::Outcome {
         message: outcome.message.to_string(),
         results: outcome.results.iter().map(write_result).collect(),
@@ -163,10 +183,14 @@ fn write_obsolete(FinalAddress { recipient, address }: FinalAddress) -> pb::Obso
     pb::ObsoleteWait { recipient, address }
 }
 
-fn write_created(created: &Created) -> Result<pb::CreatedMessage, String> {
+fn read_created(created: pb::CreatedMessage) -> Result<Created, WireError> {
+    let envelope = created.envelope.ok_or(WireError::NoEnvelope)?;
+    Ok(Created::new(read_id(&created.id)?, read_envelope(envelope)?, created.content))
+}
+
+fn write_created(created: &Created) -> Result<pb::CreatedMessage, WireError> {
     let content = created.content().filter(|_| created.envelope.quarantine.is_none());
-    let content =
-        content.ok_or("an outcome that creates a long or held message cannot be forwarded")?;
+    let content = content.ok_or(WireError::NotForwardable)?;
     Ok(pb::CreatedMessage {
         id: created.id.to_string(),
         envelope: Some(write_envelope(&created.envelope)),
@@ -174,8 +198,8 @@ fn write_created(created: &Created) -> Result<pb::CreatedMessage, String> {
     })
 }
 
-fn read_id(text: &str) -> Result<MessageId, String> {
-    text.parse().map_err(|_| format!("expected a message id, not {text:?}"))
+fn read_id(text: &str) -> Result<MessageId, WireError> {
+    text.parse().map_err(|_| WireError::InvalidId(text.to_owned()))
 }
 
 fn write_result(result: &Delivered) -> pb::AddressResult {
@@ -200,16 +224,16 @@ fn write_result(result: &Delivered) -> pb::AddressResult {
     }
 }
 
-fn read_result(result: pb::AddressResult) -> Result<Delivered, String> {
+fn read_result(result: pb::AddressResult) -> Result<Delivered, WireError> {
     use pb::address_result::Verdict as Wire;
     let verdict = match result.verdict() {
         Wire::Delivered => Verdict::Delivered,
         Wire::Failed => Verdict::Failed,
         Wire::Deferred => Verdict::Deferred { next_due: UnixMs(result.next_due_ms) },
-        Wire::Unspecified => return Err("a result with a verdict of a newer version".to_owned()),
+        Wire::Unspecified => return Err(WireError::UnknownVerdict),
     };
     let reason = result.reason.map(ppsw_proto::queue::Reason::decode).transpose();
-    let mut reason = reason.map_err(|error| format!("a reason that cannot be read: {error}"))?;
+    let mut reason = reason.map_err(WireError::InvalidReason)?;
     Ok(Delivered {
         recipient: result.recipient,
         address: result.address,
@@ -277,9 +301,9 @@ fn write_envelope(envelope: &Envelope) -> pb::Envelope {
     }
 }
 
-fn read_envelope(envelope: pb::Envelope) -> Result<Envelope, String> {
+fn read_envelope(envelope: pb::Envelope) -> Result<Envelope, WireError> {
     let provenance = envelope.provenance.as_deref().map(decode_provenance).transpose();
-    let provenance = provenance.map_err(|error| format!("an invalid provenance: {error}"))?;
+    let provenance = provenance.map_err(|error| WireError::InvalidProvenance(error.to_string()))?;
     let recipients = envelope
         .recipients
         .into_iter()
@@ -314,7 +338,7 @@ fn read_envelope(envelope: pb::Envelope) -> Result<Envelope, String> {
     })
 }
 
-/// Also used for queue listings.
+/// Encodes where a message came from. Queue listings use this too.
 pub(crate) fn write_origin(origin: Origin) -> pb::Origin {
     pb::Origin {
         client: origin.client,

@@ -1,4 +1,4 @@
-//! The public handle of a node's control plane. It starts and stops all other parts; none of them imports it.
+//! The public handle of a node's control plane. It starts and stops all parts, and none imports it.
 
 mod help_desk;
 mod substitutes;
@@ -41,13 +41,15 @@ use crate::{
         Context, PlaneOptions,
         recall::{member, recall},
     },
-    dial::{self, Client, Dialer},
+    dial::{self, PeerDialer},
     error::{PlaneError, copy_of_running},
     events::{EventKind, EventLog, observe},
     hooks::{HookError, NodeHooks},
     https::Password,
     identity::{AddressBook, Identity},
-    limits, metrics, outcome, reach,
+    limits, metrics, outcome,
+    pki::Peer,
+    reach,
     reconcile::{
         agent::Agent, census, certificates, checkup, clocks, drain, health, rescue, search, witness,
     },
@@ -65,7 +67,8 @@ use crate::{
     tunnel,
     versions::{
         self, File, NewContents, NewLines, Stamp, VersionError, active, change, edit, files, fold,
-        follow, reissued, store::VersionStore,
+        follow, reissued,
+        store::{RunningVersion, VersionStore},
     },
 };
 
@@ -75,7 +78,7 @@ const STRANGERS_MAX: usize = 16;
 /// Time for each part to finish its running work while the node stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The control group normally starts within this time, and then the real server gets all connections.
+/// If the control group needs longer than this to start, a temporary server answers meanwhile.
 const START_TIME: Duration = Duration::from_secs(2);
 
 /// The control plane of a node. Clones share it.
@@ -103,9 +106,10 @@ impl Plane {
         let store = VersionStore::open(&options.data)?;
         let ran = active::load_or_none(&options.data);
         let server_tls = dial::server_tls(&identity)?;
-        let dialer = Arc::new(Dialer::new(&identity));
+        let dialer = Arc::new(PeerDialer::new(&identity));
         dialer.update(book.members.iter().map(|m| (m.id, m.control.clone())).collect());
         refuse_copy(identity.node, &options, &book, &dialer).await?;
+
         let disk_of_checkpoints = Arc::clone(&disk);
         let log = open_log(&options, disk).await?;
         let carried = log.groups();
@@ -117,11 +121,12 @@ impl Plane {
                 identity.node,
             )));
         }
+
         let node = identity.node;
         let checkpoints = open_checkpoints(&options, disk_of_checkpoints, node, &log);
         let groups =
             Groups::new(node, log, Arc::clone(&clock), Arc::clone(&dialer) as _, options.timing);
-        // The address is taken before any group runs: a node that others cannot reach must not become a leader.
+        // Bind before any group runs, because a node that others cannot reach must not lead.
         let mut listener = serve::listen(options.listen)?;
         let machine = Arc::new(ControlMachine::default());
         let (stranger, strangers) = mpsc::channel(STRANGERS_MAX);
@@ -137,7 +142,8 @@ impl Plane {
         let waiting =
             Waiting::new(node, Arc::clone(&guard), Arc::clone(&server_tls), Arc::clone(&dialer));
         let control = open_control(&groups, &machine, &waiting, &mut listener).await?;
-        // The address book may be older than the log. Former members must not be asked for anything.
+
+        // The address book may be older than the log, and former members must not be contacted.
         let known = machine.watch().borrow().clone();
         let members = book.members.iter().filter(|member| !known.has_left(member.id));
         dialer.update(members.map(|m| (m.id, m.control.clone())).collect());
@@ -146,6 +152,7 @@ impl Plane {
         let http = options.http.map(|address| address.to_string()).unwrap_or_default();
         let own = pb::Member { http, ..member(node, options.listen.to_string()) };
         let recalled = Arc::new(recall(&control, &book, own, &partitions).await);
+
         let spool = Spool::with_options(
             node,
             groups.clone(),
@@ -171,6 +178,7 @@ impl Plane {
         if book.drained {
             hooks.set_draining(true);
         }
+
         let started = clock.now();
         let founder = identity.founder;
         metrics::describe();
@@ -208,43 +216,17 @@ impl Plane {
             stop: CancellationToken::new(),
             closed: CancellationToken::new(),
         });
+
         let served = tokio::spawn(serve::run(Arc::clone(&context), guard, listener));
         if founder && let Err(error) = context.control.initialise(&[node]).await {
-            let refused =
-                || PlaneError::Refused(format!("the control group cannot start: {error}"));
-            return Err(context.groups.log().failure().map_or_else(refused, PlaneError::Log));
+            return Err(match context.groups.log().failure() {
+                Some(failure) => PlaneError::Log(failure),
+                None => PlaneError::Refused(format!("the control group cannot start: {error}")),
+            });
         }
-        let agent = tokio::spawn(Agent::new(Arc::clone(&context), book).run());
-        let health = tokio::spawn(health::run(Arc::clone(&context)));
-        let census = tokio::spawn(census::run(Arc::clone(&context)));
-        let tables = tokio::spawn(follow::run(Arc::clone(&context), ran));
-        let clocks = tokio::spawn(clocks::run(Arc::clone(&context)));
-        let checkup = tokio::spawn(checkup::run(Arc::clone(&context)));
-        let folds = tokio::spawn(fold::run(Arc::clone(&context)));
-        let reissued = tokio::spawn(reissued::run(Arc::clone(&context)));
-        let events = tokio::spawn(observe::run(Arc::clone(&context)));
-        let gauges = tokio::spawn(metrics::gauges::run(Arc::clone(&context)));
-        let certificates = tokio::spawn(certificates::run(Arc::clone(&context), strangers));
-        let witness = tokio::spawn(witness::run(Arc::clone(&context)));
-        let rescue = tokio::spawn(rescue::run(Arc::clone(&context)));
-        let search = tokio::spawn(search::run(Arc::clone(&context)));
-        let tasks = vec![
-            agent,
-            health,
-            census,
-            tables,
-            clocks,
-            checkup,
-            folds,
-            reissued,
-            events,
-            gauges,
-            certificates,
-            witness,
-            rescue,
-            search,
-            served,
-        ];
+
+        let mut tasks = spawn_tasks(&context, book, ran, strangers);
+        tasks.push(served);
         let context = Opaque::new(context);
         Ok(Self { context, views: Views::default(), tasks: Arc::new(Mutex::new(tasks)) })
     }
@@ -273,22 +255,26 @@ impl Plane {
         self.context.draining()
     }
 
-    /// Returns why this node should not get new connections, for example because it is draining or does not lead its
-    /// home partition. If there are no reasons, the node is ready.
+    /// Returns why this node should not get new connections, for example because it is draining or
+    /// does not lead its home partition. If there are no reasons, the node is ready.
     #[must_use]
     pub fn not_ready(&self) -> Vec<String> {
-        // This is for load balancers. For operators, it is no problem of the node.
-        let witness = self.context.is_witness().then(|| "this node is a witness".to_owned());
-        self.context.not_ready().iter().map(ToString::to_string).chain(witness).collect()
+        let mut reasons: Vec<String> =
+            self.context.not_ready().iter().map(ToString::to_string).collect();
+        // Only load balancers get this reason. For operators, being a witness is not a problem.
+        if self.context.is_witness() {
+            reasons.push("this node is a witness".to_owned());
+        }
+        reasons
     }
 
-    /// Returns a view of the whole cluster, which all callers share for some seconds. Nodes that do not answer in
-    /// time are missing in it. `None` if the process is about to end.
+    /// Returns a view of the whole cluster, which all callers share for some seconds. It lacks the
+    /// nodes that do not answer in time. Returns `None` if the process is about to end.
     pub async fn view(&self) -> Option<Arc<ClusterView>> {
         self.views.get(&self.context).await
     }
 
-    /// Returns the nodes that share rate limits, this one included. It is alone until all nodes can do that.
+    /// Returns the nodes that share rate limits. Until all nodes support that, it is only this one.
     #[must_use]
     pub fn sharing(&self) -> Vec<NodeId> {
         let state = self.context.state();
@@ -304,8 +290,8 @@ impl Plane {
         self.context.state().require_level(level).is_ok()
     }
 
-    /// Tells the other nodes what clients have done here, if all of them can learn that. Nodes that do not answer in
-    /// time miss it. Returns those that have answered.
+    /// Tells the other nodes what clients have done here, if all of them support that. Returns the
+    /// nodes that have answered in time. The others miss the update.
     pub async fn broadcast(&self, update: pb::ClientNews) -> Vec<NodeId> {
         if self.context.state().require_level(BROADCAST_LEVEL).is_err() {
             return Vec::new();
@@ -314,16 +300,20 @@ impl Plane {
         let tell = others.map(|node| {
             let update = update.clone();
             async move {
-                let call = |mut client: Client| async move { client.learn_clients(update).await };
-                self.context.dialer.call(node, limits::REPORT_TIMEOUT, call).await.ok()?;
+                let call = self.context.dialer.call(
+                    node,
+                    limits::REPORT_TIMEOUT,
+                    |mut client| async move { client.learn_clients(update).await },
+                );
+                call.await.ok()?;
                 Some(node)
             }
         });
         join_all(tell).await.into_iter().flatten().collect()
     }
 
-    /// Asks another node for everything that it knows about a topic of shared state. The caller limits the time and
-    /// the number of pages.
+    /// Asks another node for everything that it knows about a topic of shared state. The caller
+    /// limits the time and the number of pages.
     ///
     /// # Errors
     /// The node cannot be reached, is still starting, or is too old.
@@ -332,29 +322,31 @@ impl Plane {
         node: NodeId,
         topic: &str,
     ) -> Result<impl Stream<Item = Result<pb::ClientNews, PlaneError>> + use<>, PlaneError> {
-        let failed = |status: tonic::Status| PlaneError::Peer(status.to_string());
-        let unknown = || PlaneError::Peer(format!("the address of node {node} is unknown"));
-        let mut client = self.context.dialer.node(node).ok_or_else(unknown)?;
+        let Some(mut client) = self.context.dialer.node(node) else {
+            return Err(PlaneError::Peer(format!("the address of node {node} is unknown")));
+        };
         let pages = client.snapshot(pb::SnapshotRequest { topic: topic.to_owned() }).await;
-        Ok(pages.map_err(failed)?.into_inner().map_err(failed))
+        Ok(pages.map_err(peer_error)?.into_inner().map_err(peer_error))
     }
 
-    /// Borrows events of shared rate limits from another node, and gives others back. Returns `None` if it does not
-    /// answer in time.
+    /// Borrows events of shared rate limits from another node, and gives others back. Returns
+    /// `None` if it does not answer in time.
     pub async fn borrow_shares(
         &self,
         node: NodeId,
         shares: Vec<pb::RateShare>,
     ) -> Option<pb::BorrowReply> {
         let call =
-            |mut client: Client| async move { client.borrow(pb::BorrowRequest { shares }).await };
-        self.context.dialer.call(node, limits::BORROW_TIMEOUT, call).await.ok()
+            self.context.dialer.call(node, limits::BORROW_TIMEOUT, |mut client| async move {
+                client.borrow(pb::BorrowRequest { shares }).await
+            });
+        call.await.ok()
     }
 
-    /// Records an outcome with the leader of its partition, after `Replica::record` returned `NotLeader`.
+    /// Records an outcome with its partition's leader, after `Replica::record` said `NotLeader`.
     ///
     /// # Errors
-    /// If no node confirmed it within `deadline`. It may still be recorded, so forward the same outcome again.
+    /// If no node confirmed it in time. It may still be recorded, so retry with the same outcome.
     pub async fn forward_outcome(
         &self,
         partition: PartitionId,
@@ -367,11 +359,11 @@ impl Plane {
                 "no leader of partition {partition} recorded the outcome within {deadline:?}"
             ))
         })?;
-        forwarded.map_err(PlaneError::Refused)
+        forwarded.map_err(|error| PlaneError::Refused(error.to_string()))
     }
 
-    /// Waits until this node is removed from the cluster, and returns who did it and why. The process should end
-    /// then, because the other members ignore it.
+    /// Waits until this node is removed from the cluster, and returns who did it and why. The
+    /// process should end then, because the other members ignore it.
     pub async fn removed(&self) -> String {
         let mut removed = self.context.removed.subscribe();
         let seen = removed.wait_for(Option::is_some).await;
@@ -379,8 +371,8 @@ impl Plane {
         seen.ok().and_then(|why| why.clone()).unwrap_or_default()
     }
 
-    /// Sets the free space below which the disk of this node counts as low. The node is not ready then. A partition
-    /// accepts no mail if fewer than a majority of its voters have enough space.
+    /// Sets the free space below which this node's disk counts as low, and the node is not ready. A
+    /// partition accepts no mail if fewer than a majority of its voters have enough space.
     pub fn limit_space(&self, limits: SpaceLimits) {
         self.context.groups.log().limit_space(limits);
     }
@@ -410,13 +402,13 @@ impl Plane {
         self.context.groups.failed().await
     }
 
-    /// Whether the process must end because its log is damaged. It must not start again before the node has rejoined.
+    /// Whether the log is damaged, so that the process must end and the node must rejoin.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
         self.context.groups.is_damaged()
     }
 
-    /// Reads the whole log once in every `period`, in the background, to find damage while other replicas are intact.
+    /// Reads the whole log once in every `period`, to find damage while other replicas are intact.
     ///
     /// # Errors
     /// If no thread can be started.
@@ -439,7 +431,8 @@ impl Plane {
         }
     }
 
-    /// Whether this node leads the control group, and so does what only one node may do. A witness never does.
+    /// Whether this node leads the control group, and so does the work that only one node may do.
+    /// This is never true of a witness.
     #[must_use]
     pub fn leads_control(&self) -> bool {
         let control = &self.context.control;
@@ -468,8 +461,8 @@ impl Plane {
     /// until this node has the new state, so that the next question to it shows the change.
     ///
     /// # Errors
-    /// `Refused` with the reason of the state machine. `Peer` if there was no leader or no majority in time: the
-    /// change may still be applied later.
+    /// `Refused` with the reason of the state machine. `Peer` if there was no leader or no majority
+    /// in time, in which case the change may still be applied later.
     pub async fn command(&self, change: Change) -> Result<Bytes, PlaneError> {
         Ok(self.context.command_and_wait(change).await?)
     }
@@ -488,7 +481,7 @@ impl Plane {
         self.context.hooks.reports(domain)
     }
 
-    /// Locks a user in the background, because a rule of the policy says so. An existing lock stays as it is.
+    /// Locks a user in the background, at the policy's request. An existing lock stays as it is.
     pub fn lock_by_policy(&self, user: &str, reason: &str) {
         if self.lock_of(user).is_some() {
             return;
@@ -497,7 +490,8 @@ impl Plane {
             .replace(char::is_control, " ");
         let reason =
             if reason.trim().is_empty() { "a rule has matched".to_owned() } else { reason };
-        let (context, user) = (Arc::clone(&self.context), user.to_owned());
+        let context = Arc::clone(&self.context);
+        let user = user.to_owned();
         tokio::spawn(async move {
             let request = pb::LockUserRequest { user: user.clone(), reason, duration_ms: 0 };
             // The rule matches again at the user's next attempt.
@@ -519,8 +513,8 @@ impl Plane {
         Ok(())
     }
 
-    /// Waits until it is known which configuration this node has to run. Returns true for a pushed version, and false
-    /// for the directory of its own configuration file.
+    /// Waits until it is known which configuration this node has to run. Returns true for a pushed
+    /// version, and false for the directory of its own configuration file.
     pub async fn settled(&self) -> bool {
         self.context.store.settled().await;
         self.runs_version()
@@ -532,8 +526,7 @@ impl Plane {
         self.context.store.running().generation > 0
     }
 
-    /// Whether the cluster has a pushed version, so that the directory of this node's own configuration file no
-    /// longer counts.
+    /// Whether the cluster has a pushed version, which replaces this node's own directory.
     #[must_use]
     pub fn has_version(&self) -> bool {
         self.context.state().versions.any() || self.context.has_run_version
@@ -547,8 +540,8 @@ impl Plane {
         files::one(&self.context, path).await
     }
 
-    /// Changes user tables without a new version. The change is prepared on a majority of the members, then activated
-    /// by one command. Any node can do this.
+    /// Changes user tables without a new version. The change is prepared on a majority of the
+    /// members, and then activated by one command. Any node can do this.
     ///
     /// # Errors
     /// `Refused` if the change is not allowed. `Unable` if it is not possible now.
@@ -556,8 +549,8 @@ impl Plane {
         change::change(&self.context, new).await
     }
 
-    /// Returns a number if a majority of the members has confirmed the wall clock of this node. Nothing may expire
-    /// without that. The number grows with each confirmation after a doubt.
+    /// Returns a number if a majority of the members has confirmed this node's wall clock. Nothing
+    /// may expire without that. The number grows with each confirmation after a doubt.
     #[must_use]
     pub fn confirmed_clock(&self) -> Option<u64> {
         self.context.confirmed_clock()
@@ -569,7 +562,7 @@ impl Plane {
         self.context.may_use_clock()
     }
 
-    /// Returns the current point in the history of the state. Take it before reading tables that are to be edited.
+    /// Returns the current point in the state's history. Take it before reading tables to edit.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
         Stamp(self.context.last_state())
@@ -599,7 +592,7 @@ impl Plane {
         held::are_all_led(&self.context).await
     }
 
-    /// Releases, returns or drops a message that is held for this recipient. Returns false if it is not.
+    /// Releases, bounces or drops a message. Returns false if it is not held for this recipient.
     ///
     /// # Errors
     /// Why nothing has changed, or that this is not known.
@@ -609,7 +602,7 @@ impl Plane {
         recipient: String,
         wanted: &Wanted,
     ) -> Result<bool, String> {
-        held::decide(&self.context, (id, recipient), wanted).await
+        held::decide(&self.context, id, recipient, wanted).await.map_err(|error| error.to_string())
     }
 
     /// Reads at most `most` bytes of a queued message, whichever node has it.
@@ -645,11 +638,11 @@ impl Plane {
         node: &str,
         chunks: impl Stream<Item = pb::ProgramPiece> + Send + 'static,
     ) -> Result<pb::ProgramEnd, String> {
-        tunnel::run_program(&self.context, node, chunks).await
+        tunnel::run_program(&self.context, node, chunks).await.map_err(|error| error.to_string())
     }
 
-    /// Returns all fetched domains. On the leader of the control group, this includes everything recorded before the
-    /// call.
+    /// Returns all fetched domains. On the leader of the control group, this includes everything
+    /// that was recorded before the call.
     #[must_use]
     pub fn https_domains(&self) -> Vec<Arc<pb::HttpsDomain>> {
         self.context.newest_state().https_domains.values().cloned().collect()
@@ -660,7 +653,7 @@ impl Plane {
     /// # Errors
     /// If no node that has the CA's key answers.
     pub async fn secrets(&self) -> Result<Secrets, PlaneError> {
-        secrets::current(&self.context).await.map_err(PlaneError::Peer)
+        secrets::current(&self.context).await
     }
 
     /// Returns the random id of the cluster.
@@ -686,20 +679,48 @@ impl Plane {
     /// # Errors
     /// If this node has no key, or the password was encrypted by another cluster.
     pub fn https_password(&self, domain: &pb::HttpsDomain) -> Result<Password, PlaneError> {
-        let opened = self.context.vault().and_then(|vault| {
-            vault.decrypt_text(Purpose::Password(&domain.domain), &domain.sealed_password)
-        });
-        opened.map(Password::new).map_err(PlaneError::Refused)
+        let purpose = Purpose::Password(&domain.domain);
+        let password = self.context.vault()?.decrypt_text(purpose, &domain.sealed_password)?;
+        Ok(Password::new(password))
     }
 }
 
-/// Refuses to start at a new address while the node still runs at its old one. This comes before any message of Raft,
-/// by which the copy could make the original look like an old copy.
+/// Starts the background tasks. `ran` is the version that the node ran before it stopped.
+fn spawn_tasks(
+    context: &Arc<Context>,
+    book: AddressBook,
+    ran: Option<RunningVersion>,
+    strangers: mpsc::Receiver<Peer>,
+) -> Vec<JoinHandle<()>> {
+    vec![
+        tokio::spawn(Agent::new(Arc::clone(context), book).run()),
+        tokio::spawn(health::run(Arc::clone(context))),
+        tokio::spawn(census::run(Arc::clone(context))),
+        tokio::spawn(follow::run(Arc::clone(context), ran)),
+        tokio::spawn(clocks::run(Arc::clone(context))),
+        tokio::spawn(checkup::run(Arc::clone(context))),
+        tokio::spawn(fold::run(Arc::clone(context))),
+        tokio::spawn(reissued::run(Arc::clone(context))),
+        tokio::spawn(observe::run(Arc::clone(context))),
+        tokio::spawn(metrics::gauges::run(Arc::clone(context))),
+        tokio::spawn(certificates::run(Arc::clone(context), strangers)),
+        tokio::spawn(witness::run(Arc::clone(context))),
+        tokio::spawn(rescue::run(Arc::clone(context))),
+        tokio::spawn(search::run(Arc::clone(context))),
+    ]
+}
+
+fn peer_error(status: tonic::Status) -> PlaneError {
+    PlaneError::Peer(status.to_string())
+}
+
+/// Refuses to start at a new address while the node still runs at its old one. This must precede
+/// any Raft message, because those could make the original look like an outdated copy.
 async fn refuse_copy(
     node: NodeId,
     options: &PlaneOptions,
     book: &AddressBook,
-    dialer: &Dialer,
+    dialer: &PeerDialer,
 ) -> Result<(), PlaneError> {
     let Some(own) = book.members.iter().find(|member| member.id == node) else { return Ok(()) };
     if own.control != options.listen.to_string() && reach::is_running(dialer, node).await {
@@ -708,7 +729,7 @@ async fn refuse_copy(
     Ok(())
 }
 
-/// Starts this node's replica of the control group, and waits if that needs an entry from another node.
+/// Starts the local replica of the control group. Waits if that needs an entry from another node.
 async fn open_control(
     groups: &Groups,
     machine: &Arc<ControlMachine>,
@@ -756,8 +777,9 @@ async fn open_log(options: &PlaneOptions, disk: Arc<dyn Disk>) -> Result<Log, Pl
         .map_err(Into::into)
 }
 
-/// Tells the spool which entries every member can read. Its callers check the levels of earlier versions themselves.
-/// A node without a vote in the control group knows the level only from the state that it fetches.
+/// Tells the spool which entries every member can read. Its callers check the levels of earlier
+/// versions themselves. A node without a vote in the control group knows the level only from the
+/// state that it fetches.
 fn entry_version(states: [watch::Receiver<Arc<State>>; 2]) -> EntryVersion {
     Arc::new(move || match states.iter().map(|state| state.borrow().settings.feature_level).max() {
         Some(WAITS_LEVEL..) => WAITS_VERSION,

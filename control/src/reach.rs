@@ -10,12 +10,10 @@ use ppsw_spool::{group::PeerChannel, limits::ROUND_TRIP_MAX};
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, transport::Channel};
 
-use crate::{
-    dial::{Client, Dialer},
-    limits,
-};
+use crate::{dial::PeerDialer, limits};
 
-/// Longer than a jumbo frame, so that a link which drops large packets fails the test, as it fails for entries.
+/// Makes a request longer than a jumbo frame. A link that drops large packets cannot carry log
+/// entries, so it must fail the test.
 static PADDING: [u8; 12 * 1024] = [0; 12 * 1024];
 
 /// Time for the result of a probe to get back to the node that asked.
@@ -34,13 +32,13 @@ pub(crate) async fn answers(client: Option<NodeClient<Channel>>) -> bool {
 }
 
 /// Whether the connection that carries entries to a node works.
-pub(crate) async fn reaches(dialer: &Dialer, node: NodeId) -> bool {
+pub(crate) async fn reaches(dialer: &PeerDialer, node: NodeId) -> bool {
     answers(dialer.node_by(node, PeerChannel::Bulk)).await
 }
 
-/// Returns the round trip to a node if it is longer than a cluster can work with. A lost packet, a new connection or a busy
-/// moment slows only some answers, so the quickest of several counts.
-pub(crate) async fn excessive_round_trip(dialer: &Dialer, node: NodeId) -> Option<Duration> {
+/// Returns the round trip to a node if it is longer than a cluster can work with. A lost packet, a
+/// new connection or a busy moment slows only some answers, so the quickest of several counts.
+pub(crate) async fn excessive_round_trip(dialer: &PeerDialer, node: NodeId) -> Option<Duration> {
     let mut client = dialer.node(node)?;
     let deadline = Instant::now() + limits::PROBE_TIMEOUT;
     let mut took = Vec::new();
@@ -57,23 +55,24 @@ pub(crate) async fn excessive_round_trip(dialer: &Dialer, node: NodeId) -> Optio
     }
 }
 
-/// Has another node probed. `None` if it sends no result.
+/// Asks another node to probe itself. Returns `None` if it sends no result.
 pub(crate) async fn probe(
-    dialer: &Dialer,
+    dialer: &PeerDialer,
     node: NodeId,
     request: pb::ProbeRequest,
 ) -> Option<pb::ProbeReply> {
-    let call = |mut client: Client| async move { client.probe(request).await };
-    dialer.call(node, limits::PROBE_TIMEOUT + REPLY_TIME, call).await.ok()
+    let limit = limits::PROBE_TIMEOUT + REPLY_TIME;
+    dialer.call(node, limit, |mut client| async move { client.probe(request).await }).await.ok()
 }
 
 /// Whether a node answers this one or any other member.
-pub(crate) async fn is_running(dialer: &Dialer, node: NodeId) -> bool {
+pub(crate) async fn is_running(dialer: &PeerDialer, node: NodeId) -> bool {
     let others = dialer.known().into_iter().filter(|other| *other != node);
-    let request = || pb::ProbeRequest { peers: vec![node], ..pb::ProbeRequest::default() };
-    let asked = join_all(others.map(|other| probe(dialer, other, request())));
+    let request = pb::ProbeRequest { peers: vec![node], ..pb::ProbeRequest::default() };
+    let asked = join_all(others.map(|other| probe(dialer, other, request.clone())));
     let (directly, replies) = join(reaches(dialer, node), asked).await;
-    let has_answered =
-        |reply: pb::ProbeReply| reply.unreached.is_empty() || !reply.too_far.is_empty();
-    directly || replies.into_iter().flatten().any(has_answered)
+
+    // A node that is too far away is listed as unreached, although it has answered.
+    let mut replies = replies.into_iter().flatten();
+    directly || replies.any(|reply| reply.unreached.is_empty() || !reply.too_far.is_empty())
 }

@@ -1,7 +1,7 @@
-//! Going on with one node after the others were lost for good (`ppswd recover`).
+//! Continues a cluster with one node after the others were lost for good (`ppswd recover`).
 //!
-//! The node becomes the only voter of all its groups, and the other members count as removed. One write to the log does
-//! all of it, so a crash leaves either the old cluster or the new one.
+//! The node becomes the only voter of all its groups, and the other members count as removed. One
+//! write to the log does all of it, so a crash leaves either the old cluster or the new one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,13 +28,13 @@ use tonic::Code;
 
 use crate::{
     access,
-    dial::Dialer,
+    dial::PeerDialer,
     error::PlaneError,
     identity::{AddressBook, Identity},
-    state::{CONTROL_GROUP, ControlMachine, State, alone::Rest, placement::has_majority},
+    state::{CONTROL_GROUP, ControlMachine, State, alone::RecoveryInput, placement::has_majority},
 };
 
-/// Time for another node to answer. A busy one may need seconds, and this is the last chance to notice it.
+/// Time for another node to answer. A busy one may need seconds, and must not be taken for lost.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of a recovery.
@@ -42,7 +42,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Recovered {
     pub node: NodeId,
     pub cluster: String,
-    /// The members that were removed. Empty: the node was alone already.
+    /// The members that were removed. This is empty if the node was alone already.
     pub lost: Vec<NodeId>,
     /// Members that were removed although they answer: they have no majority either.
     pub answering: Vec<NodeId>,
@@ -59,11 +59,19 @@ pub struct Recovered {
 /// The state of each group, as the log describes it.
 type Dormants = BTreeMap<GroupId, Dormant>;
 
-/// Makes the node in `data` a cluster of its own. It must not run. `cluster` is the name that confirms this.
+/// An open log, and what it says about the cluster.
+struct OpenedLog {
+    log: Log,
+    state: State,
+    groups: Dormants,
+}
+
+/// Makes the stopped node in `data` a cluster of its own. The operator confirms this by giving the
+/// name of the `cluster`.
 ///
 /// # Errors
-/// `Refused` if the name is wrong, a majority of a group answers, or this node cannot go on alone. `Log` if the log
-/// cannot be opened. Then nothing has changed.
+/// `Refused` if the name is wrong, a majority of a group answers, or this node cannot go on alone.
+/// `Log` if the log cannot be opened. Nothing has changed in these cases.
 pub async fn recover(
     data: &Path,
     segment_bytes: u64,
@@ -75,7 +83,7 @@ pub async fn recover(
     let options = Options { dir: data.join("log"), segment_bytes, cache_bytes: 0 };
     // Reads the whole log, which blocks.
     let opened = tokio::task::spawn_blocking(move || read(options)).await;
-    let (log, state, groups) =
+    let OpenedLog { log, state, groups } =
         opened.map_err(|error| PlaneError::Refused(format!("the log was not read: {error}")))??;
     let node = identity.node;
     if !state.members.contains_key(&node) {
@@ -84,6 +92,7 @@ pub async fn recover(
              another node, or create a new cluster with `ppswd init` and add the mail of this one with `ppswd salvage`"
         )));
     }
+
     let carried: BTreeSet<PartitionId> = groups
         .iter()
         .filter(|(id, _)| **id != CONTROL_GROUP && !state.is_retired(**id))
@@ -103,35 +112,52 @@ pub async fn recover(
     if others.is_empty() {
         return Ok(recovered);
     }
+
     let addresses = book.members.iter().map(|member| (member.id, member.control.clone()));
     let known = state.members.values().map(|member| (member.id, member.control.clone()));
-    let dialer = Dialer::new(&identity);
-    // The book is newer.
+    let dialer = PeerDialer::new(&identity);
+    // The addresses in the book are newer, so they come last and win.
     dialer.update(known.chain(addresses).filter(|(id, _)| *id != node).collect());
     let answering = answering(&dialer).await?;
     refuse_majority(node, &state, &groups, &answering)?;
     recovered.lost = others.into_iter().collect();
     recovered.answering = answering.into_iter().collect();
+
+    go_on_alone(&log, &state, &book, node, carried).await?;
+    Ok(recovered)
+}
+
+/// Makes `node` the only voter of the control group and of the partitions that it has `carried`.
+async fn go_on_alone(
+    log: &Log,
+    state: &State,
+    book: &AddressBook,
+    node: NodeId,
+    carried: BTreeSet<PartitionId>,
+) -> Result<(), PlaneError> {
     // Without its home partition, a node accepts no mail.
     let home = PartitionId::try_from(node).unwrap_or(PartitionId::MAX);
-    let partitions = carried.into_iter().chain([home]).map(|id| {
-        let known = state.lineage(id).terms().last().map_or(0, |last| last.term);
-        Ok((id, dormant::continued(&log, id, known)?))
-    });
-    let rest = Rest {
-        partitions: partitions.collect::<Result<_, LogError>>()?,
+    let mut partitions = BTreeMap::new();
+    for id in carried.into_iter().chain([home]) {
+        let known_term = state.lineage(id).terms().last().map_or(0, |last| last.term);
+        partitions.insert(id, dormant::continued(log, id, known_term)?);
+    }
+    let input = RecoveryInput {
+        partitions,
         revision: book.revision,
         newest_node: book.members.iter().map(|member| member.id).max().unwrap_or_default(),
         at_ms: SystemClock.now().0,
     };
-    let control = state.alone(node, &rest).to_proto().encode_to_vec().into();
-    let lineage = dormant::continued(&log, CONTROL_GROUP, 0)?;
-    let control = (CONTROL_GROUP, Continuation { lineage, state: Some(control) });
-    let all = rest.partitions.into_iter();
-    let all = all.map(|(partition, lineage)| (partition, Continuation { lineage, state: None }));
-    let all = all.chain([control]).collect();
-    dormant::go_on_alone(&log, node, all).await?;
-    Ok(recovered)
+    let new_state = state.alone(node, &input).to_proto().encode_to_vec().into();
+
+    let mut groups = BTreeMap::new();
+    for (partition, lineage) in input.partitions {
+        groups.insert(partition, Continuation { lineage, state: None });
+    }
+    let lineage = dormant::continued(log, CONTROL_GROUP, 0)?;
+    groups.insert(CONTROL_GROUP, Continuation { lineage, state: Some(new_state) });
+    dormant::go_on_alone(log, node, groups).await?;
+    Ok(())
 }
 
 fn check_name(identity: &Identity, given: Option<&str>) -> Result<(), PlaneError> {
@@ -147,14 +173,14 @@ fn check_name(identity: &Identity, given: Option<&str>) -> Result<(), PlaneError
 }
 
 /// Opens the log, and reads what it says about the cluster.
-fn read(options: Options) -> Result<(Log, State, Dormants), LogError> {
+fn read(options: Options) -> Result<OpenedLog, LogError> {
     let log = Log::open(Arc::new(SystemDisk), options)?;
     let machine = ControlMachine::default();
     dormant::replay(&log, CONTROL_GROUP, &machine)?;
     let state = State::clone(&machine.watch().borrow());
     let groups = log.groups().into_iter().map(|id| Ok((id, dormant::describe(&log, id)?)));
     let groups = groups.collect::<Result<_, LogError>>()?;
-    Ok((log, state, groups))
+    Ok(OpenedLog { log, state, groups })
 }
 
 fn votes(groups: &Dormants, group: GroupId, node: NodeId) -> bool {
@@ -162,26 +188,36 @@ fn votes(groups: &Dormants, group: GroupId, node: NodeId) -> bool {
 }
 
 /// Returns the other members that answer.
-async fn answering(dialer: &Dialer) -> Result<BTreeSet<NodeId>, PlaneError> {
-    let asked = dialer.known().into_iter().map(|node| async move {
-        let mut client = dialer.node(node)?;
-        match timeout(ANSWER_TIMEOUT, client.report(pb::ReportRequest {})).await {
-            Ok(Err(status)) => match access::removed(&status) {
-                Some(why) => Some(Err(why)),
-                // The answer is not from the node: there was no connection.
-                None if status.code() == Code::Unavailable || status.source().is_some() => None,
-                None => Some(Ok(node)),
-            },
-            Ok(Ok(_)) => Some(Ok(node)),
-            Err(_) => None,
+async fn answering(dialer: &PeerDialer) -> Result<BTreeSet<NodeId>, PlaneError> {
+    let nodes = dialer.known();
+    let results = join_all(nodes.iter().map(|node| answers(dialer, *node))).await;
+
+    let mut answering = BTreeSet::new();
+    for (node, has_answered) in nodes.into_iter().zip(results) {
+        if has_answered? {
+            answering.insert(node);
         }
-    });
-    let answers: Result<_, String> = join_all(asked).await.into_iter().flatten().collect();
-    answers.map_err(|why| {
-        PlaneError::Refused(format!(
-            "{why}. The cluster goes on without this machine: add its mail there with `ppswd salvage`"
-        ))
-    })
+    }
+    Ok(answering)
+}
+
+/// Whether a member answers. Fails if it says that this node has been removed.
+async fn answers(dialer: &PeerDialer, node: NodeId) -> Result<bool, PlaneError> {
+    let Some(mut client) = dialer.node(node) else { return Ok(false) };
+    let status = match timeout(ANSWER_TIMEOUT, client.report(pb::ReportRequest {})).await {
+        Ok(Ok(_)) => return Ok(true),
+        Ok(Err(status)) => status,
+        Err(_) => return Ok(false),
+    };
+    if let Some(why) = access::removed(&status) {
+        return Err(PlaneError::Refused(format!(
+            "{why}. The cluster goes on without this machine: add its mail there with \
+             `ppswd salvage`"
+        )));
+    }
+
+    // A refusal is an answer too, unless it comes from the connection instead of the node.
+    Ok(status.code() != Code::Unavailable && status.source().is_none())
 }
 
 /// Refuses to go on alone if the nodes that answer and this one are a majority of any group.
@@ -197,10 +233,11 @@ fn refuse_majority(
     let wanted = state.partitions.iter().filter(|(id, _)| !groups.contains_key(id));
     let wanted = wanted.map(|(id, set)| (*id, vec![set.clone()]));
     let mut all = groups.iter().map(|(id, group)| (*id, group.voters.clone())).chain(wanted);
-    let works = |sets: &[Vec<NodeId>]| {
+    let working = all.find(|(_, sets)| {
         !sets.is_empty() && sets.iter().all(|set| has_majority(set, &up) && *set != [node])
-    };
-    let Some((id, sets)) = all.find(|(_, sets)| works(sets)) else { return Ok(()) };
+    });
+    let Some((id, sets)) = working else { return Ok(()) };
+
     let name = match id {
         CONTROL_GROUP => "the control group".to_owned(),
         partition => format!("partition {partition}"),

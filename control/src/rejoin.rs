@@ -1,13 +1,13 @@
 //! Rejoining the cluster with a damaged or missing log (`ppswd rejoin`).
 //!
-//! The node cannot continue with its old log, and with an empty one it could vote twice in the same election. So it
-//! requests a new number with its old certificate, and the old number is removed. Old data is renamed, never deleted.
-//! An interrupted rejoin continues where it stopped:
+//! The node cannot continue with its old log, and with an empty one it could vote twice in the same
+//! election. So it requests a new number with its old certificate, and the old number is removed.
+//! Old data is renamed, never deleted. An interrupted rejoin continues where it stopped:
 //!
-//! 1. The new key is stored in `rejoining-key.pem`, so that a repeated request gets the same number.
-//! 2. The complete new identity is stored in `identity.next`. From here on, the node has its new number.
-//! 3. `log`, `sled` and `identity` get the suffix `.aside-N`, where N is the old number. One that is a mount point or a
-//!    symbolic link stays, and its files move into a subdirectory with that name.
+//! 1. The new key is stored in `rejoining-key.pem`, so a repeated request gets the same number.
+//! 2. The complete new identity is stored in `identity.next`. The node now has its new number.
+//! 3. `log`, `sled` and `identity` get the suffix `.aside-N`, where N is the old number. A mount
+//!    point or a symbolic link stays, and its files move into a subdirectory with that name.
 //! 4. `identity.next` is renamed to `identity`.
 
 use std::{
@@ -30,7 +30,7 @@ use tonic::{Code, Status};
 
 use crate::{
     access::{self, Guard},
-    dial::{self, Client, Dialer},
+    dial::{self, PeerDialer},
     error::PlaneError,
     files,
     identity::{self, Address, AddressBook, Identity},
@@ -93,7 +93,8 @@ pub fn require_peers(data: &Path) -> Result<(), PlaneError> {
 /// Requests a new number for the node in `data`, and replaces its identity.
 ///
 /// # Errors
-/// `Refused` or `Copy` if the cluster does not allow it, with the reason. `Peer` if no node answers. Nothing was renamed then.
+/// `Refused` or `Copy` if the cluster does not allow it, and `Peer` if no node answers. Nothing has
+/// been renamed in these cases.
 pub async fn rejoin(data: &Path, listen: SocketAddr) -> Result<NodeId, PlaneError> {
     if let Some(node) = finish_rejoin(data)? {
         return Ok(node);
@@ -111,8 +112,8 @@ pub async fn rejoin(data: &Path, listen: SocketAddr) -> Result<NodeId, PlaneErro
     replace_identity(data, application, reply)
 }
 
-/// Like [`rejoin`], but waits until the other nodes can do without this one, however long that takes. Meanwhile, it
-/// tells those who ask at `listen` what it waits for.
+/// Like [`rejoin`], but waits until the other nodes can do without this one, however long that
+/// takes. Meanwhile, it tells those who ask at `listen` what it waits for.
 ///
 /// # Errors
 /// `Refused` or `Copy` if the cluster will not allow it later either.
@@ -166,7 +167,7 @@ fn replace_identity(
     Ok(reply.node)
 }
 
-/// Completes an interrupted rejoin, and returns the new number. `None` if there is nothing to complete.
+/// Completes an interrupted rejoin, if there is one, and returns the new number.
 ///
 /// # Errors
 /// If a file cannot be read or renamed.
@@ -201,9 +202,11 @@ fn move_aside(dir: &Path, prefix: &str, old: NodeId) -> io::Result<()> {
     }
     let aside = dir.join(aside);
     files::make_private_dir(&aside)?;
-    let stays = |name: &String| name.starts_with(prefix) || name == "lost+found";
-    for name in files::names(dir, "")?.iter().filter(|name| !stays(name)) {
-        files::rename(&dir.join(name), &aside.join(name))?;
+    for name in files::names(dir, "")? {
+        if name.starts_with(prefix) || name == "lost+found" {
+            continue;
+        }
+        files::rename(&dir.join(&name), &aside.join(&name))?;
     }
     files::sync_dir(dir)
 }
@@ -212,7 +215,7 @@ fn move_aside(dir: &Path, prefix: &str, old: NodeId) -> io::Result<()> {
 struct Application {
     old: Identity,
     book: AddressBook,
-    dialer: Arc<Dialer>,
+    dialer: Arc<PeerDialer>,
     key: String,
     request: RejoinRequest,
 }
@@ -224,22 +227,26 @@ impl Application {
         let book = AddressBook::load(data)?;
         let key = identity::pending_key(&data.join(KEY))?;
         let request = RejoinRequest { csr: pki::request(&key)?, control: listen.to_string() };
-        let dialer = Arc::new(Dialer::new(&old));
+        let dialer = Arc::new(PeerDialer::new(&old));
         dialer.update(book.members.iter().map(|m| (m.id, m.control.clone())).collect());
         Ok(Self { old, book, dialer, key, request })
     }
 
-    /// Asks the members in turn until one agrees. `not_now` is called after each round in vain, with the reason if a
-    /// member gave one: after a power cut, the others may be starting as well, and this node's log may be needed until
-    /// they run.
+    /// Asks the members in turn until one agrees. After a power cut, the others may be starting as
+    /// well, and this node's log may be needed until they run.
+    ///
+    /// `not_now` is called after each unsuccessful round, with the reason if a member gave one.
     async fn ask(&self, mut not_now: impl FnMut(Option<String>)) -> Result<EnrolReply, PlaneError> {
         let mut answers = BTreeMap::new();
         loop {
             let mut reason = None;
             for node in self.dialer.known().into_iter().filter(|node| *node != self.old.node) {
                 let request = self.request.clone();
-                let call = |mut client: Client| async move { client.rejoin(request).await };
-                let status = match self.dialer.call(node, limits::COMMAND_TIMEOUT, call).await {
+                let call =
+                    self.dialer.call(node, limits::COMMAND_TIMEOUT, |mut client| async move {
+                        client.rejoin(request).await
+                    });
+                let status = match call.await {
                     Ok(reply) => return Ok(reply),
                     Err(status) => status,
                 };

@@ -1,5 +1,5 @@
-//! Adds the waiting messages of logs that no node uses to the queue of a cluster. This serves `ppswd salvage --into`,
-//! and nodes that have kept a copy of a replica.
+//! Adds the waiting messages of logs that no node uses to the queue of a cluster. This serves
+//! `ppswd salvage --into`, and nodes that have kept a copy of a diverged replica.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -24,7 +24,7 @@ use tonic::{Code, Status, transport::Channel};
 const CONCURRENT_MAX: usize = 16;
 
 /// Messages that the cluster is asked about at once.
-const ASKED_MAX: usize = 1_000;
+const BATCH_MAX: usize = 1_000;
 
 /// How long to wait for a partition without a leader, or a cluster that has just started.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -76,16 +76,16 @@ pub struct History {
 /// What has become of the messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Whether each message was added, or the cluster had it already. Several logs may contain the same one.
+    /// Whether each message was added or already known. Several logs may contain the same one.
     was_added: HashMap<MessageId, bool>,
-    /// Another try may add these.
+    /// The number of messages that the cluster has refused. Another try may add them.
     pub refused: usize,
-    /// The partitions that could not be asked what they have, so that messages may be delivered twice.
+    /// The partitions that could not be asked what they have. Their mail may be delivered twice.
     pub silent: BTreeSet<PartitionId>,
 }
 
 /// The result of importing a message.
-enum Fate {
+enum ImportResult {
     Added,
     /// It was imported before.
     Known,
@@ -108,8 +108,8 @@ impl Tally {
         *self.was_added.entry(id).or_default() |= was_added;
     }
 
-    /// Adds all messages that the cluster does not have yet, and counts them. `report` gets each one that is damaged or
-    /// refused.
+    /// Adds all messages that the cluster does not have yet, and counts them. `report` is called
+    /// for each one that is damaged or refused.
     ///
     /// # Errors
     /// The cluster cannot be asked what it has.
@@ -121,29 +121,36 @@ impl Tally {
     ) -> Result<(), Status> {
         let mut messages = history.salvage.messages();
         loop {
-            let batch: Vec<Salvaged> = messages.by_ref().take(ASKED_MAX).collect();
+            let batch: Vec<Salvaged> = messages.by_ref().take(BATCH_MAX).collect();
             if batch.is_empty() {
                 return Ok(());
             }
-            let (asking, asked) = (history.clone(), batch.clone());
+
+            let own_history = history.clone();
+            let own_batch = batch.clone();
             let request =
-                spawn_blocking(move || asking.request(&asked)).await.map_err(cancelled)?;
-            let found = patiently(|| to.find(request.clone())).await?;
+                spawn_blocking(move || own_history.request(&own_batch)).await.map_err(cancelled)?;
+            let found = retry_while_unavailable(|| to.find(request.clone())).await?;
             self.silent.extend(found.silent);
             let ids: HashSet<String> = found.ids.into_iter().collect();
             let (known, new): (Vec<Salvaged>, Vec<Salvaged>) =
                 batch.into_iter().partition(|it| ids.contains(&it.message.id.to_string()));
-            known.iter().for_each(|it| self.count(it.message.id, false));
+            for salvaged in &known {
+                self.count(salvaged.message.id, false);
+            }
+
             let sent = stream::iter(new).map(|salvaged| async move {
-                let fate = patiently(|| history.send(to, found.into, salvaged.clone())).await;
-                (salvaged.message.id, fate)
+                let result =
+                    retry_while_unavailable(|| history.send(to, found.into, salvaged.clone()))
+                        .await;
+                (salvaged.message.id, result)
             });
             let mut sent = sent.buffer_unordered(CONCURRENT_MAX);
-            while let Some((id, fate)) = sent.next().await {
-                match fate {
-                    Ok(Fate::Added) => self.count(id, true),
-                    Ok(Fate::Known) => self.count(id, false),
-                    Ok(Fate::Damaged(damage)) => report(&damage),
+            while let Some((id, result)) = sent.next().await {
+                match result {
+                    Ok(ImportResult::Added) => self.count(id, true),
+                    Ok(ImportResult::Known) => self.count(id, false),
+                    Ok(ImportResult::Damaged(damage)) => report(&damage),
                     Err(status) => {
                         self.refused += 1;
                         report(&format!("{id}: not added: {}", status.message()));
@@ -157,23 +164,33 @@ impl Tally {
 impl History {
     /// Describes messages so that the cluster can recognise them. Blocks on the disk.
     fn request(&self, batch: &[Salvaged]) -> pb::FindImportedRequest {
-        let describe = |salvaged: &Salvaged| {
-            let Position { term, index } = self.salvage.origin(salvaged);
-            let fingerprint = self.diverged.then(|| self.salvage.fingerprint(salvaged)).flatten();
-            pb::FormerMessage {
-                id: salvaged.message.id.to_string(),
-                partition: salvaged.partition,
-                term,
-                index: fingerprint.map_or(index, |(index, _)| index),
-                checksum: fingerprint.map(|(_, checksum)| checksum),
-                received_ms: self.diverged.then_some(salvaged.message.envelope.received.0),
-            }
-        };
         pb::FindImportedRequest {
             cluster: self.cluster.clone(),
-            messages: batch.iter().map(describe).collect(),
+            messages: batch.iter().map(|salvaged| self.describe(salvaged)).collect(),
             diverged: self.diverged,
         }
+    }
+
+    fn describe(&self, salvaged: &Salvaged) -> pb::FormerMessage {
+        let Position { term, index } = self.salvage.origin(salvaged);
+        let mut message = pb::FormerMessage {
+            id: salvaged.message.id.to_string(),
+            partition: salvaged.partition,
+            term,
+            index,
+            checksum: None,
+            received_ms: None,
+        };
+
+        // After a divergence, the same id or position may belong to another message.
+        if self.diverged {
+            message.received_ms = Some(salvaged.message.envelope.received.0);
+            if let Some((index, checksum)) = self.salvage.fingerprint(salvaged) {
+                message.index = index;
+                message.checksum = Some(checksum);
+            }
+        }
+        message
     }
 
     async fn send(
@@ -181,19 +198,19 @@ impl History {
         to: &dyn Destination,
         partition: PartitionId,
         salvaged: Salvaged,
-    ) -> Result<Fate, Status> {
+    ) -> Result<ImportResult, Status> {
         let (pieces, received) = mpsc::channel(1);
         let history = self.clone();
         let read = spawn_blocking(move || history.read(partition, &salvaged, &pieces));
         let answer = to.import(partition, ReceiverStream::new(received)).await;
         // After damage the stream ends too early, and the cluster refuses the message.
         if let Ok(Ok(Err(damage))) = tokio::time::timeout(PAUSE, read).await {
-            return Ok(Fate::Damaged(damage));
+            return Ok(ImportResult::Damaged(damage));
         }
-        Ok(if answer?.id.is_empty() { Fate::Known } else { Fate::Added })
+        Ok(if answer?.id.is_empty() { ImportResult::Known } else { ImportResult::Added })
     }
 
-    /// Reads a message piece by piece, until nobody takes the pieces any longer. Blocks on the disk.
+    /// Reads a message into a channel, and stops early if that is closed. Blocks on the disk.
     fn read(
         &self,
         partition: PartitionId,
@@ -218,8 +235,8 @@ impl History {
     }
 }
 
-/// Repeats a request while the cluster cannot answer it. An import that is repeated adds nothing twice.
-async fn patiently<T, F>(mut ask: impl FnMut() -> F) -> Result<T, Status>
+/// Repeats a request while the cluster cannot answer it. A repeated import adds nothing twice.
+async fn retry_while_unavailable<T, F>(mut ask: impl FnMut() -> F) -> Result<T, Status>
 where
     F: Future<Output = Result<T, Status>>,
 {

@@ -6,8 +6,10 @@ use tokio::task::yield_now;
 /// Messages that are read before other tasks may run: about two milliseconds of work.
 const MESSAGES_AT_ONCE: usize = 1_000;
 
-/// Streams `messages`, and lets other tasks run in between. A million messages take seconds, and a leader whose
-/// heartbeats wait that long loses its partition. Apply filters to the stream, so that skipped messages count too.
+/// Streams `messages`, and lets other tasks run in between. A million messages take seconds, and a
+/// leader whose heartbeats wait that long loses its partition.
+///
+/// Apply filters to the stream and not to the iterator, so that skipped messages count too.
 pub(crate) fn scan<T>(messages: impl Iterator<Item = T>) -> impl Stream<Item = T> {
     stream::iter((1_usize..).zip(messages)).then(|(number, message)| async move {
         if number.is_multiple_of(MESSAGES_AT_ONCE) {

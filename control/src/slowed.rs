@@ -4,6 +4,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use ppsw_proto::control as pb;
 
+const SECONDS_PER_HOUR: u64 = 3_600;
+
 /// A destination whose limits hold mail back, with the mail that waits on all nodes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Slowed(pub pb::SlowedDestination);
@@ -14,13 +16,20 @@ impl Slowed {
     pub fn all(status: &pb::StatusReply) -> Vec<Self> {
         let reports = status.nodes.iter().filter_map(|node| node.report.as_ref());
         let mut by_name: BTreeMap<&str, pb::SlowedDestination> = BTreeMap::new();
-        for one in reports.flat_map(|report| &report.slowed) {
-            let before = by_name.remove(&*one.name);
-            let waiting = one.waiting + before.as_ref().map_or(0, |before| before.waiting);
-            // A node with waiting mail knows the limits in the policy, too.
-            let best = before.filter(|_| one.waiting == 0).unwrap_or_else(|| one.clone());
-            by_name.insert(&one.name, pb::SlowedDestination { waiting, ..best });
+        for reported in reports.flat_map(|report| &report.slowed) {
+            match by_name.get_mut(reported.name.as_str()) {
+                None => {
+                    by_name.insert(&reported.name, reported.clone());
+                }
+                // Prefer the report of a node with waiting mail, which knows the policy's limits.
+                Some(sum) if reported.waiting > 0 => {
+                    let waiting = sum.waiting + reported.waiting;
+                    *sum = pb::SlowedDestination { waiting, ..reported.clone() };
+                }
+                Some(_) => {}
+            }
         }
+
         let mut all: Vec<Self> = by_name.into_values().map(Self).collect();
         all.sort_by_key(|slowed| std::cmp::Reverse(slowed.0.waiting));
         all
@@ -33,9 +42,9 @@ impl Slowed {
         // Below one message a second, the measured rate is mostly chance.
         let per_hour = match allowed_per_hour {
             0 => delivered_per_hour,
-            allowed => allowed.min(delivered_per_hour.max(3_600)),
+            allowed => allowed.min(delivered_per_hour.max(SECONDS_PER_HOUR)),
         };
-        waiting.saturating_mul(3_600).checked_div(per_hour).map(Duration::from_secs)
+        waiting.saturating_mul(SECONDS_PER_HOUR).checked_div(per_hour).map(Duration::from_secs)
     }
 
     /// Describes the limits, such as "5 connections, 600 messages a minute".
@@ -55,6 +64,7 @@ impl Slowed {
         Vec::from_iter(connections.into_iter().chain(rate)).join(", ")
     }
 
+    /// Returns the reply with which the destination throttles mail, or else names the policy.
     #[must_use]
     pub fn reason(&self) -> &str {
         if self.0.reply.is_empty() { "the limits in the policy" } else { &self.0.reply }
@@ -74,13 +84,13 @@ mod tests {
                 allowed_per_hour: 36_000,
                 delivered_per_hour: 18_000,
                 waiting,
-                ..<_>::default()
+                ..Default::default()
             }];
-            let report = Some(pb::NodeReport { slowed, ..<_>::default() });
-            pb::NodeStatus { report, ..<_>::default() }
+            let report = Some(pb::NodeReport { slowed, ..Default::default() });
+            pb::NodeStatus { report, ..Default::default() }
         };
         let nodes = vec![node(200, 5), node(100, 5), node(0, 0)];
-        let all = Slowed::all(&pb::StatusReply { nodes, ..<_>::default() });
+        let all = Slowed::all(&pb::StatusReply { nodes, ..Default::default() });
         assert_eq!((all.len(), all[0].0.waiting), (1, 300));
         assert_eq!(all[0].empty_in(), Some(Duration::from_secs(60)));
         assert_eq!(all[0].limits(), "5 connections, 600 messages a minute");

@@ -12,7 +12,8 @@ use tokio::{
 
 use crate::limits;
 
-/// The largest segment that fits into the smallest MTU of IPv6, which tunnels are expected to carry (RFC 8200 §5).
+/// The largest segment that fits into the smallest MTU of IPv6, which tunnels are expected to carry
+/// (RFC 8200 §5).
 const SMALL_SEGMENT_BYTES: u32 = 1_220;
 
 /// The head start of each address of a name over the next one (RFC 8305 §5).

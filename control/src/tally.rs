@@ -1,8 +1,11 @@
-//! Counts by name in bounded memory, where strangers choose the names.
+//! Counts events by name. The memory is bounded, because strangers may choose the names.
 
-use std::{borrow::Borrow, collections::HashMap, hash::Hash};
+use std::{borrow::Borrow, cmp::Reverse, collections::HashMap, hash::Hash};
 
-/// A count and other facts for each key. When it is full, it forgets the rarer half of the keys, so the counts are lower bounds.
+use ppsw_proto::control::NamedCount;
+
+/// A count and other facts for each key. When it is full, it forgets the rarer half of the keys, so
+/// the counts are lower bounds.
 #[derive(Clone, Debug)]
 pub struct Tally<K, V = ()> {
     entries: HashMap<K, (u64, V)>,
@@ -39,12 +42,12 @@ impl<K: Hash + Ord, V: Default> Tally<K, V> {
         self.entries.retain(|_, (count, _)| count > median);
     }
 
-    /// Returns the keys with the highest counts, in that order.
+    /// Returns the keys with the highest counts, in that order, each with its count and its facts.
     #[must_use]
     pub fn top(&self, limit: usize) -> Vec<(&K, u64, &V)> {
         let mut all: Vec<_> =
             self.entries.iter().map(|(key, (count, facts))| (key, *count, facts)).collect();
-        all.sort_unstable_by(|one, other| other.1.cmp(&one.1).then_with(|| one.0.cmp(other.0)));
+        all.sort_unstable_by_key(|&(key, count, _)| (Reverse(count), key));
         all.truncate(limit);
         all
     }
@@ -56,10 +59,9 @@ impl Tally<String> {
     }
 
     #[must_use]
-    pub fn top_counts(&self, limit: usize) -> Vec<ppsw_proto::control::NamedCount> {
+    pub fn top_counts(&self, limit: usize) -> Vec<NamedCount> {
         let top = self.top(limit).into_iter();
-        top.map(|(name, count, ())| ppsw_proto::control::NamedCount { name: name.clone(), count })
-            .collect()
+        top.map(|(name, count, ())| NamedCount { name: name.clone(), count }).collect()
     }
 }
 

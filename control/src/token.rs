@@ -1,5 +1,7 @@
-//! Join tokens of the form `ppsw1-FINGERPRINT-SECRET-ADDRESS:PORT`. With the fingerprint, a joining machine can check the
-//! cluster before it sends the secret. The control group stores only a hash of the secret.
+//! Join tokens of the form `ppsw1-FINGERPRINT-SECRET-ADDRESS:PORT`.
+//!
+//! With the fingerprint, a joining machine can check the cluster before it sends the secret. The
+//! control group stores only a hash of the secret.
 
 use std::net::SocketAddr;
 
@@ -9,12 +11,18 @@ use sha2::{Digest, Sha256};
 /// Length of the random secret.
 const SECRET_BYTES: usize = 20;
 
+/// Length of a fingerprint, which is a SHA-256.
+const FINGERPRINT_BYTES: usize = 32;
+
+/// How much of a token's hash forms its id.
+const ID_BYTES: usize = 4;
+
 /// A join token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
     /// SHA-256 of the CA's certificate, in hexadecimal.
     pub fingerprint: String,
-    /// In hexadecimal.
+    /// The random secret, in hexadecimal.
     pub secret: String,
     /// The control address of a node. The tokens of older versions have none.
     pub peer: Option<SocketAddr>,
@@ -40,18 +48,15 @@ impl Token {
     /// # Errors
     /// Which part of the text is wrong.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
-        let mut parts = text.trim().splitn(4, '-');
-        let (Some("ppsw1"), Some(fingerprint), Some(secret)) =
-            (parts.next(), parts.next(), parts.next())
-        else {
+        let parts: Vec<&str> = text.trim().splitn(4, '-').collect();
+        let ["ppsw1", fingerprint, secret, ref rest @ ..] = parts[..] else {
             return Err(TokenError("it does not have three parts"));
         };
-        let peer = parts.next().map(parse_peer).transpose()?;
-        let is_hex = |part: &str| part.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-        if fingerprint.len() != 64 || !is_hex(fingerprint) {
+        let peer = rest.first().copied().map(parse_peer).transpose()?;
+        if !is_hex(fingerprint, FINGERPRINT_BYTES) {
             return Err(TokenError("its second part is not 64 hex digits"));
         }
-        if secret.len() != SECRET_BYTES * 2 || !is_hex(secret) {
+        if !is_hex(secret, SECRET_BYTES) {
             return Err(TokenError("its third part is not 40 hex digits"));
         }
         Ok(Self { fingerprint: fingerprint.to_owned(), secret: secret.to_owned(), peer })
@@ -72,6 +77,11 @@ impl Token {
     }
 }
 
+/// Whether a text encodes this many bytes in lower-case hexadecimal.
+fn is_hex(text: &str, bytes: usize) -> bool {
+    text.len() == 2 * bytes && text.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+}
+
 fn parse_peer(text: &str) -> Result<SocketAddr, TokenError> {
     let parts = text.rsplit_once(':');
     let peer =
@@ -79,7 +89,7 @@ fn parse_peer(text: &str) -> Result<SocketAddr, TokenError> {
     peer.ok_or(TokenError("its fourth part is not an address with a port"))
 }
 
-/// Returns the hash that the control group stores. The secret has 160 random bits, so a fast hash is safe.
+/// Returns the hash that the control group stores. A fast hash is safe for 160 random bits.
 #[must_use]
 pub fn hash(secret: &str) -> Vec<u8> {
     let mut digest = Sha256::new();
@@ -91,7 +101,7 @@ pub fn hash(secret: &str) -> Vec<u8> {
 /// Returns the id of a token, which is the beginning of its hash.
 #[must_use]
 pub fn id(hash: &[u8]) -> String {
-    HEXLOWER.encode(hash.get(..4).unwrap_or(hash))
+    HEXLOWER.encode(hash.get(..ID_BYTES).unwrap_or(hash))
 }
 
 #[cfg(test)]

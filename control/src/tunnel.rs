@@ -1,4 +1,5 @@
-//! Access to the local servers, the programs and the source addresses of another node.
+//! Tunnels over gRPC, through which a node uses the local servers, the programs and the source
+//! addresses of another node. The first piece of a stream names the target, and the rest is data.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -21,6 +22,17 @@ use crate::{
 /// Bytes that may be on their way in each direction.
 const BUFFER_BYTES: usize = 64 << 10;
 
+/// Why a request through another node has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TunnelError {
+    #[error("there is no node {0}")]
+    UnknownNode(String),
+    #[error("the address of {0} is not known")]
+    UnknownAddress(String),
+    #[error("{node}: {}", status.message())]
+    Call { node: String, status: Status },
+}
+
 /// Connects to a server on the machine of another node.
 ///
 /// # Errors
@@ -32,7 +44,8 @@ pub(crate) async fn open(
     limit: Duration,
 ) -> io::Result<DuplexStream> {
     let first = pb::ReachPiece { to: to.to_string(), ..pb::ReachPiece::default() };
-    Ok(begin(context, node, first, limit).await?.0)
+    let (stream, _) = begin(context, node, first, limit).await?;
+    Ok(stream)
 }
 
 /// Connects to any server from the address of another node. Also returns the name to greet with.
@@ -57,10 +70,11 @@ async fn begin(
     limit: Duration,
 ) -> io::Result<(DuplexStream, String)> {
     let mut client = client(context, node).map_err(io::Error::other)?;
-    let (mine, theirs) = tokio::io::duplex(BUFFER_BYTES);
-    let (reader, writer) = tokio::io::split(theirs);
+    let (caller_end, tunnel_end) = tokio::io::duplex(BUFFER_BYTES);
+    let (reader, writer) = tokio::io::split(tunnel_end);
     let is_outward = first.egress.is_some();
     let pieces = stream::iter([first]).chain(pieces(reader));
+
     let answer = async {
         let mut pieces = client.reach(pieces).await?.into_inner();
         let first = if is_outward { pieces.message().await? } else { None };
@@ -70,7 +84,7 @@ async fn begin(
     let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
     let (pieces, helo_name) = answer.map_err(|status| to_io_error(node, &status))?;
     tokio::spawn(copy(pieces, writer));
-    Ok((mine, helo_name))
+    Ok((caller_end, helo_name))
 }
 
 /// Runs a program on the machine of another node.
@@ -81,15 +95,15 @@ pub(crate) async fn run_program(
     context: &Context,
     node: &str,
     pieces: impl Stream<Item = pb::ProgramPiece> + Send + 'static,
-) -> Result<pb::ProgramEnd, String> {
+) -> Result<pb::ProgramEnd, TunnelError> {
     let mut client = client(context, node)?;
     let answer = client.run_program(pieces).await;
     answer
         .map(tonic::Response::into_inner)
-        .map_err(|status| format!("{node}: {}", status.message()))
+        .map_err(|status| TunnelError::Call { node: node.to_owned(), status })
 }
 
-/// Returns the number of a node. A replacement may have the name of a lost machine, and is the newer one.
+/// Returns the number of a node. If a replacement has the name of a lost machine, the newer wins.
 fn find(context: &Context, name: &str) -> Option<NodeId> {
     let state = context.last_state();
     let named = state.members.values().filter(|member| {
@@ -104,9 +118,9 @@ pub(crate) fn is_here(context: &Context, name: &str) -> bool {
 }
 
 /// Opens a connection of its own, because mail must not delay what nodes tell each other.
-fn client(context: &Context, name: &str) -> Result<NodeClient<Channel>, String> {
-    let node = find(context, name).ok_or_else(|| format!("there is no node {name}"))?;
-    context.dialer.transfer(node).ok_or_else(|| format!("the address of {name} is not known"))
+fn client(context: &Context, name: &str) -> Result<NodeClient<Channel>, TunnelError> {
+    let node = find(context, name).ok_or_else(|| TunnelError::UnknownNode(name.to_owned()))?;
+    context.dialer.transfer(node).ok_or_else(|| TunnelError::UnknownAddress(name.to_owned()))
 }
 
 fn to_io_error(node: &str, status: &Status) -> io::Error {
@@ -119,11 +133,17 @@ fn to_io_error(node: &str, status: &Status) -> io::Error {
     io::Error::new(kind, format!("through {node}: {}", status.message()))
 }
 
+/// Encodes an error so that [`to_io_error`] can restore its kind.
+fn to_status(error: io::Error) -> Status {
+    match error.kind() {
+        io::ErrorKind::NetworkUnreachable => Status::not_found(error.to_string()),
+        io::ErrorKind::ConnectionRefused => Status::failed_precondition(error.to_string()),
+        io::ErrorKind::TimedOut => Status::deadline_exceeded(error.to_string()),
+        _ => Status::unavailable(error.to_string()),
+    }
+}
+
 /// Serves [`open`] and [`open_outward`].
-#[allow(
-    clippy::disallowed_methods,
-    reason = "the control plane connects to mail servers here, and only here"
-)]
 pub(crate) async fn serve(
     context: &Context,
     mut pieces: Streaming<pb::ReachPiece>,
@@ -131,43 +151,53 @@ pub(crate) async fn serve(
     let first = timeout(CHUNK_TIMEOUT, pieces.message()).await;
     let first = first.unwrap_or_else(|_| Err(Status::deadline_exceeded("no address")))?;
     let pb::ReachPiece { to, egress, .. } = first.unwrap_or_default();
-    let is_allowed = |to: &SocketAddr| egress.is_some() || to.ip().to_canonical().is_loopback();
-    let to = to.parse().ok().filter(is_allowed).ok_or_else(|| {
-        let text = format!("expected a loopback address such as 127.0.0.1, found {to}");
-        Status::invalid_argument(text)
-    })?;
-    let counted = egress.is_some().then(|| Arc::clone(&context.carried));
-    let connected = async {
-        let Some(egress) = &egress else {
-            return io::Result::Ok((
-                timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await??,
-                None,
-            ));
-        };
-        if !context.options.lend_address {
-            let text = "the node does not lend its address";
-            return Err(io::Error::new(io::ErrorKind::NetworkUnreachable, text));
+    let to = match to.parse::<SocketAddr>() {
+        Ok(address) if egress.is_some() || address.ip().to_canonical().is_loopback() => address,
+        _ => {
+            let text = format!("expected a loopback address such as 127.0.0.1, found {to}");
+            return Err(Status::invalid_argument(text));
         }
-        if context.draining() {
-            return Err(io::Error::other("the node is drained"));
-        }
-        let (server, helo_name) = context.hooks.connect(egress, to).await?;
-        Ok((server, Some(pb::ReachPiece { helo_name, ..pb::ReachPiece::default() })))
     };
-    let (server, first) = connected.await.map_err(|error| match error.kind() {
-        io::ErrorKind::NetworkUnreachable => Status::not_found(error.to_string()),
-        io::ErrorKind::ConnectionRefused => Status::failed_precondition(error.to_string()),
-        io::ErrorKind::TimedOut => Status::deadline_exceeded(error.to_string()),
-        _ => Status::unavailable(error.to_string()),
-    })?;
+
+    // A drain waits for outward connections, which it counts by these clones.
+    let counted = if egress.is_some() { Some(Arc::clone(&context.carried)) } else { None };
+    let (server, first) = connect(context, egress.as_ref(), to).await.map_err(to_status)?;
     // Commands are small and wait for their replies.
     server.set_nodelay(true).map_err(|error| Status::unavailable(error.to_string()))?;
+
     let (reader, writer) = server.into_split();
     tokio::spawn(async move {
         copy(pieces, writer).await;
         drop(counted);
     });
     Ok(stream::iter(first).chain(self::pieces(reader)).map(Ok).boxed())
+}
+
+/// Connects to a local server, or with `egress` to a remote one. In that case, it also returns the
+/// piece that tells the other node which name to greet with.
+#[allow(
+    clippy::disallowed_methods,
+    reason = "the control plane connects to mail servers here, and only here"
+)]
+async fn connect(
+    context: &Context,
+    egress: Option<&pb::Egress>,
+    to: SocketAddr,
+) -> io::Result<(TcpStream, Option<pb::ReachPiece>)> {
+    let Some(egress) = egress else {
+        let server = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await??;
+        return Ok((server, None));
+    };
+    if !context.options.lend_address {
+        let text = "the node does not lend its address";
+        return Err(io::Error::new(io::ErrorKind::NetworkUnreachable, text));
+    }
+    if context.draining() {
+        return Err(io::Error::other("the node is drained"));
+    }
+
+    let (server, helo_name) = context.hooks.connect(egress, to).await?;
+    Ok((server, Some(pb::ReachPiece { helo_name, ..pb::ReachPiece::default() })))
 }
 
 /// Reads until the end, or a fault, which the other side sees as the end.

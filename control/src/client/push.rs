@@ -1,5 +1,5 @@
-//! Pushes from the operator's side: the client sends the hashes of all files, then the blobs that the node lacks,
-//! then the push itself.
+//! The operator's side of a push. The client sends the hashes of all files, then the blobs that the
+//! node lacks, and then the push itself.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ pub async fn push(admin: &mut AdminClient<Channel>, version: NewVersion) -> Resu
     let NewVersion { files, author, reason, force, allow_open_relay } = version;
     let Offered { refs, offered, sent_files, sent_bytes } = offer(admin, &files).await?;
     if offered.unchanged {
-        let (generation, version) = (offered.generation, offered.version);
+        let pb::OfferReply { generation, version, .. } = offered;
         let done = Done::Unchanged(pb::Activated { generation, version });
         return Ok(Pushed { done, sent_files, sent_bytes });
     }
@@ -55,7 +55,7 @@ pub async fn push(admin: &mut AdminClient<Channel>, version: NewVersion) -> Resu
     Ok(Pushed { done, sent_files, sent_bytes })
 }
 
-/// Sends files to the node without activating them, and returns the list by which requests name them.
+/// Sends files to the node without activating them. Later requests name them by the returned list.
 ///
 /// # Errors
 /// The answer of the node.
@@ -79,30 +79,29 @@ async fn offer(
     admin: &mut AdminClient<Channel>,
     files: &BTreeMap<String, Bytes>,
 ) -> Result<Offered, Status> {
-    let names: Vec<(BlobHash, &String, &Bytes)> =
-        files.iter().map(|(path, content)| (BlobHash::of(content), path, content)).collect();
-    let refs: Vec<pb::FileRef> = names
-        .iter()
-        .map(|(hash, path, content)| pb::FileRef {
-            path: (*path).clone(),
-            sha256: hash.to_bytes(),
-            bytes: content.len() as u64,
-        })
-        .collect();
+    let mut refs = Vec::new();
+    let mut by_hash = BTreeMap::new();
+    for (path, content) in files {
+        let hash = BlobHash::of(content);
+        let bytes = content.len() as u64;
+        refs.push(pb::FileRef { path: path.clone(), sha256: hash.to_bytes(), bytes });
+        by_hash.insert(hash, content);
+    }
     let offered = admin.offer(pb::OfferRequest { files: refs.clone() }).await?.into_inner();
-    let by_name: BTreeMap<BlobHash, &Bytes> =
-        names.iter().map(|(hash, _, content)| (*hash, *content)).collect();
-    let lacking = offered.lacking.iter().filter_map(|name| BlobHash::from_bytes(name));
-    let lacking: Vec<(BlobHash, Bytes)> = lacking
-        .filter_map(|hash| by_name.get(&hash).map(|content| (hash, (*content).clone())))
-        .collect();
-    let (sent_files, sent_bytes) =
-        (lacking.len(), lacking.iter().map(|(_, content)| content.len() as u64).sum());
+
+    let mut lacking = Vec::new();
+    for hash in offered.lacking.iter().filter_map(|hash| BlobHash::from_bytes(hash)) {
+        if let Some(&content) = by_hash.get(&hash) {
+            lacking.push((hash, content.clone()));
+        }
+    }
+    let sent_files = lacking.len();
+    let sent_bytes = lacking.iter().map(|(_, content)| content.len() as u64).sum();
     upload(admin, lacking).await?;
     Ok(Offered { refs, offered, sent_files, sent_bytes })
 }
 
-/// Changes user tables without a new version. `None` resets a path to the content of the active version.
+/// Changes user tables without a new version. `None` resets a table to its pushed content.
 ///
 /// # Errors
 /// The answer of the node.
@@ -123,7 +122,7 @@ pub async fn change(
     answered(admin.change(change).await?.into_inner())
 }
 
-/// Loads a backup into a cluster. `replace`: even if it has keys or edits of its own.
+/// Loads a backup into a cluster. With `replace`, the cluster may have keys or edits of its own.
 ///
 /// # Errors
 /// The answer of the node.
@@ -134,17 +133,19 @@ pub async fn restore(
 ) -> Result<Done, Status> {
     let mut blobs = BTreeMap::new();
     for file in &mut backup.files {
-        let (hash, content) = (BlobHash::of(&file.content), std::mem::take(&mut file.content));
-        (file.sha256, file.bytes) = (hash.to_bytes(), content.len() as u64);
+        let content = std::mem::take(&mut file.content);
+        let hash = BlobHash::of(&content);
+        file.sha256 = hash.to_bytes();
+        file.bytes = content.len() as u64;
         blobs.insert(hash, content);
     }
+
     // One upload has at most as many files as a version, and a backup has the changed tables too.
-    for some in Vec::from_iter(blobs).chunks(limits::VERSION_FILES_MAX / 10) {
-        upload(admin, some.to_vec()).await?;
+    for batch in Vec::from_iter(blobs).chunks(limits::VERSION_FILES_MAX / 10) {
+        upload(admin, batch.to_vec()).await?;
     }
-    answered(
-        admin.restore(pb::RestoreRequest { backup: Some(backup), replace }).await?.into_inner(),
-    )
+    let request = pb::RestoreRequest { backup: Some(backup), replace };
+    answered(admin.restore(request).await?.into_inner())
 }
 
 fn answered(reply: pb::ActivateReply) -> Result<Done, Status> {

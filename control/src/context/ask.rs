@@ -63,8 +63,9 @@ impl Context {
         Answers { by_node, silent }
     }
 
-    /// Asks all members about the partitions that they lead, and also returns those that nobody has `searched`.
-    /// A node that is down delays nobody once others lead its partitions.
+    /// Asks all members about the partitions that they lead. Returns the answers, and the
+    /// partitions that nobody has `searched`. It stops waiting once all partitions are covered, so
+    /// a node that is down causes no delay.
     pub(crate) async fn ask_leaders<Q: Question>(
         &self,
         question: &Q,

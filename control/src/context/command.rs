@@ -1,4 +1,4 @@
-//! Commands to the control group. Any node can submit one: it is proposed here or sent to the leader.
+//! Submits commands to the control group. A node that does not lead it sends them to the leader.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ pub(crate) enum CommandError {
     /// The state machine refused it, with a reason for the operator.
     #[error("{0}")]
     Refused(String),
-    /// There was no leader or no majority in time, with the reason. The command may still be applied later.
+    /// There was no leader or no majority in time. The command may still be applied later.
     #[error("{0}. The request may still take effect: check before you repeat it")]
     NoMajority(String),
 }
@@ -41,14 +41,21 @@ struct Applied {
     revision: u64,
 }
 
-/// Result of one try.
-enum Try {
+/// The result of proposing a command to one node.
+enum Proposal {
     Done(Result<Applied, CommandError>),
     /// Nothing was written. Another node may be the leader.
     Again {
         leader: Option<NodeId>,
         why: String,
     },
+}
+
+impl Proposal {
+    /// Asks for another try, without a hint at the leader.
+    const fn retry(why: String) -> Self {
+        Self::Again { leader: None, why }
+    }
 }
 
 impl From<CommandError> for tonic::Status {
@@ -75,8 +82,8 @@ impl Context {
         self.submit(change).await.map(|done| done.value)
     }
 
-    /// Submits a command, and waits until this node knows the new state, so that callers who look at the result see
-    /// it. Not for the agent, which updates the state that this waits for.
+    /// Submits a command, and waits until this node knows the new state, so that the caller sees
+    /// the effect. The agent must not call this, because it is the agent that updates the state.
     pub(crate) async fn command_and_wait(&self, change: Change) -> Result<Bytes, CommandError> {
         let Applied { value, revision } = self.submit(change).await?;
         let mut state = self.state.subscribe();
@@ -92,21 +99,26 @@ impl Context {
         Ok(value)
     }
 
+    /// Returns the leader of the control group. A former voter may remember one that is gone, so
+    /// it returns `None`.
+    fn known_leader(&self) -> Option<NodeId> {
+        self.control.leader().filter(|_| self.has_control_vote())
+    }
+
+    /// Proposes a command until some node accepts it as the leader, or the time is up.
     async fn submit(&self, change: Change) -> Result<Applied, CommandError> {
         let mut last = String::from("no leader is known");
         let tries = async {
             let mut hint = None;
             loop {
-                // A former voter remembers a leader that may be gone.
-                let known = || self.control.leader().filter(|_| self.has_control_vote());
-                let tried = match hint.take().or_else(known) {
+                let tried = match hint.take().or_else(|| self.known_leader()) {
                     Some(leader) if leader == self.node => self.propose_here(&change).await,
                     Some(leader) => self.propose_there(leader, &change).await,
                     None => self.propose_anywhere(&change).await,
                 };
                 match tried {
-                    Try::Done(result) => return result,
-                    Try::Again { leader, why } => {
+                    Proposal::Done(result) => return result,
+                    Proposal::Again { leader, why } => {
                         hint = leader;
                         last = why;
                     }
@@ -114,6 +126,7 @@ impl Context {
                 sleep(RETRY).await;
             }
         };
+
         let done = timeout(limits::COMMAND_TIMEOUT, tries).await;
         match done.unwrap_or_else(|_| Err(CommandError::NoMajority(last))) {
             Err(CommandError::NoMajority(why)) => {
@@ -163,16 +176,15 @@ impl Context {
         pb::ProposeReply { result: Some(result), revision }
     }
 
-    async fn propose_here(&self, change: &Change) -> Try {
+    async fn propose_here(&self, change: &Change) -> Proposal {
         let command = state::command(change.clone());
         let reply = self.propose_if_leader(command, limits::COMMAND_TIMEOUT).await;
         read_reply(self.node, reply)
     }
 
-    async fn propose_there(&self, leader: NodeId, change: &Change) -> Try {
-        let again = |why: String| Try::Again { leader: None, why };
+    async fn propose_there(&self, leader: NodeId, change: &Change) -> Proposal {
         let Some(mut client) = self.dialer.node(leader) else {
-            return again(format!("the address of node {leader} is not known"));
+            return Proposal::retry(format!("the address of node {leader} is not known"));
         };
         let deadline_ms = u32::try_from(limits::COMMAND_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
         let command = state::command(change.clone());
@@ -181,21 +193,21 @@ impl Context {
             Ok(reply) => read_reply(leader, reply.into_inner()),
             // A command can be repeated safely.
             Err(status) if status.code() == Code::Unavailable => {
-                again(format!("node {leader} does not answer"))
+                Proposal::retry(format!("node {leader} does not answer"))
             }
             Err(status) => {
                 let why = format!("node {leader}: {}", status.message());
-                Try::Done(Err(CommandError::NoMajority(why)))
+                Proposal::Done(Err(CommandError::NoMajority(why)))
             }
         }
     }
 
     /// Asks all nodes for the leader. This node may have no vote, or an election may be running.
-    async fn propose_anywhere(&self, change: &Change) -> Try {
-        let mut last = Try::Again { leader: None, why: "no leader is known".to_owned() };
+    async fn propose_anywhere(&self, change: &Change) -> Proposal {
+        let mut last = Proposal::retry("no leader is known".to_owned());
         for node in self.dialer.known().into_iter().filter(|node| *node != self.node) {
             last = self.propose_there(node, change).await;
-            if !matches!(last, Try::Again { leader: None, .. }) {
+            if !matches!(last, Proposal::Again { leader: None, .. }) {
                 break;
             }
         }
@@ -204,18 +216,18 @@ impl Context {
 }
 
 /// Interprets the answer of a node that was expected to lead.
-fn read_reply(asked: NodeId, reply: pb::ProposeReply) -> Try {
+fn read_reply(asked: NodeId, reply: pb::ProposeReply) -> Proposal {
     use pb::propose_reply::Result as Wire;
     let pb::ProposeReply { result, revision } = reply;
     match result {
-        Some(Wire::Done(value)) => Try::Done(Ok(Applied { value, revision })),
-        Some(Wire::Refused(why)) => Try::Done(Err(CommandError::Refused(why))),
-        Some(Wire::NotLeader(other)) => Try::Again {
-            leader: (other != 0 && other != asked).then_some(other),
+        Some(Wire::Done(value)) => Proposal::Done(Ok(Applied { value, revision })),
+        Some(Wire::Refused(why)) => Proposal::Done(Err(CommandError::Refused(why))),
+        Some(Wire::NotLeader(other)) => Proposal::Again {
+            leader: if other == 0 || other == asked { None } else { Some(other) },
             why: format!("node {asked} does not lead the control group"),
         },
-        Some(Wire::Unknown(why)) => Try::Done(Err(CommandError::NoMajority(why))),
-        None => Try::Done(Err(CommandError::NoMajority(format!(
+        Some(Wire::Unknown(why)) => Proposal::Done(Err(CommandError::NoMajority(why))),
+        None => Proposal::Done(Err(CommandError::NoMajority(format!(
             "node {asked} gave an answer that this version does not know"
         )))),
     }

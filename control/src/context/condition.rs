@@ -1,4 +1,8 @@
-//! The knowledge that a node has about its own faults and those of its peers.
+//! What a node knows about its own faults and those of its peers.
+//!
+//! A node's *peers* are the other voters of its home partition. They help it by answering DNS
+//! queries, and by *lending* their IP addresses for deliveries. A node that cannot work at all
+//! *stands aside*, which means that it leaves its partitions to them.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,10 +19,10 @@ use super::Context;
 /// How long a scanner is tested after it has failed on any node.
 const SCANNER_WATCHED: Duration = Duration::from_secs(60);
 
-/// A peer that has missed so many checkups in a row is not asked for help, because mail would wait for it.
+/// A peer that has missed this many checkups in a row is not asked for help, as mail would wait.
 const MISSES_MAX: u32 = 2;
 
-/// Peers that are asked about one failure.
+/// How many peers are asked for help with one failure.
 const SUBSTITUTES_MAX: usize = 2;
 
 /// The peers from whose addresses a node can deliver.
@@ -30,6 +34,7 @@ pub struct Lenders {
     pub is_one_away: bool,
 }
 
+/// The results of the latest checkups of this node and its peers.
 #[derive(Debug, Default)]
 pub(crate) struct Condition {
     pub(crate) own: Vec<pb::SelfCheck>,
@@ -53,15 +58,25 @@ impl Condition {
         self.scanners.extend(names.into_iter().map(|name| (name, now + SCANNER_WATCHED)));
     }
 
-    /// Takes the results of a round.
+    /// Counts another miss for each peer that has not answered, and forgets those of all others.
+    pub(crate) fn count_misses(&mut self, peers: &[NodeId], answers: &Checkups) {
+        let before = std::mem::take(&mut self.misses);
+        for peer in peers.iter().filter(|peer| !answers.contains_key(peer)) {
+            let misses = before.get(peer).copied().unwrap_or(0);
+            self.misses.insert(*peer, misses.saturating_add(1));
+        }
+    }
+
+    /// Stores the results of a round.
     pub(crate) fn record(&mut self, own: Vec<pb::SelfCheck>, peers: Checkups) {
-        // A resolver does not get better when the peer that has exposed it falls silent.
+        // A doubt stays while a peer is silent, because that may be the peer that has raised it.
         self.doubts.retain(|check| !self.misses.is_empty() && own.contains(check));
         for check in peers.values().flat_map(|peer| falls_short(&own, &peer.checks)) {
             if check.kind() == FaultKind::Resolver && !self.doubts.contains(check) {
                 self.doubts.push(check.clone());
             }
         }
+
         self.withholding.retain(|node| !peers.contains_key(node));
         let withholding = peers.iter().filter(|(_, answer)| answer.withholds_address);
         self.withholding.extend(withholding.map(|(node, _)| *node));
@@ -75,6 +90,12 @@ impl Condition {
 
     fn answers(&self, peer: NodeId) -> bool {
         self.misses.get(&peer).is_none_or(|misses| *misses < MISSES_MAX)
+    }
+
+    /// Counts the checks that a peer has failed. One without results counts as the worst.
+    fn failures(&self, peer: NodeId) -> usize {
+        let Some(checkup) = self.peers.get(&peer) else { return usize::MAX };
+        checkup.checks.iter().filter(|check| !check.passed).count()
     }
 
     /// Whether this node has just failed a check that a peer has passed.
@@ -94,7 +115,7 @@ impl Context {
         condition.peers.get(&node).is_some_and(|peer| peer.stands_aside)
     }
 
-    /// Whether the node of a partition stands aside, or is about to, so that this one leads it only to help.
+    /// Whether the home node of a partition stands aside, or is about to.
     pub(crate) fn stands_in_for(&self, partition: PartitionId) -> bool {
         let condition = self.condition.locked();
         let home = condition.peers.get(&NodeId::from(partition));
@@ -149,7 +170,8 @@ impl Context {
         faults
     }
 
-    /// Returns the other voters of the home partition. They can take it over, and their number does not grow with the cluster.
+    /// Returns the other voters of the home partition. They are chosen as peers because they can
+    /// take it over, and because their number does not grow with the cluster.
     pub(crate) fn peers(&self) -> Vec<NodeId> {
         let state = self.last_state();
         if state.require_level(HEALING_LEVEL).is_err() {
@@ -185,11 +207,11 @@ impl Context {
         peers.retain(|node| {
             condition.answers(*node) && !state.is_witness(*node) && !state.drained(*node)
         });
-        let failures = |peer: &pb::CheckupReply| peer.checks.iter().filter(|it| !it.passed).count();
-        peers.sort_by_key(|node| condition.peers.get(node).map_or(usize::MAX, failures));
+        peers.sort_by_key(|node| condition.failures(*node));
         peers
     }
 
+    /// Answers a peer that asks for the results of this node's checks.
     pub(crate) fn checkup(&self, request: pb::CheckupRequest) -> pb::CheckupReply {
         let ready = !self.is_witness() && self.not_ready().is_empty();
         let mut condition = self.condition.locked();
@@ -210,7 +232,8 @@ mod tests {
     #[test]
     fn peer_withholds_its_address_even_while_it_is_silent() {
         let mut condition = Condition::default();
-        let answer = |withholds_address| pb::CheckupReply { withholds_address, ..<_>::default() };
+        let answer =
+            |withholds_address| pb::CheckupReply { withholds_address, ..Default::default() };
         condition.record(Vec::new(), [(2, answer(true)), (3, answer(false))].into());
         assert!(!condition.lends(2) && condition.lends(3));
         condition.misses.insert(2, 1);

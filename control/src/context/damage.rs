@@ -3,7 +3,7 @@
 use ppsw_proto::control as pb;
 use ppsw_spool::group::{Damage, Stage};
 
-/// A disk that fails may have thousands, and a report must stay short.
+/// A failing disk may have thousands of damaged entries, but a report must stay short.
 const NAMED_PER_GROUP_MAX: usize = 3;
 
 /// Describes the most urgent entries of each group.

@@ -16,7 +16,7 @@ impl Context {
         state.standing.values().filter(|rule| now < rule.until_ms).cloned().collect()
     }
 
-    /// Completes a survey of the nodes with what this one knows about the cluster, and with the verdict.
+    /// Adds the verdict, and the facts about the whole cluster, to a survey of the nodes.
     pub(crate) fn with_verdict(&self, survey: pb::StatusReply) -> pb::StatusReply {
         let now = self.now();
         let status = pb::StatusReply {
@@ -44,19 +44,24 @@ impl Context {
     pub(crate) fn note_readiness(&self, is_ready: bool) -> Instant {
         let readiness = &mut self.condition.locked().readiness;
         readiness.take_if(|(was_ready, _)| *was_ready != is_ready);
-        readiness.get_or_insert_with(|| (is_ready, self.clock.instant())).1
+        let (_, since) = readiness.get_or_insert_with(|| (is_ready, self.clock.instant()));
+        *since
     }
 
+    /// Returns this node's contribution to the verdict.
     pub(super) fn flow_report(&self, is_ready: bool) -> pb::FlowReport {
         let since = self.note_readiness(is_ready);
-        // The time of a message that is due at once lies before its arrival, and an outage is no backlog.
-        let readiness_age = self.clock.instant().saturating_duration_since(since);
+        let readiness_age = self.elapsed(since);
+
+        // New mail has a due time before its arrival, so it counts from the arrival. The time
+        // before the last change of readiness does not count, because an outage is no backlog.
         let due = self
             .led()
             .iter()
             .filter_map(|partition| Some(partition.next_due()?.max(partition.oldest_queued()?)))
             .min();
         let overdue = due.map(|due| self.now().since(due).min(readiness_age)).unwrap_or_default();
+
         let census = Arc::clone(&self.census.locked());
         pb::FlowReport {
             steps: self.hooks.flow_steps(&census.waiting),

@@ -1,5 +1,5 @@
-//! The cluster as this node last knew it. Operators see it until the control group answers, which may need other nodes
-//! that are down.
+//! Reconstructs the cluster as this node knew it when it stopped. Operators see that state until
+//! the control group answers, which it cannot while too many nodes are down.
 
 use ppsw_base::{NodeId, PartitionId};
 use ppsw_proto::control as pb;
@@ -10,8 +10,8 @@ use crate::{
     state::{ControlMachine, State},
 };
 
-/// Reads the state from the log of the control group, and adds what the node's other records tell: `book` and the
-/// `partitions` in its log. `own` is this node.
+/// Reads the state from the log of the control group, and completes it from the address `book` and
+/// the `partitions` in the node's log. `own` describes this node.
 pub(crate) async fn recall(
     control: &Group,
     book: &AddressBook,
@@ -21,7 +21,7 @@ pub(crate) async fn recall(
     let machine = ControlMachine::default();
     let checkpoint = control.last_checkpoint();
     machine.restore(&checkpoint);
-    // Without a leader, nobody knows which of the last entries are committed. Almost always, all are.
+    // Without a leader, nobody knows whether the last entries are committed. They usually are.
     let replayed = control.replay(checkpoint.upto, |at, payload| drop(machine.apply(at, payload)));
     if let Err(error) = replayed.await {
         tracing::warn!(%error, "cannot read the last state of the cluster");
@@ -31,15 +31,19 @@ pub(crate) async fn recall(
     state
 }
 
+/// Adds the members, the drain and the partitions that the control group's log does not show.
 fn complete(state: &mut State, book: &AddressBook, own: pb::Member, partitions: &[PartitionId]) {
     // A node that has no vote in the control group has an old log, or none.
     if state.revision < book.revision {
         state.members.retain(|id, _| book.members.iter().any(|member| member.id == *id));
     }
     for address in &book.members {
-        let member = || member(address.id, address.control.clone());
-        state.members.entry(address.id).or_insert_with(member);
+        state
+            .members
+            .entry(address.id)
+            .or_insert_with(|| member(address.id, address.control.clone()));
     }
+
     let id = own.id;
     state.members.entry(id).or_insert(own);
     if book.drained && !state.drained(id) {

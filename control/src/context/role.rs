@@ -6,7 +6,8 @@ use super::Context;
 use crate::state::State;
 
 impl Context {
-    /// Whether this node takes no mail and leads nothing. The other nodes learn that a moment after its start.
+    /// Whether this node only votes, and neither takes mail nor leads. The other nodes learn that a
+    /// moment after its start.
     pub(crate) const fn is_witness(&self) -> bool {
         self.options.location.witness
     }
@@ -14,12 +15,14 @@ impl Context {
     /// Explains why the cluster cannot learn that this node is a witness.
     pub(super) fn unknown_as_witness(&self) -> Option<String> {
         let state = self.state();
-        (self.is_witness() && state.known() && state.require_level(SITE_LEVEL).is_err())
-            .then(|| "a witness needs ppswd 0.3.0 or newer on all nodes".to_owned())
+        if self.is_witness() && state.known() && state.require_level(SITE_LEVEL).is_err() {
+            return Some("a witness needs ppswd 0.3.0 or newer on all nodes".to_owned());
+        }
+        None
     }
 
-    /// Whether this node has replicas or is about to get some, so that an empty log at its next start would be a loss.
-    /// Only a witness can be without any.
+    /// Whether this node has replicas or is about to get some, so that an empty log at its next
+    /// start would mean lost data. Only a witness can be without any.
     pub(crate) fn has_replicas(&self, state: &State) -> bool {
         !self.is_witness()
             || !self.groups.log().groups().is_empty()
@@ -27,14 +30,16 @@ impl Context {
             || state.layout().control_voters().contains(&self.node)
     }
 
-    /// Whether the leader of the control group keeps this replica up to date. A voter is not told when it loses its
-    /// vote, so one that is not wanted and hears nothing is taken to have lost it.
+    /// Whether the leader of the control group keeps this replica up to date. A voter is not told
+    /// when it loses its vote, so one that is not wanted and hears nothing assumes that it has.
     pub(crate) fn has_control_vote(&self) -> bool {
-        let is_wanted = || {
-            let state = self.state();
-            !state.known() || state.layout().control_voters().contains(&self.node)
-        };
-        self.control.status().voters.contains(&self.node)
-            && (self.control.leads() || self.control.is_led() || is_wanted())
+        if !self.control.status().voters.contains(&self.node) {
+            return false;
+        }
+        if self.control.leads() || self.control.is_led() {
+            return true;
+        }
+        let state = self.state();
+        !state.known() || state.layout().control_voters().contains(&self.node)
     }
 }

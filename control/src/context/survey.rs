@@ -1,5 +1,5 @@
-//! Probes, by which voters show that they do their work. A node whose disk hangs, or whose link drops large packets,
-//! still answers a request for its report.
+//! Probes, by which voters show that they really work. A report is not enough, because a node still
+//! sends one when its disk hangs or its link drops large packets.
 
 use std::{
     collections::BTreeSet,
@@ -38,29 +38,37 @@ impl Context {
             if node == self.node {
                 return (node, self.probe(&request).await);
             }
-            let missing = || pb::ProbeReply { is_missing: true, ..pb::ProbeReply::default() };
-            (node, reach::probe(&self.dialer, node, request).await.unwrap_or_else(missing))
+            match reach::probe(&self.dialer, node, request).await {
+                Some(reply) => (node, reply),
+                None => (node, pb::ProbeReply { is_missing: true, ..pb::ProbeReply::default() }),
+            }
         });
         join_all(probes).await.into_iter().collect()
     }
 
-    /// Whether the link to a peer works. On a full link, the probe waits behind entries, so those that have arrived `since`
-    /// count as well.
+    /// Whether the link to a peer works. On a full link the probe waits behind log entries, so
+    /// entries that have arrived after `since` count as well.
     pub(crate) async fn link_works(&self, peer: NodeId, since: Instant) -> bool {
         reach::reaches(&self.dialer, peer).await || self.groups.has_carried_since(peer, since)
     }
 
-    /// Probes this node.
+    /// Returns the groups in which this node has not applied the entries that a probe asks for.
+    fn groups_behind(&self, request: &pb::ProbeRequest) -> Vec<u32> {
+        let mut behind = Vec::new();
+        for (&id, &index) in &request.applied {
+            let group = self.groups.get(id).filter(|group| !group.has_diverged());
+            let applied = group.and_then(|group| group.status().applied_index);
+            if applied < Some(index) {
+                behind.push(id);
+            }
+        }
+        behind
+    }
+
+    /// Tests this node's disk, its replicas and its links, all at the same time.
     pub(crate) async fn probe(&self, request: &pb::ProbeRequest) -> pb::ProbeReply {
-        let behind = || {
-            let lacking = request.applied.iter().filter(|(id, index)| {
-                let group = self.groups.get(**id).filter(|group| !group.has_diverged());
-                group.and_then(|group| group.status().applied_index) < Some(**index)
-            });
-            lacking.map(|(id, _)| *id).collect::<Vec<u32>>()
-        };
         let catch_up = async {
-            while !behind().is_empty() {
+            while !self.groups_behind(request).is_empty() {
                 sleep(POLL).await;
             }
         };
@@ -72,11 +80,14 @@ impl Context {
             (*peer, join(self.link_works(*peer, begun), round_trip).await)
         });
         let ((stored, _), links) = join(own, join_all(links)).await;
-        // Older nodes do not read `damaged` in the report, and must not count these replicas either.
+
+        // Damaged replicas count as behind, because older nodes ignore `damaged` in the report.
         let damaged = damage::report(self.groups.damage()).into_iter().filter(|it| !it.is_lost);
-        let behind: BTreeSet<u32> = damaged.map(|it| it.group).chain(behind()).collect();
+        let behind: BTreeSet<u32> =
+            damaged.map(|entry| entry.group).chain(self.groups_behind(request)).collect();
         let behind = behind.into_iter().collect();
         let stores = stored.unwrap_or(false);
+
         let mut reply = pb::ProbeReply { stores, behind, ..pb::ProbeReply::default() };
         for (peer, (works, excessive)) in links {
             if let Some(round_trip) = excessive {

@@ -28,54 +28,75 @@ fn members(before: &State, after: &State) -> Vec<pb::Event> {
         let name = member.name.clone();
         events.push(pb::Event { name, ..EventKind::NodeJoined.of(member.id) });
     }
-    let told = |kind: EventKind, removal: &pb::Removal| {
-        let (by, reason) = (removal.by.clone(), removal.reason.clone());
-        pb::Event { by, reason, ..kind.of(removal.node) }
-    };
-    let leaving = after.removals.values().filter(|r| !before.removals.contains_key(&r.node));
-    events.extend(leaving.map(|removal| told(EventKind::NodeLeaving, removal)));
-    let left = after.removed.values().filter(|r| before.members.contains_key(&r.node));
-    let left = left.filter(|removal| !after.members.contains_key(&removal.node));
-    events.extend(left.map(|removal| told(EventKind::NodeLeft, removal)));
-    let away = after.away.keys().filter(|node| !before.away.contains_key(node));
-    events.extend(away.map(|node| EventKind::NodeAway.of(*node)));
-    let returned = before
-        .away
-        .keys()
-        .filter(|node| !after.away.contains_key(node) && after.members.contains_key(node));
-    events.extend(returned.map(|node| EventKind::NodeReturned.of(*node)));
+
+    for removal in after.removals.values() {
+        if !before.removals.contains_key(&removal.node) {
+            events.push(removal_event(EventKind::NodeLeaving, removal));
+        }
+    }
+    for removal in after.removed.values() {
+        if before.members.contains_key(&removal.node) && !after.members.contains_key(&removal.node)
+        {
+            events.push(removal_event(EventKind::NodeLeft, removal));
+        }
+    }
+
+    for node in after.away.keys() {
+        if !before.away.contains_key(node) {
+            events.push(EventKind::NodeAway.of(*node));
+        }
+    }
+    for node in before.away.keys() {
+        if !after.away.contains_key(node) && after.members.contains_key(node) {
+            events.push(EventKind::NodeReturned.of(*node));
+        }
+    }
     events
 }
 
+fn removal_event(kind: EventKind, removal: &pb::Removal) -> pb::Event {
+    pb::Event { by: removal.by.clone(), reason: removal.reason.clone(), ..kind.of(removal.node) }
+}
+
 fn drains(before: &State, after: &State) -> Vec<pb::Event> {
-    let begun = after.drains.values().filter(|d| !before.drains.contains_key(&d.node));
-    let begun = begun
-        .map(|drain| pb::Event { by: drain.by.clone(), ..EventKind::DrainBegun.of(drain.node) });
-    let ended = before
-        .drains
-        .keys()
-        .filter(|node| !after.drains.contains_key(node) && after.members.contains_key(node));
-    begun.chain(ended.map(|node| EventKind::DrainEnded.of(*node))).collect()
+    let mut events = Vec::new();
+    for drain in after.drains.values() {
+        if !before.drains.contains_key(&drain.node) {
+            events.push(pb::Event { by: drain.by.clone(), ..EventKind::DrainBegun.of(drain.node) });
+        }
+    }
+    for node in before.drains.keys() {
+        if !after.drains.contains_key(node) && after.members.contains_key(node) {
+            events.push(EventKind::DrainEnded.of(*node));
+        }
+    }
+    events
 }
 
 fn rules(before: &State, after: &State, before_ms: u64, now_ms: u64) -> Vec<pb::Event> {
     let mut events = Vec::new();
-    let stood = |id: &u64| before.standing.get(id).is_some_and(|rule| before_ms < rule.until_ms);
-    for rule in after.standing.values().filter(|rule| !stood(&rule.id) && now_ms < rule.until_ms) {
-        let (kind, event) = (kinds(rule).0, about(rule));
+    for rule in after.standing.values().filter(|rule| now_ms < rule.until_ms) {
+        let was_in_force =
+            before.standing.get(&rule.id).is_some_and(|old| before_ms < old.until_ms);
+        if was_in_force {
+            continue;
+        }
+        let (set, _) = kinds(rule);
         events.push(pb::Event {
-            event: kind.name().to_owned(),
+            event: set.name().to_owned(),
             by: rule.by.clone(),
             reason: rule.reason.clone(),
             until_ms: Some(rule.until_ms),
-            ..event
+            ..about(rule)
         });
     }
-    for rule in before.standing.values().filter(|rule| stood(&rule.id)) {
+
+    for rule in before.standing.values().filter(|rule| before_ms < rule.until_ms) {
         let expired = rule.until_ms <= now_ms;
         if expired || !after.standing.contains_key(&rule.id) {
             let text = if expired { "its time is over" } else { "by an operator" };
-            let event = kinds(rule).1.name().to_owned();
+            let (_, cleared) = kinds(rule);
+            let event = cleared.name().to_owned();
             events.push(pb::Event { event, text: text.to_owned(), ..about(rule) });
         }
     }
@@ -95,18 +116,19 @@ fn kinds(rule: &pb::StandingRule) -> (EventKind, EventKind) {
 
 /// Describes a rule without its addresses, which only `ppswctl queue rules` shows.
 fn about(rule: &pb::StandingRule) -> pb::Event {
-    let verb = rule.order.as_ref().map(|order| match order.verb() {
-        pb::QueueVerb::Hold => "hold",
-        pb::QueueVerb::Bounce => "bounce",
-        pb::QueueVerb::Drop => "drop",
-        pb::QueueVerb::Redirect => "redirect",
-        _ => "other",
-    });
-    let verb = verb.or_else(|| rule.soft_bounce.then_some("soft-bounce"));
-    let verb = verb.or_else(|| rule.grace.map(|_| "push-grace"));
+    let verb = match rule.order.as_ref().map(pb::OperateRequest::verb) {
+        Some(pb::QueueVerb::Hold) => "hold",
+        Some(pb::QueueVerb::Bounce) => "bounce",
+        Some(pb::QueueVerb::Drop) => "drop",
+        Some(pb::QueueVerb::Redirect) => "redirect",
+        Some(_) => "other",
+        None if rule.soft_bounce => "soft-bounce",
+        None if rule.grace.is_some() => "push-grace",
+        None => "",
+    };
     pb::Event {
         rule: Some(rule.id),
-        verb: verb.unwrap_or_default().to_owned(),
+        verb: verb.to_owned(),
         destination: rule.destination.clone(),
         personality: rule.shed.as_ref().map(|s| s.personality.clone()).unwrap_or_default(),
         percent: rule.shed.as_ref().map(|shed| shed.percent),
@@ -117,23 +139,24 @@ fn about(rule: &pb::StandingRule) -> pb::Event {
 fn versions(before: &State, after: &State) -> Vec<pb::Event> {
     let generation = before.versions.generation;
     let new = after.versions.history.iter().filter(|done| done.generation > generation);
-    new.map(|done| {
-        let credit = done.credit.clone().unwrap_or_default();
-        let verb = match done.kind() {
-            ActivationKind::Push => "push",
-            ActivationKind::Rollback => "rollback",
-            _ => "change",
-        };
-        pb::Event {
-            verb: verb.to_owned(),
-            by: credit.by,
-            reason: credit.reason,
-            version: Some(done.version),
-            generation: Some(done.generation),
-            ..EventKind::VersionActivated.of(0)
-        }
-    })
-    .collect()
+    new.map(activation_event).collect()
+}
+
+fn activation_event(done: &pb::Activation) -> pb::Event {
+    let credit = done.credit.clone().unwrap_or_default();
+    let verb = match done.kind() {
+        ActivationKind::Push => "push",
+        ActivationKind::Rollback => "rollback",
+        _ => "change",
+    };
+    pb::Event {
+        verb: verb.to_owned(),
+        by: credit.by,
+        reason: credit.reason,
+        version: Some(done.version),
+        generation: Some(done.generation),
+        ..EventKind::VersionActivated.of(0)
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Events of the cluster, for `ppswctl events`. `docs/reference/logs.md` lists all of them. This file keeps and distributes
-//! events; [`observe`] finds them.
+//! Stores the events of the cluster and streams them to `ppswctl events`. [`observe`] detects them,
+//! and `docs/reference/logs.md` lists them all.
 
 mod changes;
 pub(crate) mod observe;
@@ -142,7 +142,8 @@ impl EventLog {
             past.pop_front();
         }
         past.push_back(event.clone());
-        // Sent under the lock, so that a new watcher misses nothing. An error only means that nobody watches.
+        // The lock is still held, so that a new watcher misses nothing. An error only means that
+        // nobody watches.
         let _ = self.live.send(event);
     }
 
@@ -158,6 +159,7 @@ impl EventLog {
                 "{max} clients are already watching the events of this node"
             ))
         })?;
+
         let past = self.past.locked();
         let live = self.live.subscribe();
         let events = match request.since_ms {
@@ -168,6 +170,7 @@ impl EventLog {
             since => past.iter().filter(|event| event.time_ms >= since).cloned().collect(),
         };
         drop(past);
+
         let first = pb::EventsPage { events, ..pb::EventsPage::default() };
         let next = pages(live, permit).take_until(sleep(time));
         Ok(stream::once(async { first }).chain(next).boxed())
@@ -201,8 +204,7 @@ pub(crate) fn duration(asked_ms: u64) -> Result<Duration, Status> {
 
 fn truncate(text: &mut String) {
     if text.len() > TEXT_BYTES_MAX {
-        let end = (0..=TEXT_BYTES_MAX).rev().find(|at| text.is_char_boundary(*at));
-        text.truncate(end.unwrap_or(0));
+        text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
         text.push_str(" ...");
     }
 }

@@ -20,14 +20,14 @@ const INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) async fn run(context: Arc<Context>) {
     let mut observer = Observer::default();
     let stop = context.stop.clone();
-    let (mut view, mut progress) = (context.state.subscribe(), context.drain_progress.subscribe());
+    let mut view = context.state.subscribe();
+    let mut progress = context.drain_progress.subscribe();
     let text = format!("ppswd {}", env!("CARGO_PKG_VERSION"));
     context.emit(pb::Event { text, ..EventKind::NodeStarted.of(context.node) });
     loop {
-        observer
-            .compare(Snapshot::take(&context))
-            .into_iter()
-            .for_each(|event| context.emit(event));
+        for event in observer.compare(Snapshot::take(&context)) {
+            context.emit(event);
+        }
         // The senders live in `context`, so these only report changes.
         tokio::select! {
             () = stop.cancelled() => return,
@@ -50,17 +50,24 @@ struct Snapshot {
     not_ready: Vec<NotReady>,
     /// Why the disk is low, if it is.
     disk: Option<String>,
-    /// Version and generation.
+    /// The version and the generation that the node runs.
     runs: (u64, u64),
+    /// Why it cannot run the active version. Empty if it can.
     trouble: String,
 }
 
 impl Snapshot {
     fn take(context: &Context) -> Self {
-        let led = context.led();
-        let groups = led.iter().map(|partition| (partition.id(), partition.group()));
-        let control = context.control.leads().then(|| (CONTROL_GROUP, context.control.clone()));
-        let led = groups.chain(control).map(|(id, group)| (id, group.status().term)).collect();
+        let partitions = context.led();
+        let leads_control = context.control.leads();
+        let mut led = BTreeMap::new();
+        for partition in &partitions {
+            led.insert(partition.id(), partition.group().status().term);
+        }
+        if leads_control {
+            led.insert(CONTROL_GROUP, context.control.status().term);
+        }
+
         let running = context.store.running();
         Self {
             node: context.node,
@@ -108,18 +115,14 @@ impl Observer {
         if before.state.known() {
             events = changes::between(&before.state, &now.state, before.now_ms, now.now_ms);
         }
-        events.extend(now.led.iter().filter(|(id, term)| before.led.get(id) != Some(term)).map(
-            |(id, term)| match *id {
-                CONTROL_GROUP => {
-                    pb::Event { term: Some(*term), ..EventKind::ControlLeader.of(now.node) }
-                }
-                id => {
-                    let (partition, term) = (Some(id), Some(*term));
-                    pb::Event { partition, term, ..EventKind::Leader.of(now.node) }
-                }
-            },
-        ));
-        if let Some(phase) = phase(now.phase).filter(|_| now.phase != before.phase) {
+        for (id, term) in &now.led {
+            if before.led.get(id) != Some(term) {
+                events.push(elected(now.node, *id, *term));
+            }
+        }
+        if now.phase != before.phase
+            && let Some(phase) = phase(now.phase)
+        {
             events
                 .push(pb::Event { phase: phase.to_owned(), ..EventKind::DrainPhase.of(now.node) });
         }
@@ -135,6 +138,14 @@ impl Observer {
     }
 }
 
+fn elected(node: u64, group: PartitionId, term: u64) -> pb::Event {
+    let term = Some(term);
+    match group {
+        CONTROL_GROUP => pb::Event { term, ..EventKind::ControlLeader.of(node) },
+        _ => pb::Event { partition: Some(group), term, ..EventKind::Leader.of(node) },
+    }
+}
+
 fn phase(phase: Phase) -> Option<&'static str> {
     match phase {
         Phase::None => None,
@@ -145,20 +156,24 @@ fn phase(phase: Phase) -> Option<&'static str> {
 }
 
 fn disk(before: &Snapshot, now: &Snapshot) -> Option<pb::Event> {
-    match (&before.disk, &now.disk) {
-        (None, Some(why)) => {
+    match &now.disk {
+        Some(why) if before.disk.is_none() => {
             Some(pb::Event { text: why.clone(), ..EventKind::DiskLow.of(now.node) })
         }
-        (Some(_), None) => Some(EventKind::DiskOk.of(now.node)),
+        None if before.disk.is_some() => Some(EventKind::DiskOk.of(now.node)),
         _ => None,
     }
 }
 
 fn version(before: &Snapshot, now: &Snapshot) -> Vec<pb::Event> {
     let mut events = Vec::new();
-    let (version, generation) = (Some(now.runs.0), Some(now.runs.1));
-    if now.runs != before.runs && now.runs.1 > 0 {
-        events.push(pb::Event { version, generation, ..EventKind::VersionRunning.of(now.node) });
+    let (version, generation) = now.runs;
+    if now.runs != before.runs && generation > 0 {
+        events.push(pb::Event {
+            version: Some(version),
+            generation: Some(generation),
+            ..EventKind::VersionRunning.of(now.node)
+        });
     }
     if now.trouble != before.trouble && !now.trouble.is_empty() {
         let active = &now.state.versions;

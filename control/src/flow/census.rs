@@ -15,13 +15,16 @@ use crate::scan::scan;
 /// Younger mail is not counted, because most of it is about to leave.
 const AGE_MIN: Duration = Duration::from_secs(5);
 
+/// The mail that was waiting at one moment.
 #[derive(Debug, Default)]
 pub struct Census {
     pub waiting: ByStep,
+    /// The partitions that were counted.
     partitions: Vec<PartitionId>,
 }
 
 impl Census {
+    /// Counts the mail in these replicas, and lets other tasks run in between.
     pub async fn take(replicas: &[Arc<Replica>], now: UnixMs) -> Self {
         let mut census = Self::default();
         for replica in replicas {

@@ -8,7 +8,7 @@ use ppsw_proto::control as pb;
 use super::facts::{Advice, Facts, Problem};
 use crate::state::{Survival, no_leader, placement::has_majority};
 
-/// A message that was accepted this recently proves that a majority stores mail, whatever a probe has found.
+/// A message that was accepted this recently proves that mail is stored, whatever the probes say.
 const ACCEPTED_RECENTLY_MS: u64 = 10_000;
 
 const MAJORITY: Advice = Advice {
@@ -89,13 +89,16 @@ pub(super) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
         }
         problems.push(DOWN.warning(text));
     }
+
     problems.extend(facts.members().filter_map(|(member, node)| absence(facts, member, node)));
     for group in &facts.status.partitions {
         let Some(why) = no_leader(group, facts.status) else { continue };
-        problems.push(match lacks_majority(facts, group) {
-            true => MAJORITY.critical(format!("Queued mail is not being delivered, because {why}")),
-            false => LEADERLESS.warning(why),
-        });
+        if lacks_majority(facts, group) {
+            let text = format!("Queued mail is not being delivered, because {why}");
+            problems.push(MAJORITY.critical(text));
+        } else {
+            problems.push(LEADERLESS.warning(why));
+        }
     }
     let control = facts.status.control.as_ref().and_then(|group| no_leader(group, facts.status));
     problems.extend(control.map(|why| LEADERLESS.warning(why)));
@@ -107,6 +110,7 @@ fn outage(facts: &Facts<'_>) -> Option<Problem> {
     if facts.relays().any(|report| report.not_ready.is_empty()) {
         return stalled_commits(facts, &Survival::despite_damage(facts.status));
     }
+
     let ages = facts.relays().filter_map(|report| Some(report.flow.as_ref()?.readiness_age_ms));
     let headline = match ages.min() {
         Some(age_ms) => format!("No mail is accepted since {}", facts.time_ago(age_ms)),
@@ -122,13 +126,14 @@ fn outage(facts: &Facts<'_>) -> Option<Problem> {
         let text = format!("{headline}, as far as {asked} can tell: it cannot reach {silent}");
         return Some(MAJORITY.critical(text));
     }
+
     let Some(report) = facts.relays().next() else { return Some(MAJORITY.critical(headline)) };
     let name = facts.name(report.node);
     let text = format!("{headline}: no node is ready ({name}: {})", report.not_ready.join("; "));
     Some(advice_for(report).critical(text))
 }
 
-/// Finds nodes that lead their partitions, but whose disks or links keep them from storing anything.
+/// Finds nodes that lead their partitions, but cannot store mail because of their disks or links.
 fn stalled_commits(facts: &Facts<'_>, survival: &Survival) -> Option<Problem> {
     let flows = facts.relays().filter_map(|report| report.flow.as_ref());
     let steps = flows.flat_map(|flow| &flow.steps).filter(|it| it.step() == pb::FlowStep::Accept);
@@ -138,6 +143,7 @@ fn stalled_commits(facts: &Facts<'_>, survival: &Survival) -> Option<Problem> {
     {
         return None;
     }
+
     let (node, defect) =
         facts.members().find_map(|(it, _)| Some((it.id, survival.defects(it.id).pop()?)))?;
     let name = facts.name(node);
@@ -184,7 +190,7 @@ pub(super) fn faults(facts: &Facts<'_>) -> Vec<Problem> {
     for (member, node) in facts.members() {
         let Some(report) = &node.report else { continue };
         let name = facts.name(member.id);
-        // Scanners are among the steps.
+        // Failing scanners are reported by `services`.
         for fault in report.faults.iter().filter(|it| it.kind() != pb::FaultKind::Scanner) {
             problems.push(FAULT.warning(format!("{name} {}", fault.text)));
         }

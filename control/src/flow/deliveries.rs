@@ -16,7 +16,8 @@ use super::{
 /// Mail that has waited this long is reported, even if it has only one sender.
 const OLD: Duration = Duration::from_secs(30 * 60);
 
-/// A foreign domain is large if it has one failure for so many deliveries of the whole site.
+/// A foreign domain counts as large if it has at least one failure per this many deliveries of the
+/// whole site.
 const DELIVERIES_PER_FAILURE_MAX: u64 = 10;
 
 const WAITING: Advice = Advice {
@@ -79,9 +80,11 @@ struct Hop<'a> {
     kind: FlowStep,
     name: &'a str,
     step: &'a Step,
-    /// The mail that has failed since the hop last took something: what waits, what has bounced, and both.
+    /// The mail that has been deferred since the hop last accepted something.
     waiting: Failures,
+    /// The mail that has bounced since then.
     bounced: Failures,
+    /// The sum of `waiting` and `bounced`.
     failed: Failures,
 }
 
@@ -99,12 +102,15 @@ impl<'a> Hop<'a> {
         let since = self.facts.time(self.failed.first.0);
         // A node of 0.5.0 does not say whether its mail waits or bounces, and names no messages.
         let bounces = self.bounced.has_several(Kind::Message)
-            || self.waiting.is_empty() && self.bounced.spread(Kind::Message) > 0;
-        let advice = match (bounces, self.is_down()) {
-            (false, _) => self.advice_for_waiting(),
-            (true, true) => unless_softened(self.facts, BOUNCING),
-            (true, false) => unless_softened(self.facts, MAYBE_JUNK),
+            || (self.waiting.is_empty() && self.bounced.spread(Kind::Message) > 0);
+        let advice = if !bounces {
+            self.advice_for_waiting()
+        } else if self.is_down() {
+            unless_softened(self.facts, BOUNCING)
+        } else {
+            unless_softened(self.facts, MAYBE_JUNK)
         };
+
         let why = if bounces || self.waiting.is_empty() { &self.bounced } else { &self.waiting };
         let why = &why.detail;
         if self.is_down() {
@@ -115,12 +121,14 @@ impl<'a> Hop<'a> {
             let text = format!("the latest mail for {name} has all failed since {since}: {why}");
             return Some(advice.warning(text));
         }
+
         let waiting = &self.step.waiting;
         let is_stuck = self.takes_nothing() || self.takes_only_some();
-        (is_stuck && !waiting.is_empty()).then(|| {
-            let waited = have_waited(self.facts, waiting, name);
-            self.advice_for_waiting().warning(format!("{waited}: {}", waiting.detail))
-        })
+        if !is_stuck || waiting.is_empty() {
+            return None;
+        }
+        let waited = have_waited(self.facts, waiting, name);
+        Some(self.advice_for_waiting().warning(format!("{waited}: {}", waiting.detail)))
     }
 
     const fn advice_for_waiting(&self) -> Advice {
@@ -130,7 +138,8 @@ impl<'a> Hop<'a> {
         }
     }
 
-    /// Whether the hop is proven to be down. Anybody can register a domain, or mistype one, so no single foreign domain counts.
+    /// Whether the hop is proven to be down. This is never said of a single foreign domain, because
+    /// anybody can register or mistype one.
     fn is_down(&self) -> bool {
         let current =
             if self.facts.are_current(&self.bounced) { &self.failed } else { &self.waiting };
@@ -157,7 +166,7 @@ impl<'a> Hop<'a> {
         has_lasted && is_spread && matters
     }
 
-    /// Whether mail is stuck that a few broken recipients do not explain, although other mail passes.
+    /// Whether more mail is stuck than a few broken recipients explain, although some passes.
     fn takes_only_some(&self) -> bool {
         let waiting = &self.step.waiting;
         let has_recipients =
@@ -178,6 +187,7 @@ impl<'a> Hop<'a> {
     }
 }
 
+/// Replaces the advice to turn on soft bounce if that is on already.
 fn unless_softened(facts: &Facts<'_>, advice: Advice) -> Advice {
     if facts.standing.iter().any(|rule| rule.soft_bounce) { SOFTENED } else { advice }
 }
@@ -190,34 +200,47 @@ fn have_waited(facts: &Facts<'_>, waiting: &Failures, what: &str) -> String {
 
 /// Finds mail that no next hop has answered for, because one hangs or is too slow.
 fn untried(facts: &Facts<'_>, waiting: &Failures) -> Option<Problem> {
+    if !waiting.has_several(Kind::Sender) {
+        return None;
+    }
     let waited = have_waited(facts, waiting, "their first attempt to end");
     let text = format!("{waited}, including mail for {}", waiting.detail);
-    waiting.has_several(Kind::Sender).then(|| OVERDUE.warning(text))
+    Some(OVERDUE.warning(text))
 }
 
 fn overdue(facts: &Facts<'_>) -> Option<Problem> {
     let overdue_ms = facts.relays().filter_map(|it| Some(it.flow.as_ref()?.overdue_ms)).max()?;
+    if Duration::from_millis(overdue_ms) < OLD {
+        return None;
+    }
     let since = facts.time_ago(overdue_ms);
     let text = format!("some has been waiting for its turn since {since}");
-    (Duration::from_millis(overdue_ms) >= OLD).then(|| OVERDUE.warning(text))
+    Some(OVERDUE.warning(text))
 }
 
-/// Compares the mail that is lost with the site's usual share. A single sender may explain that, so it is never critical.
+/// Compares the share of lost mail with the site's usual one. An excess is never critical, because
+/// a single sender may cause it.
 fn losses(facts: &Facts<'_>) -> Vec<Problem> {
     let bounced = Excess::find(facts.hours, facts.now, |outcomes| outcomes.failed);
     let discarded = Excess::find(facts.hours, facts.now, |outcomes| outcomes.discarded);
     let mut problems = Vec::new();
-    for (excess, verb, advice) in [
-        (bounced, "bounced", unless_softened(facts, MAYBE_JUNK)),
-        (discarded, "been discarded", DISCARDING),
-    ] {
-        let Some(Excess { since, percent, usual_percent }) = excess else { continue };
-        let since = facts.time(since.0);
-        let mut text = format!("{percent:.0} % of it has {verb} since {since}");
-        if let Some(usual) = usual_percent {
-            text += &format!(", instead of the usual {usual:.0} %");
-        }
-        problems.push(advice.warning(text));
+    if let Some(excess) = bounced {
+        problems.push(
+            unless_softened(facts, MAYBE_JUNK).warning(describe_loss(facts, excess, "bounced")),
+        );
+    }
+    if let Some(excess) = discarded {
+        problems.push(DISCARDING.warning(describe_loss(facts, excess, "been discarded")));
     }
     problems
+}
+
+fn describe_loss(facts: &Facts<'_>, excess: Excess, verb: &str) -> String {
+    let Excess { since, percent, usual_percent } = excess;
+    let since = facts.time(since.0);
+    let mut text = format!("{percent:.0} % of it has {verb} since {since}");
+    if let Some(usual) = usual_percent {
+        text += &format!(", instead of the usual {usual:.0} %");
+    }
+    text
 }

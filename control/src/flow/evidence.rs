@@ -1,4 +1,5 @@
-//! Turns waiting and bounced mail into evidence about its next hops. Pure.
+//! Turns waiting and bounced mail into evidence about its next hops. [`super::spread`] explains
+//! the *witnesses* of which this evidence consists.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,10 +9,10 @@ use ppsw_spool::queue::{ClassTotal, QueuedMessage, RecipientState};
 
 use super::spread::{Failures, Kind, SEVERAL, Witness, checksum};
 
-/// Mail that has waited for so long is stuck. This leaves a minute to notice it within five.
+/// Mail that has waited this long is stuck. The aim is to report that within five minutes.
 pub(super) const STUCK: Duration = Duration::from_secs(4 * 60);
 
-/// Next hops that are counted at the same time. Strangers can make up domains.
+/// The most next hops that are counted. There has to be a limit, as strangers can make up domains.
 const HOPS_MAX: usize = 2_000;
 
 /// The subject and the detail of the status of a full mailbox (RFC 3463 §3.3).
@@ -32,12 +33,24 @@ struct Mail<'a> {
     count: u64,
 }
 
+/// What a failure shows about one step.
+struct StepEvidence<'a> {
+    step: FlowStep,
+    name: &'a str,
+    witnesses: Vec<Witness>,
+}
+
 impl Mail<'_> {
+    /// Returns the witnesses for the sender and the messages.
     fn witnesses(&self) -> Vec<Witness> {
         // A thief can choose the sender, but not the login.
         let sender = checksum(if self.user.is_empty() { self.sender } else { self.user });
         let mut witnesses = vec![(Kind::Sender, sender)];
-        witnesses.extend(self.is_own.then_some((Kind::OwnSender, sender)));
+        if self.is_own {
+            witnesses.push((Kind::OwnSender, sender));
+        }
+
+        // Only the first id is known, so the other messages get the numbers after its checksum.
         let MessageId { second, counter, node } = self.first;
         let id =
             crc32c::crc32c([second, counter, node.into()].map(u64::to_be_bytes).as_flattened());
@@ -48,31 +61,44 @@ impl Mail<'_> {
     }
 
     /// Returns the witnesses of a failure for each step that it concerns.
-    fn at<'o>(&self, obstacle: &'o Obstacle) -> Vec<(FlowStep, &'o str, Vec<Witness>)> {
+    fn evidence<'o>(&self, obstacle: &'o Obstacle) -> Vec<StepEvidence<'o>> {
         let step = step_of(obstacle.hop.kind);
         let name = obstacle.hop.name.as_str();
         let is_proof = step == FlowStep::Store && obstacle.blame == Blame::Hop;
         if self.sender.is_empty() {
-            // Strangers choose where bounces go.
-            return Vec::from_iter(is_proof.then(|| (step, name, vec![(Kind::Proof, 0)])));
+            // Strangers choose where bounces go, so their failures count only if they are proof.
+            if !is_proof {
+                return Vec::new();
+            }
+            return vec![StepEvidence { step, name, witnesses: vec![(Kind::Proof, 0)] }];
         }
+
         let is_own = self.is_own && obstacle.status.subject_and_detail() != MAILBOX_FULL;
         let mut witnesses = self.witnesses();
         let mut steps = Vec::new();
         if step == FlowStep::ForeignDomain {
-            let mut of_all = witnesses.clone();
+            // For outbound mail as a whole, each domain counts as one recipient.
+            let mut outbound = witnesses.clone();
             let domain = checksum(name);
-            of_all.extend(is_own.then_some((Kind::OwnRecipient, domain)));
-            of_all
-                .extend((is_own && obstacle.blame == Blame::Hop).then_some((Kind::Victim, domain)));
-            steps.push((FlowStep::Outbound, "", of_all));
+            if is_own {
+                outbound.push((Kind::OwnRecipient, domain));
+            }
+            if is_own && obstacle.blame == Blame::Hop {
+                outbound.push((Kind::Victim, domain));
+            }
+            steps.push(StepEvidence { step: FlowStep::Outbound, name: "", witnesses: outbound });
         }
-        witnesses.extend(is_proof.then_some((Kind::Proof, 0)));
-        witnesses.extend(is_own.then_some((Kind::OwnRecipient, obstacle.mailbox)));
+
+        if is_proof {
+            witnesses.push((Kind::Proof, 0));
+        }
+        if is_own {
+            witnesses.push((Kind::OwnRecipient, obstacle.mailbox));
+        }
         if obstacle.blame == Blame::Mailbox {
             witnesses.push((Kind::Victim, obstacle.mailbox));
         }
-        steps.push((step, name, witnesses));
+        steps.push(StepEvidence { step, name, witnesses });
         steps
     }
 }
@@ -96,7 +122,7 @@ pub fn of_bounce(message: &QueuedMessage, obstacle: &Obstacle) -> ByStep {
         count: 1,
     };
     let mut found = ByStep::new();
-    for (step, name, witnesses) in mail.at(obstacle) {
+    for StepEvidence { step, name, witnesses } in mail.evidence(obstacle) {
         let detail = format!("it bounces with the status {}", obstacle.status);
         found.insert((step, name.to_owned()), Failures::one(obstacle.at, detail, &witnesses));
     }
@@ -116,9 +142,10 @@ pub fn add_waiting(waiting: &mut ByStep, total: &ClassTotal, now: UnixMs) {
         first: total.first,
         count: total.messages,
     };
+
     let mut found = ByStep::new();
     for obstacle in &class.obstacles {
-        for (step, name, witnesses) in mail.at(obstacle) {
+        for StepEvidence { step, name, witnesses } in mail.evidence(obstacle) {
             let failures = Failures::one(total.latest, describe(obstacle), &witnesses);
             found.entry((step, name.to_owned())).or_default().add(&failures);
         }
@@ -131,6 +158,7 @@ pub fn add_waiting(waiting: &mut ByStep, total: &ClassTotal, now: UnixMs) {
         let failures = Failures::one(total.latest, recipients.domain.clone(), &mail.witnesses());
         found.insert((FlowStep::FirstAttempt, String::new()), failures);
     }
+
     for (step, mut failures) in found {
         failures.count = total.messages;
         failures.first = total.first_received;
@@ -152,12 +180,13 @@ fn forget_smaller_half(waiting: &mut ByStep) {
 }
 
 fn describe(obstacle: &Obstacle) -> String {
-    match (obstacle.status, obstacle.blame) {
-        (Status::NO_ANSWER, _) => "connections fail".to_owned(),
-        (Status::DIRECTORY, _) => "DNS lookups fail".to_owned(),
-        (status, Blame::Hop) if status.subject_and_detail() == WRONG_CREDENTIALS => {
-            "it refuses our login".to_owned()
-        }
-        (status, _) => format!("attempts fail with the status {status}"),
+    let status = obstacle.status;
+    let refuses_login =
+        obstacle.blame == Blame::Hop && status.subject_and_detail() == WRONG_CREDENTIALS;
+    match status {
+        Status::NO_ANSWER => "connections fail".to_owned(),
+        Status::DIRECTORY => "DNS lookups fail".to_owned(),
+        _ if refuses_login => "it refuses our login".to_owned(),
+        _ => format!("attempts fail with the status {status}"),
     }
 }

@@ -27,6 +27,7 @@ pub struct Facts<'a> {
     pub zone: &'a TimeZone,
 }
 
+/// What an operator should do about a problem.
 #[derive(Clone, Copy)]
 pub(super) struct Advice {
     pub(super) next_step: &'static str,

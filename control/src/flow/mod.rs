@@ -1,4 +1,7 @@
-//! The one answer to "Is mail flowing?", for `ppswctl status`, the status page, the console and the metric.
+//! Answers "Is mail flowing?" for `ppswctl status`, the status page, the console and the metric.
+//!
+//! A *step* is something that mail depends on, such as a filter, the resolver or a next hop. Each
+//! node records how its steps have fared, and [`verdict`] judges the reports of all nodes.
 //!
 //! Anybody may read the status page, so no sentence contains a mail address or an operator's words.
 
@@ -32,11 +35,13 @@ pub fn verdict(facts: &Facts<'_>) -> FlowVerdict {
     problems.extend(deliveries::problems(facts, &steps));
     problems.extend(cluster::faults(facts));
     problems.extend(rules::problems(facts));
+
     // The sort is stable, so a cause stays ahead of its effects.
     problems.sort_by_key(|problem| Reverse(problem.level));
     let Some((first, others)) = problems.split_first() else {
-        return FlowVerdict { sentence: "Mail is flowing.".to_owned(), ..<_>::default() };
+        return FlowVerdict { sentence: "Mail is flowing.".to_owned(), ..Default::default() };
     };
+
     let sentence = match first.level {
         Level::Critical => format!("{}.", first.text),
         Level::Warning | Level::Flowing => format!("Mail is flowing, but {}.", first.text),

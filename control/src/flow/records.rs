@@ -1,4 +1,4 @@
-//! Records when each step on which mail depends has last succeeded on this node, and how it has failed since then.
+//! Records when each step of mail has last succeeded on this node, and how it has failed since.
 
 use std::{
     cmp::Reverse,
@@ -21,7 +21,8 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(24 * 3_600);
 /// Names that are recorded for one step.
 const NAMES_MAX: usize = 2_000;
 
-/// Names of one step whose failures are reported, and further ones whose last success is. Every node reports once a second.
+/// How many failing and how many working names of one step are reported. The numbers are small,
+/// because every node reports once a second.
 const FAILING_REPORTED_MAX: usize = 8;
 const WORKING_REPORTED_MAX: usize = 32;
 
@@ -32,8 +33,34 @@ pub struct FlowRecords(Arc<Mutex<BTreeMap<FlowStep, BTreeMap<String, Record>>>>)
 #[derive(Debug, Default)]
 struct Record {
     succeeded: Option<UnixMs>,
-    /// Those after `succeeded`.
+    /// The failures since `succeeded`.
     failures: Failures,
+}
+
+/// A failing name of a step, which is a candidate for the report.
+struct Failing<'a> {
+    name: &'a str,
+    succeeded: Option<UnixMs>,
+    failures: &'a Failures,
+    /// Whether the failures stand for mail that is still in the queue.
+    is_waiting: bool,
+}
+
+impl Failing<'_> {
+    fn report(&self, step: FlowStep, now: UnixMs) -> pb::StepReport {
+        let is_conclusive = self.failures.after(self.succeeded).are_outage(step);
+        let streak = self.failures.to_report(step, now);
+        pb::StepReport {
+            step: step.into(),
+            name: self.name.to_owned(),
+            success_age_ms: self.succeeded.map(|at| age_ms(at, now)),
+            failures: Some(pb::FailureStreak {
+                is_conclusive,
+                is_waiting: self.is_waiting,
+                ..streak
+            }),
+        }
+    }
 }
 
 impl Record {
@@ -51,7 +78,7 @@ impl Record {
             step: step.into(),
             name: name.to_owned(),
             success_age_ms: self.succeeded.map(|at| age_ms(at, now)),
-            failures: is_failing.then(|| self.failures.to_report(step, now)),
+            failures: if is_failing { Some(self.failures.to_report(step, now)) } else { None },
         }
     }
 }
@@ -87,15 +114,15 @@ impl FlowRecords {
         let before = records.len();
         records.retain(|name, _| failed.contains(name));
         if records.len() < before {
-            // The deferrals had a cause, which is gone. On a quiet night, no message would show that.
+            // The cause of the deferrals is gone. On a quiet night, no message would show that.
             for record in steps.entry(FlowStep::Accept).or_default().values_mut() {
                 record.failures = Failures::default();
             }
         }
     }
 
-    /// Lists the next hops at which the mail of several senders has bounced: the one with this name, or all if it is empty.
-    /// With `forget`, the former is no longer held against the hop.
+    /// Lists the next hops at which the mail of several senders has bounced. Unless `name` is
+    /// empty, only that hop counts. With `forget`, the failures of the listed hops are cleared.
     #[must_use]
     pub fn bouncing(&self, name: &str, forget: bool, now: UnixMs) -> Vec<pb::Remembered> {
         let mut steps = self.0.locked();
@@ -135,7 +162,8 @@ impl FlowRecords {
         change(records.entry(name.to_owned()).or_default());
     }
 
-    /// Reports the worst failures and the latest successes of each step. `waiting` is the mail in this node's queues.
+    /// Reports the worst failures and the latest successes of each step. `waiting` is the mail in
+    /// this node's queues.
     #[must_use]
     pub fn report(&self, waiting: &ByStep, now: UnixMs) -> Vec<pb::StepReport> {
         let steps = self.0.locked();
@@ -144,15 +172,22 @@ impl FlowRecords {
         for ((step, name), failures) in waiting {
             let record = steps.get(step).and_then(|records| records.get(name));
             let succeeded = record.and_then(|record| record.succeeded);
-            failing.entry(*step).or_default().push((name, succeeded, failures, true));
+            let entry = Failing { name, succeeded, failures, is_waiting: true };
+            failing.entry(*step).or_default().push(entry);
         }
+
         for (step, records) in steps.iter() {
             let mut working = Vec::new();
             for (name, record) in records {
                 if record.failures.is_empty() || now.since(record.failures.last) > FORGOTTEN_AFTER {
                     working.push((name, record));
                 } else {
-                    let entry = (name, record.succeeded, &record.failures, false);
+                    let entry = Failing {
+                        name,
+                        succeeded: record.succeeded,
+                        failures: &record.failures,
+                        is_waiting: false,
+                    };
                     failing.entry(*step).or_default().push(entry);
                 }
             }
@@ -161,27 +196,18 @@ impl FlowRecords {
                 all.push(record.report(*step, name, now));
             }
         }
-        for (step, mut found) in failing {
-            found.sort_by_cached_key(|(_, succeeded, failures, _)| {
-                Reverse(weight(step, *succeeded, failures))
-            });
-            for (name, succeeded, failures, is_waiting) in
-                found.into_iter().take(FAILING_REPORTED_MAX)
-            {
-                let is_conclusive = failures.after(succeeded).are_outage(step);
-                let report = failures.to_report(step, now);
-                all.push(pb::StepReport {
-                    step: step.into(),
-                    name: name.clone(),
-                    success_age_ms: succeeded.map(|at| age_ms(at, now)),
-                    failures: Some(pb::FailureStreak { is_conclusive, is_waiting, ..report }),
-                });
+
+        for (step, mut entries) in failing {
+            entries
+                .sort_by_cached_key(|entry| Reverse(weight(step, entry.succeeded, entry.failures)));
+            for entry in entries.iter().take(FAILING_REPORTED_MAX) {
+                all.push(entry.report(step, now));
             }
         }
         all
     }
 
-    /// Returns all records that no self-test would restore after a restart. Their ages count from `now`.
+    /// Returns the records that no self-test would restore after a restart, with ages as of `now`.
     #[must_use]
     pub fn all(&self, now: UnixMs) -> Vec<pb::StepReport> {
         let untested = [

@@ -37,6 +37,7 @@ pub(super) fn problems(facts: &Facts<'_>) -> Vec<Problem> {
     problems
 }
 
+/// Describes how a standing rule affects mail, if it does.
 fn of_rule(facts: &Facts<'_>, rule: &pb::StandingRule) -> Option<Problem> {
     let since = facts.time(rule.since_ms);
     let until = facts.time(rule.until_ms);
@@ -48,17 +49,19 @@ fn of_rule(facts: &Facts<'_>, rule: &pb::StandingRule) -> Option<Problem> {
         });
     }
     if rule.soft_bounce {
-        return Some(
-            SOFT_BOUNCE
-                .warning(format!("soft bounce defers all rejections and bounces until {until}")),
-        );
+        let text = format!("soft bounce defers all rejections and bounces until {until}");
+        return Some(SOFT_BOUNCE.warning(text));
     }
     if let Some(grace) = rule.grace {
+        if !grace.refuses {
+            return None;
+        }
         let text = format!(
             "Many recipients have been deferred since {since}: a push refuses them, and their mail will bounce at {until}"
         );
-        return grace.refuses.then(|| PUSH.critical(text));
+        return Some(PUSH.critical(text));
     }
+
     let stops_all = match &rule.order {
         Some(order) => order.filter.as_ref().is_none_or(|it| *it == pb::QueueFilter::default()),
         None => rule.destination == "*",
@@ -70,6 +73,7 @@ fn of_rule(facts: &Facts<'_>, rule: &pb::StandingRule) -> Option<Problem> {
         );
         return Some(STANDING.critical(text));
     }
+
     let Some(order) = &rule.order else {
         let text = format!("deliveries to {} are suspended until {until}", rule.destination);
         return Some(STANDING.warning(text));
@@ -84,7 +88,8 @@ fn of_rule(facts: &Facts<'_>, rule: &pb::StandingRule) -> Option<Problem> {
     Some(STANDING.warning(format!("operator rule {} {verb} some of it until {until}", rule.id)))
 }
 
-/// Returns the present and coming problems of certificates, the most urgent first. They name no operator.
+/// Returns the present and coming problems of certificates, the most urgent first. The texts do not
+/// contain the names of operators.
 #[must_use]
 pub fn certificate_warnings(status: &pb::StatusReply, now: UnixMs) -> Vec<String> {
     let mut found = BTreeMap::<(u64, String), BTreeSet<NodeId>>::new();

@@ -57,13 +57,14 @@ pub(super) fn problems(facts: &Facts<'_>, steps: &Steps<'_>) -> Vec<Problem> {
     causes
 }
 
+/// One step, with everything that is needed to judge it.
 struct Finding<'a> {
     facts: &'a Facts<'a>,
     steps: &'a Steps<'a>,
     kind: FlowStep,
     name: &'a str,
     step: &'a Step,
-    /// Those since the last success on any node.
+    /// The failures since the last success on any node.
     failures: Failures,
 }
 
@@ -196,11 +197,13 @@ impl Finding<'_> {
                 "Users have been unable to log in since {since}: {name} does not answer on {place}"
             )));
         }
+
         let was_outage =
             self.failures.are_outage(self.kind) && !self.facts.are_current(&self.failures);
-        (was_outage || !self.broken_nodes().is_empty()).then(|| {
-            LOGIN.warning(format!("{name} has not checked passwords for {place} since {since}"))
-        })
+        if !was_outage && self.broken_nodes().is_empty() {
+            return None;
+        }
+        Some(LOGIN.warning(format!("{name} has not checked passwords for {place} since {since}")))
     }
 
     /// Judges the temporary refusals that are due to this system.
@@ -212,6 +215,7 @@ impl Finding<'_> {
             let text = format!("No {mail} is accepted since {since}: it is deferred with {reply}");
             return Some(REFUSING.critical(text));
         }
+
         let is_spread =
             self.failures.has_several(Kind::Sender) || self.failures.are_outage(self.kind);
         if is_spread && self.facts.have_lasted(&self.failures, LASTING) {
@@ -219,6 +223,7 @@ impl Finding<'_> {
                 format!("no {mail} has been accepted since {since}: it was deferred with {reply}");
             return Some(REFUSING.warning(text));
         }
+
         let nodes = self.broken_nodes();
         let reply = &self.step.by_node.get(nodes.first()?)?.detail;
         let place = self.facts.names(&nodes);
@@ -228,7 +233,8 @@ impl Finding<'_> {
         )))
     }
 
-    /// Judges the refusals that junk gets too. Strangers can cause any number of them, so they are never critical.
+    /// Judges refusals by the policy's rules. They are never critical, because strangers can cause
+    /// any number of them by sending junk.
     fn refusals(&self) -> Option<Problem> {
         let failures = &self.failures;
         let usual = Usual::before(failures.first, self.facts.hours);
@@ -239,6 +245,7 @@ impl Finding<'_> {
         {
             return None;
         }
+
         let mail = mail_from(self.name);
         let since = self.facts.time(failures.first.0);
         let reply = &failures.detail;

@@ -1,4 +1,8 @@
-//! How far failures are spread over senders, messages and recipients, which decides whose fault they are. Pure.
+//! Measures how widely failures are spread, to tell an outage from the trouble of a few addresses.
+//!
+//! Each sender, message or recipient that a failure has affected is a *witness* of it. The more
+//! different witnesses there are, the more likely it is that the step itself is broken. A witness
+//! of the kind `Proof` is enough by itself.
 
 use std::cmp::Reverse;
 
@@ -7,10 +11,10 @@ pub use ppsw_proto::control::witness::Kind;
 use ppsw_base::UnixMs;
 use ppsw_proto::control::{self as pb, FlowStep};
 
-/// Different senders or messages that are no coincidence.
+/// Failures of this many different senders or messages are no coincidence.
 pub(super) const SEVERAL: usize = 3;
 
-/// The same for recipients, of which a few are always broken.
+/// It takes more different recipients, because a few are always broken.
 const MANY: usize = 5;
 
 /// Somebody or something that a failure has concerned, with the [`checksum`] of its name.
@@ -22,7 +26,7 @@ pub fn checksum(name: &str) -> u32 {
     crc32c::crc32c(name.to_lowercase().as_bytes())
 }
 
-/// Like [`checksum`], without the suffix, of which anybody can make up further ones for one mailbox.
+/// Like [`checksum`], but ignores a `+suffix`, with which anybody could multiply one mailbox.
 #[must_use]
 pub fn mailbox_checksum(address: &str) -> u32 {
     let (local, domain) = ppsw_mail::AddrSpec::new(address).parts_or("");
@@ -36,7 +40,7 @@ pub struct Failures {
     pub count: u64,
     pub first: UnixMs,
     pub last: UnixMs,
-    /// Describes the last one. Anybody may read this.
+    /// Describes the last failure. It must be fit for the public status page.
     pub detail: String,
     /// The latest [`MANY`] of each kind, the latest first.
     witnesses: Vec<(Witness, UnixMs)>,
@@ -84,7 +88,7 @@ impl Failures {
         });
     }
 
-    /// Returns those that have come after a success. Their number is an estimate.
+    /// Returns the failures after a success. Their number is estimated from the share of the time.
     #[must_use]
     pub fn after(&self, success: Option<UnixMs>) -> Self {
         let Some(success) = success.filter(|success| *success >= self.first) else {
@@ -112,7 +116,7 @@ impl Failures {
         self.spread(kind) >= SEVERAL
     }
 
-    /// Whether neither a stranger nor a few broken recipients can explain them.
+    /// Whether neither a stranger nor a few broken recipients can explain these failures.
     #[must_use]
     pub fn are_outage(&self, step: FlowStep) -> bool {
         // Before a message is accepted, full or broken mailboxes have no influence.

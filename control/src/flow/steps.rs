@@ -21,7 +21,7 @@ const CURRENT: Duration = Duration::from_secs(15 * 60);
 pub(super) struct Step {
     /// The last success on any node.
     pub(super) succeeded: Option<UnixMs>,
-    /// The mail that waits for it, whenever that has failed.
+    /// The mail that waits for this step, even if it failed before the last success.
     pub(super) waiting: Failures,
     /// The other failures of each node, since its own last success.
     pub(super) by_node: BTreeMap<NodeId, Failures>,
@@ -30,7 +30,7 @@ pub(super) struct Step {
 pub(super) type Steps<'a> = BTreeMap<(FlowStep, &'a str), Step>;
 
 impl Step {
-    /// Returns the failures without waiting mail that no success has followed on any node.
+    /// Adds up the failures in `by_node` that came after the last success on any node.
     pub(super) fn failures(&self) -> Failures {
         let mut all = Failures::default();
         for failures in self.by_node.values() {
@@ -50,6 +50,7 @@ impl Facts<'_> {
     }
 }
 
+/// Merges the reports of all nodes, by step and name.
 pub(super) fn collect<'a>(facts: &Facts<'a>) -> Steps<'a> {
     let mut steps = Steps::new();
     for report in facts.status.nodes.iter().filter_map(|node| node.report.as_ref()) {
@@ -69,6 +70,7 @@ pub(super) fn collect<'a>(facts: &Facts<'a>) -> Steps<'a> {
     steps
 }
 
+/// Whether a node's failures still say something about the step, given the node's present role.
 fn still_counts(
     facts: &Facts<'_>,
     report: &pb::NodeReport,

@@ -22,25 +22,30 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Self {
-        let flow = pb::FlowReport { readiness_age_ms: 60 * MINUTE, ..<_>::default() };
+        let flow = pb::FlowReport { readiness_age_ms: 60 * MINUTE, ..Default::default() };
         let node = |id| pb::NodeStatus {
             member: Some(pb::Member {
                 id,
                 host_name: format!("ppsw-{id}"),
                 started: true,
-                ..<_>::default()
+                ..Default::default()
             }),
             state: "up".to_owned(),
-            report: Some(pb::NodeReport { node: id, flow: Some(flow.clone()), ..<_>::default() }),
-            ..<_>::default()
+            report: Some(pb::NodeReport {
+                node: id,
+                flow: Some(flow.clone()),
+                ..Default::default()
+            }),
+            ..Default::default()
         };
-        let group = |id| pb::GroupStatus { id, leader: 1, voters: vec![1, 2, 3], ..<_>::default() };
+        let group =
+            |id| pb::GroupStatus { id, leader: 1, voters: vec![1, 2, 3], ..Default::default() };
         let status = pb::StatusReply {
             asked: 1,
             nodes: (1..=3).map(node).collect(),
             partitions: (1..=3).map(group).collect(),
             control: Some(group(0)),
-            ..<_>::default()
+            ..Default::default()
         };
         Self { status, standing: Vec::new(), hours: Hours::new() }
     }
@@ -56,13 +61,17 @@ impl Cluster {
     /// Lets a step fail since 02:14, as a node of 0.5.0 reports it.
     fn fail(&mut self, node: usize, step: FlowStep, name: &str) -> &mut pb::FailureStreak {
         let steps = &mut self.flow(node).steps;
-        steps.push(pb::StepReport { step: step.into(), name: name.to_owned(), ..<_>::default() });
+        steps.push(pb::StepReport {
+            step: step.into(),
+            name: name.to_owned(),
+            ..Default::default()
+        });
         steps.last_mut().unwrap().failures.insert(pb::FailureStreak {
             first_age_ms: 5 * MINUTE,
             last_age_ms: MINUTE,
             is_conclusive: true,
             detail: "451 4.3.5".to_owned(),
-            ..<_>::default()
+            ..Default::default()
         })
     }
 
@@ -138,7 +147,7 @@ fn damaged_entries_count_as_missing_replicas_but_are_no_outage() {
     let mut cluster = Cluster::new();
     let text = "has a damaged entry".to_owned();
     let damaged =
-        (1..=3).map(|group| pb::DamagedEntry { group, text: text.clone(), ..<_>::default() });
+        (1..=3).map(|group| pb::DamagedEntry { group, text: text.clone(), ..Default::default() });
     cluster.report(2).damaged = damaged.collect();
     assert_eq!(crate::state::Survival::of(&cluster.status).nodes, 0);
     cluster.report(3).damaged = cluster.report(2).damaged.clone();
@@ -201,7 +210,7 @@ fn most_severe_problem_comes_first() {
         id: 7,
         destination: "*".to_owned(),
         since_ms: NOW,
-        ..<_>::default()
+        ..Default::default()
     });
     cluster.says(
         Level::Critical,
@@ -222,7 +231,7 @@ fn bounces_on_several_nodes_add_up_and_stay_yellow_until_a_delivery() {
     let advice =
         cluster.says(Level::Critical, "No mail has been delivered to store since 02:14 UTC: 550.");
     assert!(advice.starts_with("First run `ppswctl soft-bounce"), "{advice}");
-    cluster.standing.push(pb::StandingRule { soft_bounce: true, ..<_>::default() });
+    cluster.standing.push(pb::StandingRule { soft_bounce: true, ..Default::default() });
     let advice =
         cluster.says(Level::Critical, "No mail has been delivered to store since 02:14 UTC: 550.");
     assert!(advice.contains("soft-bounce --end"), "{advice}");
@@ -249,7 +258,9 @@ fn foreign_domain_counts_only_if_it_is_large_or_has_worked() {
     let sentence =
         "Mail is flowing, but the latest mail for far.example has all failed since 02:14 UTC: 550.";
     cluster.says(Level::Warning, sentence);
-    cluster.hours.insert(NOW / (60 * MINUTE), pb::Outcomes { delivered: 1_000, ..<_>::default() });
+    cluster
+        .hours
+        .insert(NOW / (60 * MINUTE), pb::Outcomes { delivered: 1_000, ..Default::default() });
     cluster.says(Level::Flowing, "Mail is flowing.");
     cluster.flow(1).steps[0].success_age_ms = Some(60 * MINUTE);
     cluster.says(Level::Warning, sentence);
@@ -259,8 +270,13 @@ fn foreign_domain_counts_only_if_it_is_large_or_has_worked() {
 fn refusals_and_losses_are_compared_with_the_usual_share() {
     let mut cluster = Cluster::new();
     let hour = NOW / (60 * MINUTE);
-    let mostly_junk =
-        pb::Outcomes { accepted: 100, refused: 900, delivered: 98, failed: 2, ..<_>::default() };
+    let mostly_junk = pb::Outcomes {
+        accepted: 100,
+        refused: 900,
+        delivered: 98,
+        failed: 2,
+        ..Default::default()
+    };
     cluster.hours.insert(hour - 5, mostly_junk);
     cluster.fail_for(1, (FlowStep::PassRules, "the Internet"), &[(Kind::Sender, 5)]).count = 40;
     cluster.says(Level::Flowing, "Mail is flowing.");
@@ -268,14 +284,14 @@ fn refusals_and_losses_are_compared_with_the_usual_share() {
     let sentence = "Mail is flowing, but all mail from the Internet has been refused since 02:14 UTC, most recently with 550.";
     cluster.says(Level::Warning, sentence);
     cluster.succeed(2, FlowStep::PassRules, "the Internet");
-    cluster.hours.insert(hour, pb::Outcomes { delivered: 40, failed: 4, ..<_>::default() });
+    cluster.hours.insert(hour, pb::Outcomes { delivered: 40, failed: 4, ..Default::default() });
     cluster.says(Level::Flowing, "Mail is flowing.");
-    cluster.hours.insert(hour, pb::Outcomes { delivered: 40, failed: 40, ..<_>::default() });
+    cluster.hours.insert(hour, pb::Outcomes { delivered: 40, failed: 40, ..Default::default() });
     cluster.says(
         Level::Warning,
         "Mail is flowing, but 50 % of it has bounced since 02:00 UTC, instead of the usual 2 %.",
     );
-    cluster.hours.insert(hour, pb::Outcomes { delivered: 40, discarded: 40, ..<_>::default() });
+    cluster.hours.insert(hour, pb::Outcomes { delivered: 40, discarded: 40, ..Default::default() });
     cluster.says(Level::Warning, "Mail is flowing, but 100 % of it has been discarded since 02:00 UTC, instead of the usual 0 %.");
 }
 
@@ -283,26 +299,28 @@ fn refusals_and_losses_are_compared_with_the_usual_share() {
 fn one_working_mailbox_does_not_hide_the_bounces_of_a_new_site() {
     let mut cluster = Cluster::new();
     cluster.succeed(1, FlowStep::Store, "store");
-    cluster
-        .hours
-        .insert(NOW / (60 * MINUTE), pb::Outcomes { delivered: 6, failed: 24, ..<_>::default() });
+    cluster.hours.insert(
+        NOW / (60 * MINUTE),
+        pb::Outcomes { delivered: 6, failed: 24, ..Default::default() },
+    );
     cluster.says(Level::Warning, "Mail is flowing, but 80 % of it has bounced since 02:00 UTC.");
 }
 
 #[test]
 fn standing_order_is_named_without_its_conditions() {
     let mut cluster = Cluster::new();
-    let filter = pb::QueueFilter { sender: Some("anna@example.org".to_owned()), ..<_>::default() };
+    let filter =
+        pb::QueueFilter { sender: Some("anna@example.org".to_owned()), ..Default::default() };
     let order = pb::OperateRequest {
         filter: Some(filter),
         verb: pb::QueueVerb::Drop.into(),
-        ..<_>::default()
+        ..Default::default()
     };
     cluster.standing.push(pb::StandingRule {
         id: 7,
         order: Some(order),
         until_ms: NOW + MINUTE,
-        ..<_>::default()
+        ..Default::default()
     });
     cluster.says(
         Level::Warning,

@@ -16,7 +16,8 @@ const RECENT_MIN: u64 = 20;
 /// The share of refusals that is assumed without a history.
 const REFUSED_AT_FIRST: f64 = 0.9;
 
-/// So unlikely a series of refusals is not the usual junk. Junk comes in bursts, hence the margin.
+/// A series of refusals is not the usual junk if its probability is below this. The value is very
+/// low, because junk comes in bursts.
 const UNLIKELY: f64 = 1e-6;
 const IN_A_ROW_MIN: u64 = 10;
 
@@ -42,7 +43,9 @@ pub const fn add_outcomes(sum: &mut Outcomes, more: &Outcomes) {
 
 fn sum(hours: &Hours, range: impl RangeBounds<u64>) -> Outcomes {
     let mut sum = Outcomes::default();
-    hours.range(range).for_each(|(_, hour)| add_outcomes(&mut sum, hour));
+    for (_, hour) in hours.range(range) {
+        add_outcomes(&mut sum, hour);
+    }
     sum
 }
 
@@ -51,7 +54,7 @@ pub(super) fn delivered_since(time: UnixMs, hours: &Hours) -> u64 {
     sum(hours, time.0 / HOUR_MS..).delivered
 }
 
-/// The addresses whose mail has come to an end. Mail that a router discards also counts as delivered.
+/// Counts the addresses whose mail has ended. Mail that a router discards also counts as delivered.
 fn ended(outcomes: &Outcomes) -> u64 {
     outcomes.delivered.max(outcomes.discarded) + outcomes.failed
 }
@@ -60,6 +63,7 @@ fn share(part: u64, whole: u64) -> f64 {
     part as f64 / whole.max(1) as f64
 }
 
+/// The outcomes of all hours before some time.
 pub(super) struct Usual(Outcomes);
 
 impl Usual {
@@ -91,13 +95,18 @@ impl Excess {
         let first = [current, current.saturating_sub(1)]
             .into_iter()
             .find(|first| ended(&sum(hours, first..)) >= RECENT_MIN)?;
+
         let recent = sum(hours, first..);
         let earlier = sum(hours, ..first);
         let present = share(lost(&recent), ended(&recent));
         let has_history = ended(&earlier) >= HISTORY_MIN;
-        let usual = has_history.then(|| share(lost(&earlier), ended(&earlier)));
+        let usual = if has_history { Some(share(lost(&earlier), ended(&earlier))) } else { None };
         let limit = usual.map_or(LOST_AT_FIRST_MAX, |it| (LOST_FACTOR * it).max(LOST_SHARE_MIN));
-        (present > limit).then(|| Self {
+        if present <= limit {
+            return None;
+        }
+
+        Some(Self {
             since: UnixMs(first * HOUR_MS),
             percent: 100.0 * present,
             usual_percent: usual.map(|usual| 100.0 * usual),

@@ -1,6 +1,8 @@
-//! Gauges about groups: whether they have a leader, how far replicas are behind, and how old the oldest message is. Only
-//! the leader knows the last two. Other nodes report 0, so the maximum over all nodes is the value of the cluster. While
-//! a partition has no leader, its replicas report its queue. Also when certificates expire.
+//! Background task that updates the gauges about groups, standing rules and certificates.
+//!
+//! Only the leader of a group knows how far its replicas are behind, and reports the age of its
+//! oldest message. Other nodes report 0, so the maximum over all nodes is the value of the cluster.
+//! While a partition has no leader, its replicas report its queue.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -18,7 +20,8 @@ use crate::{context::Context, state::CONTROL_GROUP};
 /// How often a node looks for groups without a leader.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// The other gauges are updated every so many times: as often as Prometheus reads them by default.
+/// The expensive gauges are updated once in this many rounds, which is about as often as Prometheus
+/// reads them.
 const LONG_INTERVAL: u32 = 15;
 
 /// Kinds of certificates.
@@ -26,19 +29,19 @@ const CERTIFICATES: [&str; 7] = ["node", "ca", "credential", "smtp", "acme", "cl
 
 /// Updates the gauges until the control plane stops.
 pub(crate) async fn run(context: Arc<Context>) {
-    let mut told = BTreeSet::new();
+    let mut published = BTreeSet::new();
     let stop = context.stop.clone();
     for round in 0_u32.. {
-        tell_leaderless(&context);
-        tell_soft_bounce(&context);
-        tell_push_grace(&context);
+        update_leaderless(&context);
+        update_soft_bounce(&context);
+        update_push_grace(&context);
         gauge!("ppsw_backup_timestamp_seconds").set(context.last_state().backup_ms as f64 / 1000.0);
         if round % LONG_INTERVAL == 0 {
-            tell_lags(&context, &mut told);
-            tell_certificates(&context);
+            update_lags(&context, &mut published);
+            update_certificates(&context);
             let asked = Arc::clone(&context);
             // This decodes messages.
-            if spawn_blocking(move || tell_ages(&asked)).await.is_err() {
+            if spawn_blocking(move || update_ages(&asked)).await.is_err() {
                 return;
             }
         }
@@ -49,14 +52,14 @@ pub(crate) async fn run(context: Arc<Context>) {
     }
 }
 
-fn tell_soft_bounce(context: &Context) {
+fn update_soft_bounce(context: &Context) {
     let now = context.now();
     let until = context.rules.compile(&context.last_state()).soft_bounce_until(now);
     let left = until.map(|until| until.since(now)).unwrap_or_default();
     gauge!("ppsw_soft_bounce_remaining_seconds").set(left.as_secs_f64());
 }
 
-fn tell_push_grace(context: &Context) {
+fn update_push_grace(context: &Context) {
     let now = context.now();
     let state = context.last_state();
     // A new route that works is no reason for an alert.
@@ -67,7 +70,7 @@ fn tell_push_grace(context: &Context) {
     gauge!("ppsw_push_grace_remaining_seconds").set(left_ms as f64 / 1000.0);
 }
 
-fn tell_certificates(context: &Context) {
+fn update_certificates(context: &Context) {
     let all = [context.certificates(), context.shared_certificates()].concat();
     for kind in CERTIFICATES {
         let known =
@@ -78,7 +81,7 @@ fn tell_certificates(context: &Context) {
     }
 }
 
-fn tell_leaderless(context: &Context) {
+fn update_leaderless(context: &Context) {
     let partitions = context.spool.partitions().into_iter().map(|partition| partition.group());
     for group in partitions.chain([context.control.clone()]) {
         gauge!("ppsw_raft_leaderless", "group" => group.id().to_string())
@@ -86,41 +89,51 @@ fn tell_leaderless(context: &Context) {
     }
 }
 
-/// `told` has the group and node of each gauge that was set by the last call. Those that this node no longer leads
-/// are reset to 0.
-fn tell_lags(context: &Context, told: &mut BTreeSet<(u32, NodeId)>) {
+/// Sets the lag of each replica of the groups that this node leads. `published` has the group and
+/// node of each gauge that the last call has set, so that those no longer led can be reset to 0.
+fn update_lags(context: &Context, published: &mut BTreeSet<(u32, NodeId)>) {
     let mut now = BTreeSet::new();
-    let mut tell = |group: &Group, partition: Option<&Partition>| {
-        if !group.leads() {
-            return;
-        }
-        let status = group.status();
-        for (node, matched) in &status.matched {
-            now.insert((status.id, *node));
-            entries_gauge(status.id, *node).set(entries_behind(&status, *matched) as f64);
-            if let Some(partition) = partition {
-                bytes_gauge(status.id, *node).set(partition.bytes_behind(*matched) as f64);
-            }
-        }
-    };
-    tell(&context.control, None);
+    update_group_lags(&context.control, None, &mut now);
     for partition in context.spool.partitions() {
-        tell(&partition.group(), Some(&partition));
+        update_group_lags(&partition.group(), Some(&partition), &mut now);
     }
-    for (group, node) in told.difference(&now) {
+
+    for (group, node) in published.difference(&now) {
         entries_gauge(*group, *node).set(0.0);
         if *group != CONTROL_GROUP {
             bytes_gauge(*group, *node).set(0.0);
         }
     }
-    *told = now;
+    *published = now;
+}
+
+/// Sets the gauges of a group's replicas if this node leads it, and adds them to `published`.
+fn update_group_lags(
+    group: &Group,
+    partition: Option<&Partition>,
+    published: &mut BTreeSet<(u32, NodeId)>,
+) {
+    if !group.leads() {
+        return;
+    }
+    let status = group.status();
+    for (node, matched) in &status.matched {
+        published.insert((status.id, *node));
+        entries_gauge(status.id, *node).set(entries_behind(&status, *matched) as f64);
+        if let Some(partition) = partition {
+            bytes_gauge(status.id, *node).set(partition.bytes_behind(*matched) as f64);
+        }
+    }
 }
 
 /// Returns how many entries a replica has not confirmed.
 fn entries_behind(status: &GroupStatus, matched: Option<u64>) -> u64 {
-    // The first entry has index 0.
-    let end = |index: Option<u64>| index.map_or(0, |index| index.saturating_add(1));
-    end(status.last_index).saturating_sub(end(matched))
+    log_length(status.last_index).saturating_sub(log_length(matched))
+}
+
+/// Returns the number of entries up to an index. The first entry has index 0.
+fn log_length(last_index: Option<u64>) -> u64 {
+    last_index.map_or(0, |index| index.saturating_add(1))
 }
 
 fn entries_gauge(group: u32, node: NodeId) -> metrics::Gauge {
@@ -131,7 +144,7 @@ fn bytes_gauge(group: u32, node: NodeId) -> metrics::Gauge {
     gauge!("ppsw_raft_replica_lag_bytes", "group" => group.to_string(), "node" => node.to_string())
 }
 
-fn tell_ages(context: &Context) {
+fn update_ages(context: &Context) {
     let now = context.now().0;
     for partition in context.spool.partitions() {
         let leads = partition.group().leads();
@@ -142,7 +155,7 @@ fn tell_ages(context: &Context) {
             (MessageState::Held, "held", summary.held),
         ] {
             let is_needed = (leads || is_leaderless) && count > 0;
-            let since = is_needed.then(|| oldest(&partition, state)).flatten();
+            let since = if is_needed { oldest(&partition, state) } else { None };
             let age = since.map_or(0, |since| now.saturating_sub(since)) as f64 / 1000.0;
             gauge!("ppsw_queue_oldest_age_seconds", "state" => label, "partition" => partition.id().to_string())
                 .set(if leads { age } else { 0.0 });

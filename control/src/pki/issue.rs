@@ -11,7 +11,7 @@ use crate::{
     context::Context,
     error::PlaneError,
     identity::Identity,
-    pki::{self, Authority, PkiError},
+    pki::{self, Authority},
 };
 
 /// Time for a node to sign a certificate before the next one is asked.
@@ -20,7 +20,7 @@ const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The certificate with which a node asks for a new one.
 pub(crate) struct Caller {
     pub(crate) node: NodeId,
-    /// As of [`pki::key_hash`].
+    /// The [`pki::key_hash`] of that certificate.
     pub(crate) key_hash: Vec<u8>,
 }
 
@@ -64,23 +64,24 @@ pub(crate) async fn ask<T>(
     + Sync,
 ) -> Result<T, Status> {
     let state = context.state();
-    let signs = state.members.values().filter(|member| member.signs).map(|member| member.id);
-    let mut troubles = Vec::new();
-    for authority in std::iter::once(state.authority).chain(signs.filter(|n| *n != state.authority))
-    {
+    let signers = state.members.values().filter(|member| member.signs).map(|member| member.id);
+    let other_signers = signers.filter(|node| *node != state.authority);
+
+    let mut errors = Vec::new();
+    for authority in std::iter::once(state.authority).chain(other_signers) {
         match context.dialer.call(authority, SIGN_TIMEOUT, &request).await {
             Ok(reply) => return Ok(reply),
-            Err(status) => troubles.push(format!("node {authority}: {}", status.message())),
+            Err(status) => errors.push(format!("node {authority}: {}", status.message())),
         }
     }
     Err(Status::unavailable(format!(
         "no node that has the CA's key answers ({}): start one, then try again",
-        troubles.join("; ")
+        errors.join("; ")
     )))
 }
 
-/// Signs the certificate of an operator, or of a member that was admitted with this key. The answer includes the CA's
-/// key, so that any node can admit machines if others are lost.
+/// Signs the certificate of an operator, or of a member that was admitted with this key. The answer
+/// includes the CA's key, so that any node can admit machines if others are lost.
 ///
 /// # Errors
 /// If this node does not have the CA's key, or the request is not from this member.
@@ -91,8 +92,8 @@ pub(crate) fn here(
 ) -> Result<pb::SignReply, Status> {
     let pb::SignRequest { node, csr, credential } = request;
     let identity = context.identity();
-    let internal = |error: PkiError| Status::internal(error.to_string());
-    let Some(authority) = identity.authority().map_err(internal)? else {
+    let authority = identity.authority().map_err(|error| Status::internal(error.to_string()))?;
+    let Some(authority) = authority else {
         return Err(Status::failed_precondition("this node does not have the CA's key"));
     };
     let certificate = match credential {
@@ -115,7 +116,9 @@ fn sign_node(
         pki::request_key_hash(csr).map_err(|error| Status::invalid_argument(error.to_string()))?;
     // The first node was never admitted. It renews its certificate with the key that it has.
     let renews = caller.is_some_and(|caller| caller.node == node && caller.key_hash == key_hash);
-    // The state of the context may be a moment older than the replica, and the replica of a node without a vote far older.
+
+    // Either state may be the newer one: the context lags a moment behind the replica, but the
+    // replica of a node without a vote is not updated at all.
     let replica = context.machine.watch().borrow().clone();
     let state = std::cmp::max_by_key(context.state(), replica, |state| state.revision);
     match state.members.get(&node) {
@@ -127,6 +130,7 @@ fn sign_node(
             return Err(Status::unavailable(format!("node {node} is not known here yet")));
         }
     }
+
     let signed = authority.sign_node(csr, node, context.now());
     signed.map_err(|error| Status::internal(error.to_string()))
 }

@@ -1,13 +1,15 @@
-//! Certificates of the cluster: the CA, the certificates that it signs, and what they say about their holder.
+//! The cluster's CA, the certificates that it signs, and what they say about their holders.
 //!
-//! The subject of a certificate is `O=role, OU=cluster id, CN=name`. Only the certificate of a node has a DNS name
-//! (`node-N.CLUSTER.ppswitch.internal`) and can be used by a server. So an operator cannot pose as a node, and TLS
-//! refuses a connection to the wrong node. That of an operator also has the time of its creation, in milliseconds, as
-//! `serialNumber`: a revocation applies to older certificates of the same name, and not to newer ones.
+//! The subject of a certificate is `O=role, OU=cluster id, CN=name`. Only the certificate of a node
+//! has a DNS name (`node-N.CLUSTER.ppswitch.internal`) and can be used by a server. So an operator
+//! cannot pose as a node, and TLS refuses a connection to the wrong node.
 //!
-//! A file with the CAs (`ca.pem`) begins with the one that signs. While a CA is being replaced, the old one follows, and
-//! a link: the new CA signed by the old one. Every server and node sends this file along with its certificate, so that
-//! peers that trust only one of the two CAs accept certificates of both.
+//! The certificate of an operator also has the time of its creation, in milliseconds, as
+//! `serialNumber`. A revocation applies only to older certificates of the same name.
+//!
+//! The file `ca.pem` begins with the CA that signs. While a CA is being replaced, the old one
+//! follows, and then a *link*, which is the new CA signed by the old one. Every node sends this
+//! file with its certificate, so that peers that trust only one CA accept certificates of both.
 
 pub(crate) mod issue;
 mod own;
@@ -39,11 +41,11 @@ use crate::limits;
 /// Lifetime of the CA. Its certificate is on every node, so it must outlive the machines.
 const CA_YEARS: i16 = 30;
 
-/// Lifetime of the certificates of nodes, which renew them when a third is left. A node that was switched off for three
-/// years can still come back.
+/// Lifetime of the certificates of nodes. They are renewed when a third is left, so a node that was
+/// switched off for three years can still come back.
 const CERTIFICATE_YEARS: i16 = 10;
 
-/// A certificate is renewed when less than this part of its lifetime is left.
+/// A certificate is renewed when less than its lifetime divided by this is left.
 const RENEWAL_PART: i64 = 3;
 
 /// Last line of a certificate in a PEM file.
@@ -55,7 +57,7 @@ const SERIAL_NUMBER: [u64; 4] = [2, 5, 4, 5];
 /// The year 9000. Later times do not fit into a certificate.
 const TIME_MAX: UnixMs = UnixMs(221_845_392_000_000);
 
-/// Certificates are valid from this long before they are made, because clocks of new machines may be behind.
+/// Certificates are backdated by this much, because the clocks of new machines may be behind.
 const CERTIFICATE_BACKDATE: Duration = Duration::from_secs(2 * 24 * 3600);
 
 /// The rights of a certificate's holder.
@@ -154,7 +156,7 @@ impl Authority {
     /// Creates the CA of a new cluster, and returns it with its key in PEM.
     ///
     /// # Errors
-    /// From the library.
+    /// If rcgen cannot make the key or the certificate.
     pub fn found(cluster: &str, now: UnixMs) -> Result<(Self, String), PkiError> {
         let key = generate_key()?;
         let params = ca_params(cluster, &format!("ppswitch cluster {cluster}"), now);
@@ -166,14 +168,11 @@ impl Authority {
     /// Loads a CA. `certificates` may contain others, too.
     ///
     /// # Errors
-    /// If the certificate or key is not valid PEM or of an unsupported type, or no certificate fits the key.
+    /// If the PEM is invalid, the key type is unsupported, or no certificate fits the key.
     pub fn load(certificates: &str, key: &str, cluster: &str) -> Result<Self, PkiError> {
         let key = KeyPair::from_pem(key)?;
         for certificate in split(certificates) {
-            let fits = |ca: &X509Certificate<'_>| {
-                *ca.public_key().subject_public_key.data == *key.public_key_raw()
-            };
-            if read(&certificate, fits)? {
+            if read(&certificate, |ca| has_key(ca, &key))? {
                 let issuer = Issuer::from_ca_cert_pem(&certificate, key)?;
                 return Ok(Self { certificate, issuer, cluster: cluster.to_owned() });
             }
@@ -190,7 +189,7 @@ impl Authority {
     /// Creates the CA that replaces this one.
     ///
     /// # Errors
-    /// From the library.
+    /// If rcgen cannot make the key or the certificate.
     pub(crate) fn successor(&self, now: UnixMs) -> Result<Successor, PkiError> {
         let key = generate_key()?;
         // Names of CAs must differ: verifiers look for an issuer by name.
@@ -208,7 +207,7 @@ impl Authority {
     /// Creates a key and a certificate for an operator, whose name is that of the role.
     ///
     /// # Errors
-    /// From the library.
+    /// If rcgen cannot make the key or the certificate.
     pub fn operator(&self, role: Role, now: UnixMs) -> Result<Credential, PkiError> {
         let key = new_key()?;
         let wanted = pb::Credential {
@@ -221,11 +220,11 @@ impl Authority {
         Ok(Credential { certificate, key })
     }
 
-    /// Signs a certificate for an operator, with the name, role and times of `wanted`. Only the key is taken from the
-    /// request. Without a time at which it expires, it is valid as long as that of a node.
+    /// Signs a certificate for an operator, with the name, role and times of `wanted`. Only the key
+    /// is taken from the request. Without a time of expiry, it lasts as long as that of a node.
     ///
     /// # Errors
-    /// If the role is not that of an operator, or the request is malformed or was not signed by its own key.
+    /// If the role is not an operator's, or the request is malformed or not signed by its own key.
     pub(crate) fn sign_operator(
         &self,
         csr: &str,
@@ -264,12 +263,12 @@ impl Authority {
 /// Creates a key for a node, PEM.
 ///
 /// # Errors
-/// From the library.
+/// If rcgen cannot make the key or the certificate.
 pub fn new_key() -> Result<String, PkiError> {
     Ok(generate_key()?.serialize_pem())
 }
 
-/// Makes a key on the curve P-256, which ACME accounts need. rcgen's default changes between its releases.
+/// Makes a P-256 key, which ACME accounts need. rcgen's default changes between its releases.
 ///
 /// # Errors
 /// If the system has no random bytes.
@@ -294,7 +293,7 @@ pub fn request_key_hash(csr: &str) -> Result<Vec<u8>, PkiError> {
     Ok(Sha256::digest(parse_request(csr)?.public_key.der_bytes()).to_vec())
 }
 
-/// Returns the SHA-256 of the public key in a certificate, as [`request_key_hash`] does for a request.
+/// Returns the SHA-256 of a certificate's public key, as [`request_key_hash`] does for a request.
 ///
 /// # Errors
 /// If the certificate is malformed.
@@ -309,7 +308,7 @@ pub fn server_name(node: NodeId, cluster: &str) -> String {
     format!("node-{node}.{cluster}.ppswitch.internal")
 }
 
-/// Returns the SHA-256 of a PEM certificate in hexadecimal, which a join token contains. Of several, the first one counts.
+/// Returns the SHA-256 of the first certificate of a PEM text, in hexadecimal as in a join token.
 ///
 /// # Errors
 /// If the text is not a PEM certificate.
@@ -354,15 +353,16 @@ pub(crate) fn begins(pem: &str) -> Result<UnixMs, PkiError> {
     read(pem, |certificate| milliseconds(certificate.validity().not_before.timestamp()))
 }
 
-/// Whether a node has to renew its certificate: because it ends soon, because it was made while the clock was wrong, or
-/// because another CA signs now.
+/// Whether a node has to renew its certificate, because it ends soon, because it was made while the
+/// clock was wrong, or because another CA signs now.
 ///
 /// # Errors
 /// If the certificate is malformed.
 pub(crate) fn is_due(pem: &str, ca: Option<&str>, now: UnixMs) -> Result<bool, PkiError> {
     read(pem, |certificate| {
         let validity = certificate.validity();
-        let (from, to) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+        let from = validity.not_before.timestamp();
+        let to = validity.not_after.timestamp();
         let now = i64::try_from(now.0 / 1000).unwrap_or(i64::MAX);
         let foreign = ca.is_some_and(|ca| common_name(certificate.issuer()).as_deref() != Some(ca));
         foreign || now < from || to.saturating_sub(now) < to.saturating_sub(from) / RENEWAL_PART
@@ -374,7 +374,6 @@ pub(crate) fn is_due(pem: &str, ca: Option<&str>, now: UnixMs) -> Result<bool, P
 /// # Errors
 /// If the subject does not have the form that our CA writes.
 pub fn peer(der: &[u8]) -> Result<Peer, PkiError> {
-    let unfit = |what: &str| PkiError::Unfit(format!("the peer's certificate {what}"));
     let (_, certificate) = X509Certificate::from_der(der).map_err(|_| unfit("cannot be parsed"))?;
     let subject = certificate.subject();
     let role = text_of(subject.iter_organization().next())
@@ -401,6 +400,14 @@ pub fn peer(der: &[u8]) -> Result<Peer, PkiError> {
         created: UnixMs(created.and_then(|text| text.parse().ok()).unwrap_or(0)),
         expires: milliseconds(certificate.validity().not_after.timestamp()),
     })
+}
+
+fn unfit(what: &str) -> PkiError {
+    PkiError::Unfit(format!("the peer's certificate {what}"))
+}
+
+fn has_key(certificate: &X509Certificate<'_>, key: &KeyPair) -> bool {
+    *certificate.public_key().subject_public_key.data == *key.public_key_raw()
 }
 
 /// Reads the certificate of a peer in PEM form.

@@ -134,20 +134,24 @@ fn verify_node(
     ocsp_response: &[u8],
     now: UnixTime,
 ) -> Result<ServerCertVerified, Error> {
-    let wrong_name = || Error::InvalidCertificate(CertificateError::NotValidForName);
-    let subject = peer(end_entity).map_err(|_| wrong_name())?;
-    let (Role::Node, Some(node)) = (subject.role, subject.node) else {
-        return Err(wrong_name());
-    };
-    let name = server_name(node, &subject.cluster);
-    if !has_dns_name(end_entity, &name) {
-        return Err(wrong_name());
-    }
-    let name = ServerName::try_from(name).map_err(|_| wrong_name())?;
+    let name = node_name(end_entity).ok_or(CertificateError::NotValidForName)?;
     WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider))
         .build()
         .map_err(|error| Error::General(error.to_string()))?
         .verify_server_cert(end_entity, intermediates, &name, ocsp_response, now)
+}
+
+/// Returns the DNS name of the node in a certificate's subject, if the certificate has that name.
+fn node_name(certificate: &CertificateDer<'_>) -> Option<ServerName<'static>> {
+    let subject = peer(certificate).ok()?;
+    if subject.role != Role::Node {
+        return None;
+    }
+    let name = server_name(subject.node?, &subject.cluster);
+    if !has_dns_name(certificate, &name) {
+        return None;
+    }
+    ServerName::try_from(name).ok()
 }
 
 fn has_dns_name(der: &[u8], wanted: &str) -> bool {

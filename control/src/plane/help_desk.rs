@@ -32,8 +32,13 @@ impl Plane {
         &self,
         query: pb::MailLogQuery,
     ) -> Result<BoxStream<'static, pb::MailLogPage>, PlaneError> {
-        self.context.last_state().require_level(ACCOUNTS_LEVEL).map_err(PlaneError::Refused)?;
+        self.require_accounts()?;
         search::everywhere(&self.context, query).await.map_err(refused)
+    }
+
+    fn require_accounts(&self) -> Result<(), PlaneError> {
+        let supported = self.context.last_state().require_level(ACCOUNTS_LEVEL);
+        supported.map_err(|why| PlaneError::Refused(why.to_string()))
     }
 
     /// Finds held spam on all nodes. Also returns whether the whole queue was searched.
@@ -44,7 +49,7 @@ impl Plane {
         }
     }
 
-    /// Applies a verb to a queued message, or to one of its recipients. Returns false if that is not in the queue.
+    /// Applies a verb to a message or one of its recipients. Returns false if that is not queued.
     ///
     /// # Errors
     /// Why nothing has changed, or that this is not known.
@@ -54,9 +59,10 @@ impl Plane {
         recipient: Option<String>,
         wanted: &Wanted,
     ) -> Result<bool, PlaneError> {
-        self.context.last_state().require_level(ACCOUNTS_LEVEL).map_err(PlaneError::Refused)?;
+        self.require_accounts()?;
         let filter = pb::QueueFilter { ids: vec![id], recipient, ..pb::QueueFilter::default() };
-        held::apply(&self.context, filter, wanted).await.map_err(PlaneError::Refused)
+        let applied = held::apply(&self.context, filter, wanted).await;
+        applied.map_err(|error| PlaneError::Refused(error.to_string()))
     }
 
     /// Stores the entries that an operation on people computes from the running configuration.
@@ -75,8 +81,9 @@ impl Plane {
     /// Returns the lock of a user, under whichever of their names it was made.
     #[must_use]
     pub fn lock_of(&self, user: &str) -> Option<pb::UserLock> {
-        let synonyms = || users::synonyms(&self.context, user);
-        self.active_rules().locks.of_person(user, synonyms, self.context.now()).cloned()
+        let rules = self.active_rules();
+        let now = self.context.now();
+        rules.locks.of_person(user, || users::synonyms(&self.context, user), now).cloned()
     }
 
     /// Locks a user until somebody unlocks them.
@@ -84,8 +91,11 @@ impl Plane {
     /// # Errors
     /// The name or the reason is invalid, or there is no majority.
     pub async fn lock_user(&self, user: &str, by: &str, reason: &str) -> Result<(), PlaneError> {
-        let (user, reason) = (user.to_owned(), reason.to_owned());
-        let request = pb::LockUserRequest { user, reason, duration_ms: 0 };
+        let request = pb::LockUserRequest {
+            user: user.to_owned(),
+            reason: reason.to_owned(),
+            duration_ms: 0,
+        };
         users::lock(&self.context, by.to_owned(), request).await.map(drop).map_err(refused)
     }
 

@@ -41,13 +41,13 @@ impl Plane {
         !self.context.condition.locked().doubts.is_empty()
     }
 
-    /// Returns the response of another node's name servers, if it gets one. The caller limits the time.
+    /// Returns the response of another node's name servers, if any. The caller limits the time.
     pub async fn resolve_at(&self, node: NodeId, request: pb::ResolveRequest) -> Option<Bytes> {
         let reply = self.context.dialer.lookups(node)?.resolve(request).await;
         Some(reply.ok()?.into_inner().response)
     }
 
-    /// Connects to a mail server from the address of another node. Also returns the name to greet with.
+    /// Connects to a mail server from another node's address. Also returns the name to greet with.
     ///
     /// # Errors
     /// Those of that connection, or of the one to the node.

@@ -1,5 +1,5 @@
-//! The main loop of a node. On every change and every second, it compares the wanted state with the real one, and
-//! takes the next safe step. Each step can be repeated, or interrupted at any point.
+//! The main loop of a node. On every change and every second, it compares the wanted state with the
+//! real one, and takes the next safe step. Each step can be repeated, or interrupted at any point.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -23,17 +23,16 @@ use super::{
 use crate::{
     access,
     context::Context,
-    dial::Client,
     identity::AddressBook,
     limits,
     state::{CONTROL_GROUP, State, placement},
 };
 
-/// How often a node that does not lead the control group asks another one for the state: its own replica is not told
-/// when it loses its vote.
+/// How often a follower of the control group asks another node for the state. It has to ask,
+/// because its replica is not told when it loses its vote.
 const MEMBERSHIP_INTERVAL: Duration = Duration::from_secs(3);
 
-/// How often a node may announce the same name again. Members that run an older program do not store it.
+/// How often a node may announce the same name again. Members with an older program ignore it.
 const NAME_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How often the address book is stored if only its revision has changed.
@@ -42,25 +41,28 @@ const REVISION_INTERVAL: Duration = Duration::from_millis(500);
 /// The log of the control group is truncated when it has more entries than this.
 const CHECKPOINT_ENTRIES: u64 = 512;
 
-/// The loop and its memory.
+/// The main loop, with what it remembers between two rounds.
 pub(crate) struct Agent {
     context: Arc<Context>,
     /// The running change of each group, at most one at a time.
     changing: HashMap<PartitionId, JoinHandle<()>>,
+    /// The task that announces this node's addresses.
     announcing: Option<JoinHandle<()>>,
     /// When this node last announced its name.
-    named: Option<Instant>,
+    name_announced: Option<Instant>,
+    /// The task that hands over what this node leads.
     drain: Option<JoinHandle<()>>,
     /// Whether the node was last told to drain.
     reported_drained: bool,
     book: AddressBook,
     /// When the address book was last stored.
-    stored: Option<Instant>,
+    book_stored: Option<Instant>,
     /// A request for the state of another node, although this node has its own.
     state_request: Option<JoinHandle<Option<State>>>,
     last_request: Instant,
     /// The replica has applied everything that the log had when a leader was first seen.
     replayed: bool,
+    /// The last index of the log at that moment.
     replay_target: Option<u64>,
     round: usize,
 }
@@ -74,11 +76,11 @@ impl Agent {
             context,
             changing: HashMap::new(),
             announcing: None,
-            named: None,
+            name_announced: None,
             drain: None,
             reported_drained: book.drained,
             book,
-            stored: None,
+            book_stored: None,
             replayed: false,
             replay_target: None,
             round: 0,
@@ -101,9 +103,13 @@ impl Agent {
                 () = ticks::pause(limits::RECONCILE_INTERVAL) => {}
             }
         }
-        let tasks = self.changing.into_values().chain(self.announcing).chain(self.drain);
-        self.state_request.iter().for_each(JoinHandle::abort);
-        tasks.for_each(|task| task.abort());
+
+        if let Some(request) = &self.state_request {
+            request.abort();
+        }
+        for task in self.changing.into_values().chain(self.announcing).chain(self.drain) {
+            task.abort();
+        }
     }
 
     async fn step(&mut self) {
@@ -127,7 +133,7 @@ impl Agent {
         self.trim().await;
     }
 
-    /// Starts to replace the replicas that have diverged. This does not need the state of the cluster.
+    /// Starts to replace the replicas that have diverged. This works without the cluster's state.
     fn replace_diverged(&mut self) {
         let partitions = self.context.spool.partitions().into_iter().map(|it| it.group());
         for group in partitions.chain(self.context.groups.get(CONTROL_GROUP)) {
@@ -139,17 +145,17 @@ impl Agent {
         }
     }
 
-    /// Updates the state of this node: from its own replica if that has replayed its log and has a vote, or else from
-    /// another node.
+    /// Updates the state that this node uses. It comes from the node's own replica if that has
+    /// replayed its log and has a vote, and otherwise from another node.
     async fn follow_state(&mut self) {
         let status = self.context.control.status();
         if self.replay_target.is_none() && status.leader.is_some() {
             self.replay_target = status.last_index;
         }
-        self.replayed |= self.context.control.leads()
-            || self
-                .replay_target
-                .is_some_and(|target| status.applied_index.is_some_and(|at| at >= target));
+        let has_reached_target =
+            self.replay_target.is_some() && status.applied_index >= self.replay_target;
+        self.replayed |= self.context.control.leads() || has_reached_target;
+
         let fresh = if self.replayed && self.context.has_control_vote() {
             let own = self.context.machine.watch().borrow().clone();
             // A voter is not told when it loses its vote. Its replica then just stops changing.
@@ -158,13 +164,16 @@ impl Agent {
         } else {
             fetch_state(&self.context, self.round).await.map(Arc::new)
         };
-        let is_older = |fresh: &Arc<State>| fresh.known() && fresh.revision < self.book.revision;
-        if !self.context.state().known() && fresh.as_ref().is_some_and(is_older) {
+        let Some(fresh) = fresh.filter(|fresh| fresh.known()) else { return };
+
+        if !self.context.state().known() && fresh.revision < self.book.revision {
             self.follow_rollback().await;
         }
-        let known = self.context.state().revision.max(self.book.revision);
-        let newer = |state: &Arc<State>| state.known() && state.revision >= known;
-        let Some(fresh) = fresh.filter(newer) else { return };
+        let known_revision = self.context.state().revision.max(self.book.revision);
+        if fresh.revision < known_revision {
+            return;
+        }
+
         if self.context.state().revision != fresh.revision {
             self.context.state.send_replace(Arc::clone(&fresh));
         }
@@ -174,8 +183,8 @@ impl Agent {
         self.update_book(&fresh).await;
     }
 
-    /// Forgets the revision that this node knew before it started, if the control group has gone back in time.
-    /// Otherwise the node would wait for changes that no longer exist.
+    /// Forgets the revision that this node knew before it started, if the control group has gone
+    /// back in time. Otherwise the node would wait for changes that no longer exist.
     async fn follow_rollback(&mut self) {
         let reports = self.context.reports(&self.context.recalled).await;
         let confirmed = reports.values().filter_map(|report| report.confirmed_revision).max();
@@ -186,7 +195,7 @@ impl Agent {
         }
     }
 
-    /// Requests the state of another node from time to time, unless this node leads the control group.
+    /// Requests another node's state from time to time, unless this node leads the control group.
     async fn state_of_other(&mut self) -> Option<State> {
         if self.state_request.as_ref().is_some_and(JoinHandle::is_finished) {
             return self.state_request.take()?.await.ok()?;
@@ -195,7 +204,8 @@ impl Agent {
         let due = now.saturating_duration_since(self.last_request) >= MEMBERSHIP_INTERVAL;
         if due && self.state_request.is_none() && !self.context.control.leads() {
             self.last_request = now;
-            let (context, round) = (Arc::clone(&self.context), self.round);
+            let context = Arc::clone(&self.context);
+            let round = self.round;
             self.state_request =
                 Some(tokio::spawn(async move { fetch_state(&context, round).await }));
         }
@@ -207,24 +217,27 @@ impl Agent {
         let mut book = AddressBook::of(state, self.context.node);
         book.home_made = self.book.home_made;
         book.started = self.context.has_replicas(state);
-        // Each edit of a table is a revision, and does not deserve a write of its own.
-        let is_recent = |at: Instant| {
-            self.context.clock.instant().saturating_duration_since(at) < REVISION_INTERVAL
-        };
+
         let mut stored = self.book.clone();
         stored.revision = book.revision;
-        let is_same = stored == book;
-        if is_same && (book.revision == self.book.revision || self.stored.is_some_and(is_recent)) {
-            return;
+        if stored == book {
+            // Each edit of a table is a revision, and does not deserve a write of its own.
+            let is_recent =
+                self.book_stored.is_some_and(|at| self.context.elapsed(at) < REVISION_INTERVAL);
+            if book.revision == self.book.revision || is_recent {
+                return;
+            }
         }
-        self.stored = Some(self.context.clock.instant());
+
+        self.book_stored = Some(self.context.clock.instant());
         let addresses = book.members.iter().map(|m| (m.id, m.control.clone())).collect();
         self.context.dialer.update(addresses);
         self.store_book(book).await;
     }
 
     async fn store_book(&mut self, book: AddressBook) {
-        let (data, copy) = (self.context.options.data.clone(), book.clone());
+        let data = self.context.options.data.clone();
+        let copy = book.clone();
         let stored = tokio::task::spawn_blocking(move || copy.store(&data)).await;
         match stored {
             Ok(Ok(())) => self.book = book,
@@ -234,6 +247,7 @@ impl Agent {
         }
     }
 
+    /// Starts or stops the task that keeps this node from leading, because it is drained or faulty.
     fn follow_drain(&mut self, state: &State) {
         let drained = state.drained(self.context.node);
         // A node that was already drained when it started has no sessions to wait for.
@@ -243,6 +257,7 @@ impl Agent {
             self.context.spool.reset_outage();
             self.context.hooks.set_draining(false);
         }
+
         let leads_nothing = drained
             || self.context.wrong_clock().is_some()
             || self.context.stands_aside(self.context.node);
@@ -256,18 +271,21 @@ impl Agent {
         self.reported_drained = drained;
         if leads_nothing && self.drain.is_none() {
             let context = Arc::clone(&self.context);
-            self.drain = Some(match drained {
-                true => tokio::spawn(drain::run(context, notice)),
+            let task = if drained {
+                tokio::spawn(drain::run(context, notice))
+            } else {
                 // A drain would wait for sessions, which a node with a fault cannot serve properly.
-                false => tokio::spawn(drain::lead_nothing(context)),
-            });
+                tokio::spawn(drain::lead_nothing(context))
+            };
+            self.drain = Some(task);
         }
+
         metrics::gauge!("ppsw_drained").set(u8::from(drained));
         metrics::gauge!("ppsw_witness").set(u8::from(self.context.is_witness()));
         metrics::gauge!("ppsw_led_partitions").set(self.context.led().len() as f64);
     }
 
-    /// Tells the control group the addresses, the name and the site of this node, if they have changed.
+    /// Tells the control group this node's addresses, name and site, if they have changed.
     fn announce(&mut self, state: &State) {
         let Some(member) = state.members.get(&self.context.node) else { return };
         let options = &self.context.options;
@@ -280,12 +298,14 @@ impl Agent {
             && member.control == control
             && member.http == http;
         let now = self.context.clock.instant();
-        let sent = |at: Instant| now.saturating_duration_since(at) < NAME_INTERVAL;
+        let was_name_sent =
+            self.name_announced.is_some_and(|at| now.saturating_duration_since(at) < NAME_INTERVAL);
         // All replicas have to store the same state, and older programs know no names.
         let named = member.host_name == options.name
             || state.require_level(NAMES_LEVEL).is_err()
-            || self.named.is_some_and(sent);
-        let location = state.require_level(SITE_LEVEL).is_ok().then(|| options.location.clone());
+            || was_name_sent;
+        let supports_sites = state.require_level(SITE_LEVEL).is_ok();
+        let location = if supports_sites { Some(options.location.clone()) } else { None };
         let located = location
             .as_ref()
             .is_none_or(|own| own.site == member.site && own.witness == member.witness);
@@ -294,10 +314,11 @@ impl Agent {
         if running || waits || (addressed && named && located) {
             return;
         }
+
         let mut host_name = String::new();
         if state.require_level(NAMES_LEVEL).is_ok() {
             host_name.clone_from(&options.name);
-            self.named = Some(now);
+            self.name_announced = Some(now);
         }
         let context = Arc::clone(&self.context);
         self.announcing = Some(tokio::spawn(async move {
@@ -309,8 +330,8 @@ impl Agent {
         }));
     }
 
-    /// Tries again to start the replicas that lacked an entry. Like all that are in the log, they must run even if the
-    /// state is unknown or no longer wants them.
+    /// Tries again to start the replicas that lacked an entry. Like all replicas in the log, they
+    /// must run even if the state is unknown or no longer wants them.
     async fn open_damaged(&self) {
         for id in self.unstarted().into_iter().filter(|id| !self.changing.contains_key(id)) {
             match self.context.spool.open(id).await {
@@ -353,7 +374,7 @@ impl Agent {
         }
     }
 
-    /// A node initialises its home partition only once in its life. Later, other nodes may have the partition.
+    /// Initialises the home partition. This happens only once, as other nodes may have it later.
     async fn make_home(&mut self, partition: &Partition) {
         if let Err(error) = partition.group().initialise(&[self.context.node]).await {
             tracing::warn!(partition = partition.id(), %error, "cannot initialise the partition");
@@ -364,8 +385,8 @@ impl Agent {
         self.store_book(book).await;
     }
 
-    /// The leader of the control group initialises the state, updates the placement, and changes the voters of the
-    /// group.
+    /// On the leader of the control group, founds the cluster, updates the placement of partitions,
+    /// and changes the group's own voters.
     fn reconcile_control(&mut self, state: &Arc<State>) {
         let context = &self.context;
         if !context.control.leads() || self.changing.contains_key(&CONTROL_GROUP) {
@@ -374,13 +395,16 @@ impl Agent {
         let wanted = state.layout().control_voters();
         let differs = !wanted.is_empty() && !is_settled(&context.control.status(), &wanted);
         let misplaced = placement::misplaced(state);
-        let found = !state.known() && self.replayed;
-        if !(found || (state.known() && (differs || !misplaced.is_empty()))) {
+        let needs_founding = !state.known() && self.replayed;
+        let needs_changes = state.known() && (differs || !misplaced.is_empty());
+        if !needs_founding && !needs_changes {
             return;
         }
-        let (context, round) = (Arc::clone(context), self.round);
+
+        let context = Arc::clone(context);
+        let round = self.round;
         let task = tokio::spawn(async move {
-            if found {
+            if needs_founding {
                 return found_cluster(&context).await;
             }
             for (partition, voters) in misplaced {
@@ -405,25 +429,25 @@ impl Agent {
             if self.changing.contains_key(&id) {
                 continue;
             }
-            let (context, state, round) =
-                (Arc::clone(&self.context), Arc::clone(state), self.round);
+            let context = Arc::clone(&self.context);
+            let state = Arc::clone(state);
             let wanted = state.partitions.get(&id).cloned().unwrap_or_default();
-            // A drain hands partitions over, and a change of voters would get in its way. The replicas of a node that
-            // is away stay, because the node will need them when it gets its votes back.
             let unwanted = !wanted.is_empty() && !wanted.contains(&node);
             let task = if state.is_retired(id) {
                 tokio::spawn(async move {
                     remove_replica(&context, id, "the partition is retired").await
                 })
             } else if partition.group().leads() {
-                // A witness changes the voters only if none of them could take over.
-                let is_heir = |voter: &NodeId| wanted.contains(voter) && !state.is_witness(*voter);
-                let has_heir = || partition.group().status().voters.iter().any(is_heir);
-                if drained || (self.context.is_witness() && has_heir()) {
+                // A drain hands partitions over, and a change of voters would get in its way. A
+                // witness changes the voters only if none of them could take over.
+                if drained
+                    || (self.context.is_witness() && has_successor(&partition, &wanted, &state))
+                {
                     continue;
                 }
-                tokio::spawn(reconcile(context, partition, state, wanted, round))
+                tokio::spawn(reconcile(context, partition, state, wanted, self.round))
             } else if unwanted && !state.away.contains_key(&node) {
+                // A node that is away keeps its replicas for when it gets its votes back.
                 tokio::spawn(retire_replica(context, id, wanted))
             } else {
                 continue;
@@ -443,6 +467,12 @@ impl Agent {
             tracing::warn!(%error, "cannot truncate the log of the control group");
         }
     }
+}
+
+/// Whether one of a partition's voters is wanted and can lead.
+fn has_successor(partition: &Partition, wanted: &[NodeId], state: &State) -> bool {
+    let voters = partition.group().status().voters;
+    voters.iter().any(|voter| wanted.contains(voter) && !state.is_witness(*voter))
 }
 
 /// Submits the first command of the cluster.
@@ -473,8 +503,8 @@ async fn found_cluster(context: &Context) {
     }
 }
 
-/// Requests the state from the other nodes, starting with a different one in each round, until one answers.
-/// `None` if its state is not newer than the one that this node uses.
+/// Requests the state from the other nodes until one answers, starting with a different one in each
+/// round. Returns `None` if its state is not newer than the one that this node uses.
 async fn fetch_state(context: &Context, round: usize) -> Option<State> {
     let mut others: Vec<NodeId> = context.dialer.known();
     others.retain(|node| *node != context.node);
@@ -484,9 +514,10 @@ async fn fetch_state(context: &Context, round: usize) -> Option<State> {
     }
     let known = context.state().revision;
     for node in others {
-        let call =
-            |mut client: Client| async move { client.state(pb::StateRequest { known }).await };
-        match context.dialer.call(node, limits::REPORT_TIMEOUT, call).await {
+        let call = context.dialer.call(node, limits::REPORT_TIMEOUT, |mut client| async move {
+            client.state(pb::StateRequest { known }).await
+        });
+        match call.await {
             Ok(reply) => {
                 if let Ok(state) = State::from_proto(reply.state?)
                     && state.known()

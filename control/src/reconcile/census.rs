@@ -1,4 +1,5 @@
-//! Keeps the census of the partitions that this node leads up to date, for the verdict.
+//! Background task that counts the waiting mail in the partitions that this node leads. The verdict
+//! on the flow of mail ([`crate::flow`]) uses this census.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,7 +11,7 @@ use crate::{context::Context, flow::census::Census};
 const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(20);
 
-/// If nearly every message is in a class of its own, a census takes a while. The pause is then longer by this factor.
+/// A census of very varied mail takes a while. The pause after it is this many times as long.
 const PAUSE_FACTOR: u32 = 20;
 
 /// Runs until the control plane stops.
@@ -29,10 +30,11 @@ async fn repeat(context: &Context) {
             }
         }
         context.remembered.locked().expire(context.clock.instant());
+
         let begun = context.clock.instant();
         let census = Census::take(&led, context.now()).await;
         *context.census.locked() = Arc::new(census);
-        let took = context.clock.instant().saturating_duration_since(begun);
+        let took = context.elapsed(begun);
         ticks::pause((took * PAUSE_FACTOR).clamp(INTERVAL, INTERVAL_MAX)).await;
     }
 }

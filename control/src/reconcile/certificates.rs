@@ -1,5 +1,7 @@
-//! Keeps the certificates of this node up to date: renews its own in time, and follows a replacement of the CA. Every step
-//! can be repeated, and all nodes can take it at any time: while a CA is replaced, peers trust both.
+//! Background task that renews this node's certificate, and follows a replacement of the CA.
+//!
+//! Every step can be repeated. The nodes need no coordination, because they trust both CAs while
+//! one replaces the other.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -20,16 +22,21 @@ use crate::{
 /// How often the certificates are checked, if nothing changes in the cluster.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Runs until the control plane stops. `strangers` are operators whose credentials the control group does not know.
+/// Runs until the control plane stops. `strangers` yields the operators whose credentials the
+/// control group does not know.
 pub(crate) async fn run(context: Arc<Context>, mut strangers: mpsc::Receiver<Peer>) {
-    let (stop, mut changes) = (context.stop.clone(), context.state.subscribe());
-    let mut last = None;
+    let stop = context.stop.clone();
+    let mut changes = context.state.subscribe();
+    let mut last_error = None;
     loop {
-        let trouble = tend(&context).await.err().map(|error| error.to_string());
-        if let Some(why) = trouble.as_ref().filter(|_| trouble != last) {
+        let error = update(&context).await.err().map(|error| error.to_string());
+        if error != last_error
+            && let Some(why) = &error
+        {
             tracing::warn!(why, "cannot update the certificates of this node, trying again");
         }
-        last = trouble;
+        last_error = error;
+
         // The senders live in `context`, so these only report changes.
         tokio::select! {
             () = stop.cancelled() => return,
@@ -40,20 +47,21 @@ pub(crate) async fn run(context: Arc<Context>, mut strangers: mpsc::Receiver<Pee
     }
 }
 
-/// Takes the next step.
-async fn tend(context: &Context) -> Result<(), PlaneError> {
-    let (state, before) = (context.state(), context.identity());
+/// Brings the trusted CAs, the CA's key and this node's certificate up to date.
+async fn update(context: &Context) -> Result<(), PlaneError> {
+    let state = context.state();
+    let before = context.identity();
     let mut identity = Identity::clone(&before);
     let newest = state.authorities.last();
     if let Some(newest) = newest {
         identity.ca = trusted(&state);
         if identity.ca_key.is_some() && signs_for(&identity)? != newest.name {
             let purpose = Purpose::CaKey(&newest.name);
-            let key = context.vault().and_then(|it| it.decrypt_text(purpose, &newest.sealed_key));
-            identity.ca_key = Some(key.map_err(PlaneError::Refused)?);
+            identity.ca_key = Some(context.vault()?.decrypt_text(purpose, &newest.sealed_key)?);
         }
     }
-    // Several nodes may do this at the same time. The control group accepts one.
+
+    // A new cluster needs its first SRS secret. If several nodes add one, only one is accepted.
     if state.known()
         && state.path_secrets.is_empty()
         && before.ca_key.is_some()
@@ -61,19 +69,8 @@ async fn tend(context: &Context) -> Result<(), PlaneError> {
     {
         tracing::debug!(why = why.message(), "no SRS secret yet");
     }
-    let ca = newest.map(|ca| ca.name.as_str());
-    let due = |certificate: &str| pki::is_due(certificate, ca, context.now());
-    // The CA is older than all certificates, so before it the clock is wrong.
-    let clock_is_behind = pki::begins(&identity.ca).is_ok_and(|begins| context.now() < begins);
-    if due(&identity.certificate)? && !clock_is_behind {
-        let certificate = issue::renewed(context, &identity).await?;
-        if due(&certificate)? {
-            return Err(PlaneError::Peer(
-                "the node that signs does not have the new CA yet".to_owned(),
-            ));
-        }
-        identity.certificate = certificate;
-    }
+
+    renew_if_due(context, &mut identity, newest.map(|ca| ca.name.as_str())).await?;
     if identity.ca != before.ca
         || identity.ca_key != before.ca_key
         || identity.certificate != before.certificate
@@ -81,6 +78,7 @@ async fn tend(context: &Context) -> Result<(), PlaneError> {
         install(context, identity, before).await?;
         tracing::info!("certificates of this node updated");
     }
+
     if let Some(newest) = newest
         && !state.adopted.contains(&context.node)
         && state.members.contains_key(&context.node)
@@ -92,7 +90,29 @@ async fn tend(context: &Context) -> Result<(), PlaneError> {
     Ok(())
 }
 
-/// Returns the content of `ca.pem`: the CA that signs, then the one that it replaces, and the link between them.
+/// Replaces the certificate in `identity` if it expires soon, or is not from the CA named `ca`.
+async fn renew_if_due(
+    context: &Context,
+    identity: &mut Identity,
+    ca: Option<&str>,
+) -> Result<(), PlaneError> {
+    // The CA is older than all certificates, so a time before its start must be wrong.
+    let clock_is_behind = pki::begins(&identity.ca).is_ok_and(|begins| context.now() < begins);
+    if !pki::is_due(&identity.certificate, ca, context.now())? || clock_is_behind {
+        return Ok(());
+    }
+
+    let certificate = issue::renewed(context, identity).await?;
+    if pki::is_due(&certificate, ca, context.now())? {
+        return Err(PlaneError::Peer(
+            "the node that signs does not have the new CA yet".to_owned(),
+        ));
+    }
+    identity.certificate = certificate;
+    Ok(())
+}
+
+/// Returns the content of `ca.pem`: the CA that signs, its predecessor, and the link between them.
 fn trusted(state: &State) -> String {
     match state.authorities.as_slice() {
         [old, new] => [&*new.certificate, &old.certificate, &new.link].concat(),
@@ -105,18 +125,20 @@ fn signs_for(identity: &Identity) -> Result<String, pki::PkiError> {
     identity.authority()?.map_or(Ok(String::new()), |ca| pki::ca_name(ca.certificate()))
 }
 
-/// Stores the files first: after a crash, the node starts with them.
+/// Switches to a new identity. Its files are stored first, so that it survives a crash.
 async fn install(
     context: &Context,
     new: Identity,
     before: Arc<Identity>,
 ) -> Result<(), PlaneError> {
-    let (data, copy) = (context.options.data.clone(), new.clone());
+    let data = context.options.data.clone();
+    let copy = new.clone();
     spawn_blocking(move || copy.replace(&before, &data)).await.map_err(io::Error::other)??;
     Ok(context.adopt(new)?)
 }
 
-/// Tells the control group about a credential that was made without it, so that operators can see and revoke it.
+/// Records a credential that was made without the control group, so that operators can see it and
+/// revoke it.
 async fn record(context: &Context, stranger: &Peer) {
     let state = context.state();
     let credential = pb::Credential { by: MADE_ON_A_NODE.to_owned(), ..pki::credential(stranger) };

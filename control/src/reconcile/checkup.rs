@@ -1,4 +1,6 @@
-//! Background task in which a node checks itself, compares the results with its peers, and stands aside if its mail is stuck.
+//! Background task in which a node checks itself and compares the results with those of its peers.
+//!
+//! If its mail is stuck, the node *stands aside*: it hands its partitions over until it is healthy.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -9,12 +11,13 @@ use ppsw_proto::control::{self as pb, FaultKind};
 use ppsw_spool::ticks;
 use tokio::time::timeout;
 
-use crate::{context::Context, dial::Client, limits};
+use crate::{context::Context, limits};
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long entries show that a link works. On a slow link, seconds pass between two batches.
+/// A link counts as working for this long after it has carried entries. On a slow link, seconds
+/// pass between two batches.
 const ENTRIES_COUNT_FOR: Duration = Duration::from_secs(4);
 
 /// Runs until the control plane stops.
@@ -31,12 +34,12 @@ pub(crate) async fn run(context: Arc<Context>) {
     context.stop.run_until_cancelled(work).await;
 }
 
-/// For each partition that this node leads, and whose entries were waiting in the last round: how far it had got.
+/// The applied index of each led partition that had unapplied entries in the last round.
 #[derive(Debug, Default)]
 struct Progress(BTreeMap<PartitionId, Option<u64>>);
 
 impl Progress {
-    /// Whether entries are waiting in some partition, and none has been applied there since the last call.
+    /// Whether some partition has waiting entries, and has applied none since the last call.
     fn is_stuck(&mut self, context: &Context) -> bool {
         let groups = context.led().into_iter().map(|partition| partition.group().status());
         let waiting = groups.filter(|group| group.last_index > group.applied_index);
@@ -62,26 +65,25 @@ async fn round(context: &Context, progress: &mut Progress) {
     let answers = join_all(peers.iter().map(|peer| ask(context, *peer, request.clone()))).await;
     let answers: Checkups = answers.into_iter().flatten().collect();
 
-    let check = |kind: FaultKind, passed| pb::SelfCheck {
-        kind: kind.into(),
-        subject: String::new(),
-        passed,
-    };
     // A disk that is full answers at once, and has its own remedies.
-    own.push(check(FaultKind::Disk, disk.is_ok()));
-    // With half of its peers, a node has a majority. A peer that is down says nothing about the links.
+    own.push(self_check(FaultKind::Disk, disk.is_ok()));
+    // A node and half of its peers are a majority. A peer that is down says nothing about links.
     let reached = links.into_iter().filter(|is_reached| *is_reached).count();
-    own.push(check(FaultKind::Links, reached * 2 >= answers.len()));
+    own.push(self_check(FaultKind::Links, reached * 2 >= answers.len()));
+
     {
         let mut condition = context.condition.locked();
-        let silent = peers.iter().filter(|peer| !answers.contains_key(peer));
-        let misses = |peer| condition.misses.get(peer).map_or(1, |it| it.saturating_add(1));
-        condition.misses = silent.map(|peer| (*peer, misses(peer))).collect();
+        condition.count_misses(&peers, &answers);
         condition.watch_scanners(request.scanners, context.clock.instant());
     }
-    // A leader commits on the disks of its followers while its own hangs, but only until its write queue is full.
+
+    // A leader whose disk hangs still commits on its followers, until its write queue is full.
     let is_mail_stuck = progress.is_stuck(context) || !context.groups.log().has_room();
     conclude(context, own, answers, is_mail_stuck);
+}
+
+fn self_check(kind: FaultKind, passed: bool) -> pb::SelfCheck {
+    pb::SelfCheck { kind: kind.into(), subject: String::new(), passed }
 }
 
 async fn ask(
@@ -89,10 +91,13 @@ async fn ask(
     peer: NodeId,
     request: pb::CheckupRequest,
 ) -> Option<(NodeId, pb::CheckupReply)> {
-    let call = |mut client: Client| async move { client.checkup(request).await };
-    Some((peer, context.dialer.call(peer, limits::REPORT_TIMEOUT, call).await.ok()?))
+    let call = context.dialer.call(peer, limits::REPORT_TIMEOUT, |mut client| async move {
+        client.checkup(request).await
+    });
+    Some((peer, call.await.ok()?))
 }
 
+/// Stores the results of a round, and lets the node stand aside or return.
 fn conclude(context: &Context, own: Vec<pb::SelfCheck>, peers: Checkups, is_mail_stuck: bool) {
     let mut condition = context.condition.locked();
     let stood_aside = condition.fitness.aside.is_some();
@@ -112,14 +117,12 @@ fn conclude(context: &Context, own: Vec<pb::SelfCheck>, peers: Checkups, is_mail
     for fault in faults.iter().filter(|fault| !known.contains(fault)) {
         tracing::error!("this node {}", fault.text);
     }
-    match (stood_aside, stands_aside) {
-        (false, true) => {
-            metrics::counter!("ppsw_automatic_handovers_total").increment(1);
-            tracing::warn!("this node stands aside, and hands over its partitions");
-            context.refresh.notify_one();
-        }
-        (true, false) => context.resume_after_standing_aside(),
-        _ => {}
+    if stands_aside && !stood_aside {
+        metrics::counter!("ppsw_automatic_handovers_total").increment(1);
+        tracing::warn!("this node stands aside, and hands over its partitions");
+        context.refresh.notify_one();
+    } else if stood_aside && !stands_aside {
+        context.resume_after_standing_aside();
     }
 }
 

@@ -10,9 +10,8 @@ use tonic::Code;
 
 use crate::{
     context::{Context, clock::ClockCheck},
-    dial::Client,
     limits,
-    state::clocks::{self, Verdict},
+    state::clocks::{self, ClockVerdict},
 };
 
 /// How often a confirmed clock is compared again. The other clocks may drift or jump too.
@@ -26,8 +25,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     let work = async {
         loop {
             let before = *context.clock_check.locked();
-            let age =
-                before.at.map(|(_, at)| context.clock.instant().saturating_duration_since(at));
+            let age = before.at.map(|(_, at)| context.elapsed(at));
             if context.confirmed_clock().is_none() || age.is_some_and(|age| age >= INTERVAL) {
                 compare(&context, before).await;
             }
@@ -37,6 +35,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     context.stop.run_until_cancelled(work).await;
 }
 
+/// Asks all members for their time, and replaces the result of the comparison `before`.
 async fn compare(context: &Context, before: ClockCheck) {
     let at = Some((context.clock.now(), context.clock.instant()));
     let state = context.last_state();
@@ -44,38 +43,51 @@ async fn compare(context: &Context, before: ClockCheck) {
     let answers = join_all(others.map(|node| ahead_of(context, node))).await;
     let ahead: Vec<i64> = answers.iter().flatten().copied().collect();
     let comparison = clocks::compare(&ahead, answers.len() + 1);
-    let known = if before.has_jumped(&*context.clock) { Verdict::InDoubt } else { before.verdict };
-    // A node that was cut off stays as it was.
+
+    let known =
+        if before.has_jumped(&*context.clock) { ClockVerdict::InDoubt } else { before.verdict };
+    // A node that is cut off keeps its previous verdict.
     let verdict = comparison.verdict.unwrap_or(known);
-    let far = ahead.iter().filter(|ms| ms.unsigned_abs() > clocks::FAR_MS).count();
-    let is_news =
-        verdict == Verdict::Confirmed && (known != Verdict::Confirmed || far != before.far);
+    let far = ahead.iter().filter(|ms| ms.unsigned_abs() > clocks::SKEW_MAX_MS).count();
+    let starts_epoch = verdict == ClockVerdict::Confirmed
+        && (known != ClockVerdict::Confirmed || far != before.far);
     let offset_ms = comparison.offset_ms;
-    let epoch = before.epoch + u64::from(is_news);
+    let epoch = before.epoch + u64::from(starts_epoch);
     *context.clock_check.locked() =
         ClockCheck { at, verdict, offset_ms: Some(offset_ms), far, epoch };
     metrics::gauge!("ppsw_clock_offset_seconds").set(offset_ms as f64 / 1000.0);
-    match (before.verdict == Verdict::Wrong, verdict == Verdict::Wrong) {
-        (false, true) => tracing::error!(
+
+    let was_wrong = before.verdict == ClockVerdict::Wrong;
+    let is_wrong = verdict == ClockVerdict::Wrong;
+    if is_wrong == was_wrong {
+        return;
+    }
+    if is_wrong {
+        tracing::error!(
             offset_seconds = offset_ms / 1000,
-            "the clock of this node is far from the others, so it hands over its partitions: correct the clock"
-        ),
-        (true, false) => tracing::info!("the clock of this node is no longer known to be wrong"),
-        _ => return,
+            "the clock of this node is far from the others, so it hands over its partitions: \
+             correct the clock"
+        );
+    } else {
+        tracing::info!("the clock of this node is no longer known to be wrong");
     }
     context.refresh.notify_one();
 }
 
-/// Returns how many milliseconds this node's clock is ahead of that of another node. `None` if it does not answer.
+/// Returns how many milliseconds this node's clock is ahead of another's, if that node answers.
 async fn ahead_of(context: &Context, node: NodeId) -> Option<i64> {
-    let call = |mut client: Client| async move { client.time(pb::TimeRequest::default()).await };
-    let (now, begun) = (context.clock.now(), context.clock.instant());
-    match context.dialer.call(node, limits::REPORT_TIMEOUT, call).await {
+    let now = context.clock.now();
+    let begun = context.clock.instant();
+    let call = context.dialer.call(node, limits::REPORT_TIMEOUT, |mut client| async move {
+        client.time(pb::TimeRequest::default()).await
+    });
+    match call.await {
         Ok(reply) => {
-            let halfway = now.plus(context.clock.instant().saturating_duration_since(begun) / 2);
+            let halfway = now.plus(context.elapsed(begun) / 2);
             halfway.0.checked_signed_diff(reply.now_ms)
         }
         // An older node cannot tell, and must not keep mail from expiring during an upgrade.
-        Err(status) => (status.code() == Code::Unimplemented).then_some(0),
+        Err(status) if status.code() == Code::Unimplemented => Some(0),
+        Err(_) => None,
     }
 }

@@ -1,5 +1,7 @@
-//! The drain of a node: SMTP sessions end, then every partition is handed over, then the node can be stopped. The
-//! control group stores which nodes are drained. The progress is only known here, and found again after a restart.
+//! Drains a node so that it can be stopped: its SMTP sessions end, and it hands over its groups.
+//!
+//! The control group stores which nodes are drained. Only the node itself knows its progress, and
+//! works that out again after a restart.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,12 +22,12 @@ pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time to transfer leadership while the node stops. After that, the other nodes elect new leaders.
 const GIVE_AWAY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How long a drain waits for SMTP transactions. RFC 5321 section 4.5.3.2 allows 10 minutes, but a client that gets
-/// no answer tries again, so no mail is lost.
+/// How long a drain waits for SMTP transactions. RFC 5321 section 4.5.3.2 allows 10 minutes, but a
+/// client that gets no answer tries again, so no mail is lost.
 const TRANSACTIONS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a handover waits for delivery attempts to end, or to tell the next leader to leave their addresses alone.
-/// The others are counted as possible duplicates.
+/// How long a handover waits for each delivery attempt to end, or to tell the next leader to leave
+/// its addresses alone. Attempts that do neither are counted as possible duplicates.
 const ATTEMPTS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often conditions are checked.
@@ -34,8 +36,21 @@ const POLL: Duration = Duration::from_millis(20);
 /// How often a drained node checks that it still leads nothing.
 const WATCH: Duration = Duration::from_millis(200);
 
-/// Drains this node and keeps it drained until the task is aborted. New sessions are refused after `notice`, so that
-/// load balancers have time to see that the node is not ready.
+/// Why this node still leads a group.
+#[derive(Debug, thiserror::Error)]
+enum HandoverError {
+    #[error("partition {0}: no other voter is up and up to date")]
+    NoSuccessor(PartitionId),
+    #[error("partition {partition} to node {to}: {error}")]
+    Failed { partition: PartitionId, to: NodeId, error: ChangeError },
+    #[error("the control group: no other voter is up and up to date")]
+    NoControlSuccessor,
+    #[error("the control group to node {to}: {error}")]
+    ControlFailed { to: NodeId, error: ChangeError },
+}
+
+/// Drains this node and keeps it drained until the task is aborted. New sessions are refused only
+/// after `notice`, so that load balancers have time to see that the node is not ready.
 pub(crate) async fn run(context: Arc<Context>, notice: Duration) {
     context.drain_progress.send_replace(progress(Phase::Sessions));
     sleep(notice).await;
@@ -68,10 +83,12 @@ pub(crate) async fn lead_nothing(context: Arc<Context>) {
         }
         safe = false;
         if context.is_witness() {
-            // It hands over in its own way, whether it is drained or not.
+            // A witness has its own task for handovers, whether it is drained or not.
             context.drain_progress.send_replace(handovers(&context));
             sleep(WATCH).await;
-        } else if let Err(trouble) = hand_over_all(&context, &partitions, control).await {
+        } else if let Err(errors) = hand_over_all(&context, &partitions, control).await {
+            let texts: Vec<String> = errors.iter().map(HandoverError::to_string).collect();
+            let trouble = texts.join("; ");
             tracing::warn!(trouble, "drain: some partitions were not handed over, trying again");
             context.drain_progress.send_modify(|progress| progress.trouble = trouble);
             sleep(limits::HANDOVER_RETRY).await;
@@ -79,41 +96,44 @@ pub(crate) async fn lead_nothing(context: Arc<Context>) {
     }
 }
 
-/// Whether an attempt is still waiting for an answer, or forwarding it to the new leader of its partition.
+/// Whether an attempt is still waiting for an answer, or forwarding one to the new leader.
 fn has_attempts(context: &Context) -> bool {
     context.spool.partitions().iter().any(|it| context.hooks.attempts_in_flight(it.id()) > 0)
 }
 
-/// Transfers leadership before the node stops. The other nodes then need no election, and do not have to wait for
-/// delivery attempts that may still run.
+/// Transfers leadership before the node stops. The other nodes then need no election, and do not
+/// have to wait for delivery attempts that may still run.
 pub(crate) async fn give_away(context: &Context) {
     if context.is_witness() {
         return;
     }
-    let best = |group: &Group| {
-        successors(context, group).into_iter().find(|node| group.transfer_is_possible(*node))
-    };
+
     let partitions = context.led();
     let deadline = GIVE_AWAY_TIMEOUT;
     let partitions = partitions.iter().map(|partition| async move {
         let group = partition.group();
-        // The only voter hands over to its next process, which then knows that there was no crash. If an attempt has not
-        // ended, its program may still be running.
+        // A single voter hands over to itself, so that its next process knows that there was no
+        // crash. It does not if an attempt is unfinished, whose program may still be running.
         let is_alone = group.status().voters == [context.node];
-        let itself = (is_alone && !partition.has_marks()).then_some(context.node);
-        if let Some(to) = best(&group).or(itself) {
+        let itself = if is_alone && !partition.has_marks() { Some(context.node) } else { None };
+        if let Some(to) = ready_successor(context, &group).or(itself) {
             // If this fails, the next leader is elected as after a crash.
             let _ = partition.hand_over(to, deadline).await;
         }
     });
     let control = async {
         if context.control.leads()
-            && let Some(to) = best(&context.control)
+            && let Some(to) = ready_successor(context, &context.control)
         {
             let _ = context.control.transfer(to, deadline).await;
         }
     };
     let _ = timeout(deadline, futures::future::join(join_all(partitions), control)).await;
+}
+
+/// Returns the best voter that can take over a group at once.
+fn ready_successor(context: &Context, group: &Group) -> Option<NodeId> {
+    successors(context, group).into_iter().find(|node| group.transfer_is_possible(*node))
 }
 
 /// Hands a partition over to another voter, after its delivery attempts have ended or timed out.
@@ -125,7 +145,7 @@ pub(crate) async fn hand_over(
     partition: &Partition,
     to: NodeId,
 ) -> Result<(), ChangeError> {
-    // Delivery also resumes if this future is dropped. That is harmless if another node leads by then.
+    // Delivery also resumes if this future is dropped, which is harmless if another node leads.
     let resume = Resume(partition);
     partition.quiesce();
     let id = partition.id();
@@ -146,6 +166,7 @@ pub(crate) async fn hand_over(
     given
 }
 
+/// Resumes the deliveries of a partition when it is dropped.
 struct Resume<'a>(&'a Partition);
 
 impl Drop for Resume<'_> {
@@ -154,6 +175,7 @@ impl Drop for Resume<'_> {
     }
 }
 
+/// Waits a limited time for SMTP transactions to end, and publishes how many are left.
 async fn end_transactions(context: &Context) {
     let ended = wait(TRANSACTIONS_TIMEOUT, || {
         // Cutting off a peer's delivery after its final dot would cause a duplicate.
@@ -175,11 +197,12 @@ async fn end_transactions(context: &Context) {
     }
 }
 
+/// Hands over partitions, and the control group if `control` is set, while publishing the progress.
 async fn hand_over_all(
     context: &Context,
     partitions: &[Partition],
     control: bool,
-) -> Result<(), String> {
+) -> Result<(), Vec<HandoverError>> {
     let show = async {
         loop {
             context.drain_progress.send_modify(|now| {
@@ -193,9 +216,9 @@ async fn hand_over_all(
         let partitions = join_all(partitions.iter().map(|p| hand_over_one(context, p)));
         let control = async { if control { hand_over_control(context).await } else { Ok(()) } };
         let (partitions, control) = futures::future::join(partitions, control).await;
-        let troubles: Vec<String> =
+        let errors: Vec<HandoverError> =
             partitions.into_iter().chain([control]).filter_map(Result::err).collect();
-        if troubles.is_empty() { Ok(()) } else { Err(troubles.join("; ")) }
+        if errors.is_empty() { Ok(()) } else { Err(errors) }
     };
     tokio::select! {
         done = work => done,
@@ -204,39 +227,41 @@ async fn hand_over_all(
 }
 
 /// Tries the best successor first, then the others.
-async fn hand_over_one(context: &Context, partition: &Partition) -> Result<(), String> {
+async fn hand_over_one(context: &Context, partition: &Partition) -> Result<(), HandoverError> {
     let candidates = successors(context, &partition.group());
-    let mut trouble = format!("partition {}: no other voter is up and up to date", partition.id());
+    let mut last_error = HandoverError::NoSuccessor(partition.id());
     for to in candidates {
         match hand_over(context, partition, to).await {
             Ok(()) => return Ok(()),
             Err(_) if !partition.group().leads() => return Ok(()),
-            Err(error) => trouble = format!("partition {} to node {to}: {error}", partition.id()),
+            Err(error) => {
+                last_error = HandoverError::Failed { partition: partition.id(), to, error };
+            }
         }
     }
-    Err(trouble)
+    Err(last_error)
 }
 
-async fn hand_over_control(context: &Context) -> Result<(), String> {
-    let mut trouble = "the control group: no other voter is up and up to date".to_owned();
+async fn hand_over_control(context: &Context) -> Result<(), HandoverError> {
+    let mut last_error = HandoverError::NoControlSuccessor;
     for to in successors(context, &context.control) {
         match context.control.transfer(to, HANDOVER_TIMEOUT).await {
             Ok(()) => return Ok(()),
             Err(_) if !context.control.leads() => return Ok(()),
-            Err(error) => trouble = format!("the control group to node {to}: {error}"),
+            Err(error) => last_error = HandoverError::ControlFailed { to, error },
         }
     }
-    Err(trouble)
+    Err(last_error)
 }
 
-/// Returns the other voters that can lead, best first: those that are not drained and do not stand aside, then those
-/// that are least behind.
+/// Returns the other voters that can lead, the best first. Nodes that are drained or stand aside
+/// come last. Otherwise, those that lack the fewest entries come first.
 pub(super) fn successors(context: &Context, group: &Group) -> Vec<NodeId> {
     let state = context.last_state();
     let status = group.status();
     let best = group.best_successor();
-    let can_lead = |node: &NodeId| *node != context.node && !state.is_witness(*node);
-    let mut others: Vec<NodeId> = status.voters.iter().copied().filter(can_lead).collect();
+    let mut others = status.voters;
+    others.retain(|node| *node != context.node && !state.is_witness(*node));
     if context.stands_aside(context.node) && !context.draining() {
         // These would hand the group back at once.
         others.retain(|node| !state.drained(*node) && !context.stands_aside(*node));
@@ -257,18 +282,19 @@ fn progress(phase: Phase) -> pb::DrainProgress {
     pb::DrainProgress { phase: phase.into(), ..pb::DrainProgress::default() }
 }
 
+/// Describes the groups that this node still has to hand over.
 fn handovers(context: &Context) -> pb::DrainProgress {
-    let handover = |partition: PartitionId, attempts: usize, messages: usize| pb::Handover {
-        partition,
-        attempts: attempts as u64,
-        messages: messages as u64,
-    };
-    let partitions = context
-        .led()
-        .iter()
-        .map(|p| handover(p.id(), context.hooks.attempts_in_flight(p.id()), p.len()))
-        .chain(context.control.leads().then(|| handover(CONTROL_GROUP, 0, 0)))
-        .collect();
+    let mut partitions = Vec::new();
+    for partition in context.led() {
+        partitions.push(pb::Handover {
+            partition: partition.id(),
+            attempts: context.hooks.attempts_in_flight(partition.id()) as u64,
+            messages: partition.len() as u64,
+        });
+    }
+    if context.control.leads() {
+        partitions.push(pb::Handover { partition: CONTROL_GROUP, attempts: 0, messages: 0 });
+    }
     pb::DrainProgress { partitions, ..progress(Phase::Partitions) }
 }
 

@@ -1,5 +1,5 @@
-//! Steps that bring one group closer to its wanted state: changes of its voters, the handover to its home node, and
-//! the removal of its replica from this node.
+//! Steps that bring one Raft group closer to its wanted state: changes of its voters, the handover
+//! to its home node, and the removal of its replica from this node.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -27,13 +27,16 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A partition is handed to its home node when that node is at most this many entries behind.
 const HOME_LAG_ENTRIES: u64 = 100;
 
+/// The pause before a replica that is no longer wanted asks its leader again.
+const RETIRE_RETRY: Duration = Duration::from_secs(5);
+
 /// Whether a group has the wanted voters, and no unfinished change.
 pub(crate) fn is_settled(status: &GroupStatus, wanted: &[NodeId]) -> bool {
     status.joint.is_empty() && placement::same_voters(&status.voters, wanted)
 }
 
-/// Changes one voter of a group, if a change is needed and safe. An interrupted change is finished first. Returns
-/// whether there was something to do.
+/// Changes one voter of a group, if a change is needed and safe. An interrupted change is finished
+/// first. Returns whether there was something to do.
 async fn change_voters(context: &Context, group: &Group, wanted: &[NodeId], round: usize) -> bool {
     let GroupStatus { voters, joint, .. } = group.status();
     let up = context.answering(voters.iter().chain(wanted).copied().collect::<BTreeSet<_>>()).await;
@@ -44,6 +47,7 @@ async fn change_voters(context: &Context, group: &Group, wanted: &[NodeId], roun
         }
         return end.is_some();
     }
+
     let state = context.state();
     let Some(step) = placement::next_step(&state, &voters, wanted, context.node, &up, round) else {
         return false;
@@ -51,9 +55,9 @@ async fn change_voters(context: &Context, group: &Group, wanted: &[NodeId], roun
     let mut view = context.state.subscribe();
     tokio::select! {
         () = apply(group, step) => {}
-        // The wanted voters may change while a new one is being added. It may not even have a replica any more, and
-        // would hold up the group until the timeout. If the change was already proposed, the next round sees its
-        // result.
+        // A node may cease to be wanted while it is being added. It may then drop its replica, and
+        // would hold up the group until the timeout. If the change was already proposed, the next
+        // round sees its result.
         () = until_unwanted(&mut view, group.id(), step) => {
             tracing::info!(group = group.id(), ?step, "voter no longer wanted");
         }
@@ -61,15 +65,16 @@ async fn change_voters(context: &Context, group: &Group, wanted: &[NodeId], roun
     true
 }
 
-/// Takes the next step for the control group, whose voters are not the wanted ones. A leader that is not wanted itself
-/// hands over when nothing else is left to do.
+/// Takes the next step for the control group, whose voters are not the wanted ones. A leader that
+/// is not wanted itself hands over when nothing else is left to do.
 pub(crate) async fn reconcile_control_voters(context: &Context, wanted: &[NodeId], round: usize) {
     let group = &context.control;
     if change_voters(context, group, wanted, round).await || wanted.contains(&context.node) {
         return;
     }
-    let fits = |node: &NodeId| wanted.contains(node) && group.transfer_is_possible(*node);
-    if let Some(to) = drain::successors(context, group).into_iter().find(fits)
+    let mut successors = drain::successors(context, group).into_iter();
+    if let Some(to) =
+        successors.find(|node| wanted.contains(node) && group.transfer_is_possible(*node))
         && let Err(error) = group.transfer(to, drain::HANDOVER_TIMEOUT).await
     {
         tracing::warn!(to, %error, "cannot hand over the control group");
@@ -78,15 +83,16 @@ pub(crate) async fn reconcile_control_voters(context: &Context, wanted: &[NodeId
 
 /// Waits until the voter that is being added is no longer wanted.
 async fn until_unwanted(view: &mut watch::Receiver<Arc<State>>, group: PartitionId, step: Step) {
-    let wanted = |state: &Arc<State>| {
-        let (Step::Add(node) | Step::AddAbsent(node)) = step else { return true };
-        if group == CONTROL_GROUP {
-            return state.layout().control_voters().contains(&node);
-        }
-        state.partitions.get(&group).is_some_and(|voters| voters.contains(&node))
-    };
     // The sender lives in `Context`, which the caller holds.
-    let _ = view.wait_for(|state| !wanted(state)).await;
+    let _ = view.wait_for(|state| !is_still_wanted(state, group, step)).await;
+}
+
+fn is_still_wanted(state: &State, group: PartitionId, step: Step) -> bool {
+    let (Step::Add(node) | Step::AddAbsent(node)) = step else { return true };
+    if group == CONTROL_GROUP {
+        return state.layout().control_voters().contains(&node);
+    }
+    state.partitions.get(&group).is_some_and(|voters| voters.contains(&node))
 }
 
 /// Finishes a change of voters that was interrupted between its two phases.
@@ -140,15 +146,17 @@ pub(crate) async fn reconcile(
         return apply(&group, Step::Remove(*stray)).await;
     }
     if context.is_witness() {
-        // It hands over in its own way.
+        // A witness has its own task for handovers.
         return;
     }
+
     let to = if wanted.contains(&context.node) {
         home_that_can_lead(&context, &partition, &state).await
     } else {
         let status = group.status();
-        let matched = |node| status.matched.get(&node).copied().flatten();
-        let successors = placement::successors(&wanted, &status.voters, matched);
+        let successors = placement::successors(&wanted, &status.voters, |node| {
+            status.matched.get(&node).copied().flatten()
+        });
         successors
             .into_iter()
             .find(|node| !state.is_witness(*node) && group.transfer_is_possible(*node))
@@ -162,7 +170,7 @@ pub(crate) async fn reconcile(
     }
 }
 
-/// Returns the home node of a partition that this node leads for it, if the home node can take over.
+/// Returns the home node of a partition that this node leads, if the home node can take it back.
 async fn home_that_can_lead(
     context: &Context,
     partition: &Partition,
@@ -173,24 +181,26 @@ async fn home_that_can_lead(
     if home == context.node || !can_lead || state.drained(home) {
         return None;
     }
+
     let status = partition.group().status();
     let matched = status.matched.get(&home).copied().flatten()?;
     let last = status.last_index.unwrap_or(0);
     if !status.voters.contains(&home) || matched + HOME_LAG_ENTRIES < last {
         return None;
     }
+
     // The home node may have stopped again, or may be about to drain.
     let report = context.report_of(home).await?;
-    let there = report.groups.iter().find(|group| group.id == partition.id())?;
+    let replica = report.groups.iter().find(|group| group.id == partition.id())?;
     let willing = report.drain.is_none_or(|drain| drain.phase() == pb::drain_progress::Phase::None);
-    let applied = there.applied_index.unwrap_or(0) + HOME_LAG_ENTRIES >= last;
+    let has_caught_up = replica.applied_index.unwrap_or(0) + HOME_LAG_ENTRIES >= last;
     let is_damaged = report.damaged.iter().any(|it| it.group == partition.id() && !it.is_lost);
     let is_sound = !report.clock_in_doubt && !report.stands_aside && !is_damaged;
-    (willing && applied && is_sound).then_some(home)
+    if willing && has_caught_up && is_sound { Some(home) } else { None }
 }
 
-/// Removes a replica that is no longer wanted on this node, once the leader of the group confirms that it is not a
-/// member.
+/// Removes a replica that is no longer wanted on this node, once the leader of the group confirms
+/// that it is not a member.
 pub(crate) async fn retire_replica(
     context: Arc<Context>,
     partition: PartitionId,
@@ -205,7 +215,7 @@ pub(crate) async fn retire_replica(
         }
         return remove_replica(&context, partition, "this node is no longer a voter").await;
     }
-    sleep(Duration::from_secs(5)).await;
+    sleep(RETIRE_RETRY).await;
 }
 
 pub(crate) async fn remove_replica(context: &Context, partition: PartitionId, why: &str) {

@@ -1,6 +1,7 @@
-//! Health monitor: the leader of the control group notices silent members, completes removals, and retires empty
-//! partitions without a home. All decisions are commands to the control group. After a change of leader, the new one
-//! finds the same facts again.
+//! Background task in which the leader of the control group notices silent members, completes
+//! removals, and retires empty partitions without a home.
+//!
+//! All decisions are commands to the control group. A new leader finds the same facts again.
 
 use std::{
     collections::BTreeMap,
@@ -22,11 +23,11 @@ use crate::{
     },
 };
 
-/// A silent node is replaced sooner if it lacks more than this, because it will then need a fresh copy anyway. Twice the
-/// size at which a log is rewritten.
+/// A silent node is replaced sooner if it lacks more bytes of a log than this, because it will then
+/// need a fresh copy anyway. This is twice the size at which a log is rewritten.
 const PINNED_BYTES_MAX: u64 = 2 << 30;
 
-/// How soon that may happen: a restart must not count as a loss.
+/// The earliest time for such a replacement. A restart must not count as a loss.
 const PINNED_REPLACE_AFTER: Duration = Duration::from_secs(30);
 
 /// Answers in a row after which a node that was away gets its votes back.
@@ -68,40 +69,49 @@ pub(crate) async fn run(context: Arc<Context>) {
             }
             continue;
         }
+
         let state = context.state();
         if !state.known() {
             continue;
         }
-        let reports = context.reports(&state).await;
-        let now = context.now();
-        let mut changes = monitor.update(context.clock.instant(), now, &state, &reports);
-        monitor.events(&state).into_iter().for_each(|event| context.emit(event));
-        changes.extend(overview::removable_nodes(&state, &reports).into_iter().map(|node| {
-            tracing::info!(node, "node has no replicas left, completing its removal");
-            Change::FinishRemoval(pb::FinishRemoval { node, at_ms: now.0 })
-        }));
-        changes.extend(overview::removable_partitions(&state, &reports).into_iter().map(
-            |partition| {
-                tracing::info!(partition, "partition is empty and has no home, retiring it");
-                Change::RetirePartition(pb::RetirePartition { partition })
-            },
-        ));
-        changes.extend(overview::common_level(&state, &reports).map(|feature_level| {
-            tracing::info!(feature_level, "every node supports newer features, enabling them");
-            Change::Configure(pb::Configure { feature_level, ..pb::Configure::default() })
-        }));
-        for change in changes {
-            if let Err(error) = context.command(change).await {
-                tracing::warn!(%error, "cannot update the members");
-            }
+        lead_round(&context, &state, &mut monitor).await;
+    }
+}
+
+/// Asks all members for their reports, and submits the commands that follow from them.
+async fn lead_round(context: &Context, state: &State, monitor: &mut HealthMonitor) {
+    let reports = context.reports(state).await;
+    let now = context.now();
+    let mut changes = monitor.update(context.clock.instant(), now, state, &reports);
+    for event in monitor.events(state) {
+        context.emit(event);
+    }
+
+    for node in overview::removable_nodes(state, &reports) {
+        tracing::info!(node, "node has no replicas left, completing its removal");
+        changes.push(Change::FinishRemoval(pb::FinishRemoval { node, at_ms: now.0 }));
+    }
+    for partition in overview::removable_partitions(state, &reports) {
+        tracing::info!(partition, "partition is empty and has no home, retiring it");
+        changes.push(Change::RetirePartition(pb::RetirePartition { partition }));
+    }
+    if let Some(feature_level) = overview::common_level(state, &reports) {
+        tracing::info!(feature_level, "every node supports newer features, enabling them");
+        changes
+            .push(Change::Configure(pb::Configure { feature_level, ..pb::Configure::default() }));
+    }
+    for change in changes {
+        if let Err(error) = context.command(change).await {
+            tracing::warn!(%error, "cannot update the members");
         }
-        update_gauges(&state, &reports);
-        let now = context.clock.instant();
-        if monitor.probed.is_none_or(|at| now.saturating_duration_since(at) >= PROBE_INTERVAL) {
-            monitor.probed = Some(now);
-            let survival = Survival::of(&judge_flow(&context).await);
-            metrics::gauge!("ppsw_survivable_node_losses").set(survival.nodes as f64);
-        }
+    }
+
+    update_gauges(state, &reports);
+    let now = context.clock.instant();
+    if monitor.probed.is_none_or(|at| now.saturating_duration_since(at) >= PROBE_INTERVAL) {
+        monitor.probed = Some(now);
+        let survival = Survival::of(&judge_flow(context).await);
+        metrics::gauge!("ppsw_survivable_node_losses").set(survival.nodes as f64);
     }
 }
 
@@ -171,22 +181,22 @@ impl HealthMonitor {
                 reported: false,
             });
             let away = state.away.contains_key(node);
-            let set = |away| Change::SetAway(pb::SetAway { node: *node, away, at_ms: wall.0 });
             if reports.contains_key(node) {
                 let answers = health.answers.saturating_add(1);
                 *health = MemberHealth { at: now, answers, misses: 0, ..*health };
                 if away && health.answers >= ANSWERS_TO_RETURN {
                     tracing::info!(node, "node answers again, restoring its votes");
-                    changes.push(set(false));
+                    changes.push(set_away(*node, false, wall));
                 }
                 continue;
             }
+
             health.answers = 0;
             health.misses = health.misses.saturating_add(1);
             let silent = now.saturating_duration_since(health.at);
             if member.started && !away && silent >= replace_after(*node, state, reports) {
                 tracing::warn!(node, ?silent, "node does not answer, offering its votes to others");
-                changes.push(set(true));
+                changes.push(set_away(*node, true, wall));
             }
         }
         changes
@@ -207,6 +217,10 @@ impl HealthMonitor {
         }
         events
     }
+}
+
+fn set_away(node: NodeId, away: bool, at: UnixMs) -> Change {
+    Change::SetAway(pb::SetAway { node, away, at_ms: at.0 })
 }
 
 /// Returns how long a node may be silent. This is shorter if it has missed much.

@@ -1,12 +1,15 @@
-//! Keeps the entries of replicas that have diverged from their leaders, and gets their mail delivered
-//! (docs/internals/consensus.md, "Diverged replicas").
+//! Keeps the entries of replicas that have diverged from their leaders, and gets their mail
+//! delivered (docs/internals/consensus.md, "Diverged replicas").
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{fmt::Display, io, path::PathBuf, sync::Arc, time::Duration};
 
 use ppsw_base::{MutexExt as _, PartitionId};
 use ppsw_proto::control as pb;
 use ppsw_spool::{env::SystemDisk, group::Group, log::LogError, queue::Salvage};
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::{
+    task::{JoinError, spawn_blocking},
+    time::timeout,
+};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -17,11 +20,26 @@ use crate::{
     state::CONTROL_GROUP,
 };
 
-/// How often the node looks whether an operator has deleted a copy, and tries again to queue the mail of one.
+/// How often the node lists its copies, which operators may delete, and retries queueing them.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Replaces a replica that has diverged by an empty one, and keeps a copy of it. A partition is then opened again like
-/// any other. The control group is used everywhere, so the process ends instead.
+/// Why the mail in a copy has not been queued completely.
+#[derive(Debug, thiserror::Error)]
+enum RequeueError {
+    #[error(transparent)]
+    Task(#[from] JoinError),
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Disk(#[from] io::Error),
+    #[error("{}", .0.message())]
+    Cluster(#[from] Status),
+    #[error("the cluster has refused {0} messages")]
+    Refused(usize),
+}
+
+/// Replaces a diverged replica by an empty one, and keeps a copy of it. A partition is then opened
+/// again like any other. The control group is used everywhere, so the process ends instead.
 pub(super) async fn start_afresh(context: Arc<Context>, group: Group) {
     let id = group.id();
     let extension = kept::extension(id, context.now());
@@ -39,8 +57,8 @@ pub(super) async fn start_afresh(context: Arc<Context>, group: Group) {
     }
 }
 
-/// Keeps a copy of a replica that is about to be removed, if its partition was rebuilt without its last entries.
-/// Returns whether the replica may be removed.
+/// Keeps a copy of a replica that is about to be removed, if its partition was rebuilt without its
+/// last entries. Returns whether the replica may be removed.
 pub(super) async fn keep_if_lost(context: &Context, id: PartitionId) -> bool {
     let last = context.groups.log().state(id).last;
     if last.is_none_or(|last| context.state().had(id, last)) {
@@ -50,6 +68,7 @@ pub(super) async fn keep_if_lost(context: &Context, id: PartitionId) -> bool {
     announce(context, id, context.spool.while_stopped(id, copy).await).is_some()
 }
 
+/// Logs the result of making a copy, and wakes [`run`]. Returns the path of the copy.
 fn announce(context: &Context, group: u32, kept: Result<PathBuf, LogError>) -> Option<PathBuf> {
     context.kept_changed.notify_one();
     match &kept {
@@ -65,10 +84,13 @@ fn announce(context: &Context, group: u32, kept: Result<PathBuf, LogError>) -> O
 pub(crate) async fn run(context: Arc<Context>) {
     let watch = async {
         loop {
-            for copy in look(&context).await.iter().filter(|copy| copy.has_mail) {
+            for copy in list_copies(&context).await.iter().filter(|copy| copy.has_mail) {
                 match requeue(&context, PathBuf::from(&copy.path)).await {
                     Ok(()) => context.kept_changed.notify_one(),
-                    Err(why) => tracing::warn!(copy.path, why, "cannot queue kept mail yet"),
+                    Err(error) => {
+                        let why = error.to_string();
+                        tracing::warn!(copy.path, why, "cannot queue kept mail yet");
+                    }
                 }
             }
             // Either a change or the timeout is a reason to look again.
@@ -79,7 +101,7 @@ pub(crate) async fn run(context: Arc<Context>) {
 }
 
 /// Lists the copies, for the node's report and its metric.
-async fn look(context: &Context) -> Vec<pb::KeptCopy> {
+async fn list_copies(context: &Context) -> Vec<pb::KeptCopy> {
     let data = context.options.data.clone();
     match spawn_blocking(move || kept::list(&data)).await {
         Ok(Ok(copies)) => *context.kept.locked() = copies,
@@ -92,23 +114,31 @@ async fn look(context: &Context) -> Vec<pb::KeptCopy> {
     copies
 }
 
-async fn requeue(context: &Context, copy: PathBuf) -> Result<(), String> {
+/// Queues the mail in a copy, and marks the copy as done.
+async fn requeue(context: &Context, copy: PathBuf) -> Result<(), RequeueError> {
     let dirs = [copy.clone()];
-    let read = spawn_blocking(move || Salvage::read(&SystemDisk, &dirs)).await;
-    let salvage = read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-    let report = |what: &dyn std::fmt::Display| tracing::error!(%what, "kept mail was not queued");
-    salvage.damage().iter().for_each(|damage| report(damage));
+    let salvage = spawn_blocking(move || Salvage::read(&SystemDisk, &dirs)).await??;
+    for damage in salvage.damage() {
+        log_not_queued(damage);
+    }
+
     let cluster = context.identity().cluster.clone();
     let history = History { salvage: Arc::new(salvage), cluster, diverged: true };
     let mut tally = Tally::default();
-    tally.add(&history, context, report).await.map_err(|status| status.message().to_owned())?;
-    let (added, known, refused) = (tally.added(), tally.known(), tally.refused);
-    if refused > 0 {
-        return Err(format!("the cluster has refused {refused} messages"));
+    tally.add(&history, context, log_not_queued).await?;
+    if tally.refused > 0 {
+        return Err(RequeueError::Refused(tally.refused));
     }
+
+    let added = tally.added();
+    let known = tally.known();
     tracing::warn!(copy = %copy.display(), added, known, "queued kept mail again");
-    let marked = spawn_blocking(move || kept::mark_queued(&copy)).await;
-    marked.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    spawn_blocking(move || kept::mark_queued(&copy)).await??;
+    Ok(())
+}
+
+fn log_not_queued(what: &dyn Display) {
+    tracing::error!(%what, "kept mail was not queued");
 }
 
 #[tonic::async_trait]

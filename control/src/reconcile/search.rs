@@ -1,5 +1,5 @@
-//! Looks for the other members at the addresses in `peers`. A node announces a new address through the control group,
-//! which cannot work if all addresses have changed at once.
+//! Looks for the other members at the addresses in `peers`. A node normally announces a new address
+//! through the control group, but that cannot work if all addresses have changed at once.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,7 +1,8 @@
 //! Background task of a witness, which passes on every group that elects it.
 //!
-//! A witness must be able to win an election: after the loss of a site, it may be the only voter left that has the
-//! newest entries. Its spool neither accepts nor delivers mail meanwhile.
+//! A witness votes, but handles no mail. It must still be able to win an election, because after
+//! the loss of a site it may be the only voter left that has the newest entries. Its spool neither
+//! accepts nor delivers mail meanwhile.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -12,7 +13,7 @@ use tokio::{task::JoinHandle, time::sleep};
 use super::drain;
 use crate::context::Context;
 
-/// How often a witness that leads checks whether a successor has caught up. Otherwise it looks at every tick.
+/// How often a witness that leads looks for a successor. One that does not looks at every tick.
 const POLL: Duration = Duration::from_millis(50);
 
 /// Runs until the control plane stops. Returns at once on other nodes.
@@ -28,9 +29,11 @@ pub(crate) async fn run(context: Arc<Context>) {
         if context.stop.run_until_cancelled(pause).await.is_none() {
             break;
         }
+
         transfers.retain(|_, task| !task.is_finished());
         let partitions = context.led().into_iter().map(|partition| partition.group());
-        for group in partitions.chain(context.control.leads().then(|| context.control.clone())) {
+        let control = if context.control.leads() { Some(context.control.clone()) } else { None };
+        for group in partitions.chain(control) {
             if let Some(to) = successor(&context, &group) {
                 transfers.entry(group.id()).or_insert_with(|| tokio::spawn(pass_on(group, to)));
             }
@@ -39,17 +42,21 @@ pub(crate) async fn run(context: Arc<Context>) {
     transfers.values().for_each(JoinHandle::abort);
 }
 
-/// Returns the best voter that can take over now. It must have all committed entries, because a voter that still
-/// catches up would lose the election.
+/// Returns the best voter that can take over now. It must have all committed entries, because a
+/// voter that is still catching up would lose the election.
 fn successor(context: &Context, group: &Group) -> Option<NodeId> {
     let status = group.status();
-    let has_all = |node| status.matched.get(&node).copied().flatten() >= status.applied_index;
-    let fits = |node: &NodeId| has_all(*node) && group.transfer_is_possible(*node);
-    drain::successors(context, group).into_iter().find(fits)
+    for node in drain::successors(context, group) {
+        let matched = status.matched.get(&node).copied().flatten();
+        if matched >= status.applied_index && group.transfer_is_possible(node) {
+            return Some(node);
+        }
+    }
+    None
 }
 
-/// Transfers the leadership without a handover entry. That entry would tell the successor that no delivery is in
-/// flight, but the leader before the witness may have been cut off in the middle of one.
+/// Transfers the leadership without a handover entry. That entry would tell the successor that no
+/// delivery is in flight, but the leader before the witness may have been cut off during one.
 async fn pass_on(group: Group, to: NodeId) {
     match group.transfer(to, drain::HANDOVER_TIMEOUT).await {
         Ok(()) => tracing::info!(group = group.id(), to, "the witness has passed on a group"),

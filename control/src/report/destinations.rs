@@ -8,10 +8,13 @@ use serde::Serialize;
 
 use crate::hooks::Recall;
 
+/// What the nodes have learned about destinations, or have just forgotten.
 #[derive(Clone, Debug, Serialize)]
 pub struct Destinations {
     pub remembered: Vec<Remembered>,
+    /// The number of further entries that are not listed.
     pub omitted: u64,
+    /// The nodes that have not answered.
     pub silent: Vec<NodeId>,
     #[serde(skip)]
     recall: Recall,
@@ -39,7 +42,7 @@ impl Destinations {
 }
 
 impl Remembered {
-    /// Says how long the node goes by it.
+    /// Says for how long the node will act on this entry.
     #[must_use]
     pub fn validity(&self) -> String {
         let left = format_duration(Duration::from_secs(self.seconds_left));

@@ -8,6 +8,7 @@ use serde::Serialize;
 /// Where the package installs the runbook.
 const RUNBOOK: &str = "/usr/share/doc/ppswitch/runbook.md";
 
+/// Whether mail is flowing, and what to do about the worst problem.
 #[derive(Clone, Debug, Serialize)]
 pub struct Flow {
     /// `healthy`, `warning` or `critical`.
@@ -16,6 +17,7 @@ pub struct Flow {
     pub next_step: Option<String>,
     /// The anchor of an entry in the runbook.
     pub runbook: Option<String>,
+    /// The other problems, the most serious first.
     pub others: Vec<String>,
 }
 
@@ -29,8 +31,8 @@ impl From<FlowVerdict> for Flow {
                 Level::Critical => "critical",
             },
             sentence: verdict.sentence,
-            next_step: has_problem.then_some(verdict.next_step),
-            runbook: has_problem.then(|| verdict.runbook.to_lowercase()),
+            next_step: if has_problem { Some(verdict.next_step) } else { None },
+            runbook: if has_problem { Some(verdict.runbook.to_lowercase()) } else { None },
             others: verdict.others,
         }
     }
@@ -39,7 +41,9 @@ impl From<FlowVerdict> for Flow {
 impl fmt::Display for Flow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.sentence)?;
-        if let (Some(next_step), Some(entry)) = (&self.next_step, &self.runbook) {
+        if let Some(next_step) = &self.next_step
+            && let Some(entry) = &self.runbook
+        {
             writeln!(f, "{next_step} See {RUNBOOK}#{entry}")?;
         }
         self.others.iter().try_for_each(|text| writeln!(f, "  also: {text}"))

@@ -1,5 +1,5 @@
-//! The results of the commands that `ppswctl` and the console share. `Display` gives the text of a report, `Serialize` its JSON,
-//! and the console makes its page from the same fields.
+//! The results of the commands that `ppswctl` and the console share. `Display` gives the text of a
+//! report and `Serialize` its JSON. The console makes its page from the same fields.
 
 mod destinations;
 mod flow;

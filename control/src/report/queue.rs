@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use super::time::Time;
 
+/// The queued messages that match a filter, grouped by destination, sender or cause.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct QueueGroups {
     pub messages: u64,

@@ -6,7 +6,7 @@ use serde::{Serialize, Serializer};
 
 use crate::listing::rfc3339;
 
-/// Milliseconds since 1970, which are shown as RFC 3339. 0 stands for no time, and is shown as `null` or `-`.
+/// Milliseconds since 1970, shown as RFC 3339. 0 stands for no time, and is shown as `null` or `-`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Time(pub u64);
 

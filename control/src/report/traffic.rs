@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::time::Time;
 
+/// The mail that the cluster has handled in a period, which is divided into equal intervals.
 #[derive(Clone, Debug, Serialize)]
 pub struct Traffic {
     /// The beginning of the first interval.
@@ -19,6 +20,7 @@ pub struct Traffic {
     pub destinations: Vec<Count>,
 }
 
+/// How often one outcome, or one reason for a refusal, has occurred.
 #[derive(Clone, Debug, Serialize)]
 pub struct Series {
     pub name: String,
@@ -27,6 +29,7 @@ pub struct Series {
     pub counts: Vec<u64>,
 }
 
+/// The volume of one sender or destination.
 #[derive(Clone, Debug, Serialize)]
 pub struct Count {
     pub name: String,

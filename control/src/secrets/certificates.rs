@@ -17,12 +17,12 @@ use rustls::{
 use tonic::Status;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::vault::Purpose;
+use super::vault::{Purpose, VaultError};
 use crate::{
     context::Context, error::PlaneError, pki::issue, state::certificates::ServerCertificates,
 };
 
-/// Tries of a change while others change the same certificate.
+/// How often a change is tried while others change the same certificate.
 const TRIES: usize = 5;
 
 /// Why a certificate cannot be shown to clients.
@@ -65,13 +65,13 @@ pub fn certified(chain: &[Bytes], key: &[u8]) -> Result<CertifiedKey, Unfit> {
     })
 }
 
-/// Lets each section of a PEM text begin a line. After a byte order mark, or in files that were joined without a line break,
-/// the parser would skip it.
+/// Starts each section of a PEM text on a new line. The parser would otherwise skip one after a
+/// byte order mark, or in files that were joined without a line break.
 pub(crate) fn separated(pem: &str) -> String {
     pem.replace("-----BEGIN ", "\n-----BEGIN ")
 }
 
-/// Reads a chain, and checks it against its key and names. The caller adds the encrypted key to the result.
+/// Reads a chain, and checks it against its key and names. The caller adds the encrypted key.
 ///
 /// # Errors
 /// Why clients would refuse it.
@@ -87,10 +87,12 @@ pub fn read(
     let own = ders.first().ok_or(Unfit::NoCertificate)?;
     let (_, fields) = X509Certificate::from_der(own).map_err(|_| Unfit::NoCertificate)?;
     let chain: Vec<Bytes> = ders.iter().map(|der| Bytes::copy_from_slice(der)).collect();
+
     certified(&chain, key)?;
     if !super::portable::is_portable(fields.public_key()) {
         return Err(Unfit::UnsupportedKey);
     }
+
     let parsed = ParsedCertificate::try_from(own).map_err(Unfit::Unusable)?;
     for name in names {
         let server = ServerName::try_from(name.as_str());
@@ -104,12 +106,13 @@ pub fn read(
     {
         return Err(Unfit::NotForServers);
     }
-    let ms = |seconds: i64| u64::try_from(seconds).unwrap_or(0).saturating_mul(1000);
-    let valid_from_ms = ms(fields.validity().not_before.timestamp());
-    let expires_ms = ms(fields.validity().not_after.timestamp());
+
+    let valid_from_ms = seconds_to_ms(fields.validity().not_before.timestamp());
+    let expires_ms = seconds_to_ms(fields.validity().not_after.timestamp());
     if expires_ms <= now_ms.max(valid_from_ms) {
         return Err(Unfit::Expired);
     }
+
     let key_sha256 = Bytes::copy_from_slice(digest(&SHA256, fields.public_key().raw).as_ref());
     let names = names.to_vec();
     Ok(pb::IssuedCertificate {
@@ -118,8 +121,12 @@ pub fn read(
         valid_from_ms,
         expires_ms,
         key_sha256,
-        ..<_>::default()
+        ..pb::IssuedCertificate::default()
     })
+}
+
+fn seconds_to_ms(seconds: i64) -> u64 {
+    u64::try_from(seconds).unwrap_or(0).saturating_mul(1000)
 }
 
 /// Returns all secrets that a certificate has.
@@ -140,7 +147,7 @@ pub(crate) fn keys(certificate: &mut pb::ServerCertificate) -> Vec<(Purpose<'_>,
 }
 
 /// Returns the certificates with their keys decrypted.
-pub(crate) fn open(context: &Context) -> Result<pb::StoredSecrets, String> {
+pub(crate) fn open(context: &Context) -> Result<pb::StoredSecrets, VaultError> {
     let vault = context.vault()?;
     let mut certificates = Vec::from_iter(context.last_state().certificates.values().cloned());
     for certificate in &mut certificates {
@@ -152,8 +159,8 @@ pub(crate) fn open(context: &Context) -> Result<pb::StoredSecrets, String> {
     Ok(pb::StoredSecrets { certificates, ..pb::StoredSecrets::default() })
 }
 
-/// Replaces a certificate with the result of `change`, which is called again if another change comes first. Returns that
-/// result.
+/// Replaces a certificate with the result of `change`, and returns that result. `change` is called
+/// again if another change comes first.
 pub(crate) async fn update(
     context: &Context,
     name: &str,
@@ -184,7 +191,8 @@ impl std::fmt::Debug for CertificateStore {
 }
 
 impl CertificateStore {
-    /// Returns the certificates. Until the control group answers, these are the ones that the node had when it stopped.
+    /// Returns the certificates. Until the control group answers, these are the ones that the node
+    /// had when it stopped.
     #[must_use]
     pub fn all(&self) -> Arc<ServerCertificates> {
         Arc::clone(&self.0.last_state().certificates)
@@ -200,7 +208,7 @@ impl CertificateStore {
             return Ok(Vec::new());
         }
         let opened = if context.identity().ca_key.is_some() {
-            open(context).map_err(PlaneError::Refused)?
+            open(context)?
         } else {
             let asked = issue::ask(context, |mut client| {
                 async move { client.open_certificates(pb::OpenSecretsRequest {}).await }.boxed()
@@ -210,7 +218,8 @@ impl CertificateStore {
         Ok(opened.certificates)
     }
 
-    /// Changes a certificate. `change` sees its newest state, and returns false if that is no longer the expected one.
+    /// Changes a certificate. `change` gets its newest state, and returns false if that is no
+    /// longer the expected one.
     ///
     /// # Errors
     /// In that case, if the certificate has been removed, or if there is no majority.

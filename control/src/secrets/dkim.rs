@@ -1,4 +1,4 @@
-//! Private keys that sign mail (DKIM, RFC 6376): makes new ones, reads existing ones, and signs with them.
+//! Creates and reads the private keys that sign mail (DKIM, RFC 6376), and signs with them.
 
 use std::{fmt, ops::Range};
 
@@ -32,8 +32,45 @@ const RSA_SIZE: KeySize = KeySize::Rsa2048;
 /// Sizes of RSA keys that DKIM allows (RFC 8301 §3.2), but that are too short for AWS-LC.
 const SHORT_RSA_BITS: Range<u32> = 1024..2048;
 
-const UNUSABLE_RSA: &str = "this RSA key cannot sign: expected 1024 to 2048, 3072 or 4096 bits, \
-    and the usual exponent 65537";
+/// The longest string within a TXT record (RFC 1035 §3.3).
+const TXT_STRING_BYTES_MAX: usize = 255;
+
+/// Why a key cannot be made or read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum KeyError {
+    #[error("cannot make an RSA key: {0}")]
+    RsaGeneration(String),
+    #[error("the system's random number generator failed while creating a key")]
+    Random,
+    #[error(
+        "expected an unencrypted private key for DKIM in PEM form, ed25519 or RSA of 1024 to 4096 \
+         bits: the file begins with -----BEGIN PRIVATE KEY----- or -----BEGIN RSA PRIVATE KEY-----"
+    )]
+    NotAKey,
+    #[error("this RSA key cannot be used: {0}")]
+    RsaEncoding(String),
+    #[error(
+        "this RSA key cannot sign: expected 1024 to 2048, 3072 or 4096 bits, and the usual \
+         exponent 65537"
+    )]
+    UnsupportedRsa,
+    #[error("this ed25519 key cannot sign: {0}")]
+    InvalidEd25519(aws_lc_rs::error::KeyRejected),
+    #[error("keys of the kind {0} are not known here: update ppswd")]
+    UnknownAlgorithm(String),
+    #[error("the key is already an ed25519 key: omit --ed25519")]
+    AlreadyEd25519,
+}
+
+impl KeyError {
+    fn rsa_generation(error: impl fmt::Display) -> Self {
+        Self::RsaGeneration(error.to_string())
+    }
+
+    fn rsa_encoding(error: impl fmt::Display) -> Self {
+        Self::RsaEncoding(error.to_string())
+    }
+}
 
 /// A private key that signs mail now.
 pub struct SigningKey {
@@ -55,7 +92,7 @@ impl fmt::Debug for SigningKey {
 }
 
 impl SigningKey {
-    /// Reads a private key, DER.
+    /// Reads a private key in DER form.
     ///
     /// # Errors
     /// Why it cannot sign.
@@ -65,7 +102,8 @@ impl SigningKey {
         algorithm: &str,
         der: &[u8],
     ) -> Result<Self, String> {
-        Ok(Self { domain, selector, key: parse(algorithm, der)? })
+        let key = parse(algorithm, der).map_err(|error| error.to_string())?;
+        Ok(Self { domain, selector, key })
     }
 
     /// The algorithm, as signatures name it.
@@ -104,36 +142,28 @@ impl SigningKey {
 /// A key that is not in the control group yet.
 pub(crate) struct NewKey {
     pub(crate) algorithm: &'static str,
-    /// DER.
+    /// The private key in DER form.
     pub(crate) private: Zeroizing<Vec<u8>>,
     /// Text of the DNS record.
     pub(crate) value: String,
 }
 
 /// Makes an RSA key. This takes up to a second.
-pub(crate) fn new_rsa() -> Result<NewKey, String> {
-    let failed = |error: &dyn fmt::Display| format!("cannot make an RSA key: {error}");
-    let made = RsaKeyPair::generate(RSA_SIZE).map_err(|error| failed(&error))?;
-    let der = made.as_der().map_err(|error| failed(&error))?;
-    rsa_key(&rsa::PrivateKey::from_pkcs8_der(der.as_ref()).map_err(|error| failed(&error))?)
+pub(crate) fn new_rsa() -> Result<NewKey, KeyError> {
+    let pair = RsaKeyPair::generate(RSA_SIZE).map_err(KeyError::rsa_generation)?;
+    let der = pair.as_der().map_err(KeyError::rsa_generation)?;
+    let key = rsa::PrivateKey::from_pkcs8_der(der.as_ref()).map_err(KeyError::rsa_generation)?;
+    rsa_key(&key)
 }
 
-pub(crate) fn new_ed25519() -> Result<NewKey, String> {
-    let made = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new());
-    let made = made.map_err(|_| {
-        "the system's random number generator failed while creating a key".to_owned()
-    })?;
-    ed25519_key(made.as_ref())
+pub(crate) fn new_ed25519() -> Result<NewKey, KeyError> {
+    let der = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).map_err(|_| KeyError::Random)?;
+    ed25519_key(der.as_ref())
 }
 
-/// Reads an existing key, PEM.
-pub(crate) fn import(pem: &str) -> Result<NewKey, String> {
-    let expected = || {
-        "expected an unencrypted private key for DKIM in PEM form, ed25519 or RSA of 1024 to 4096 bits: \
-         the file begins with -----BEGIN PRIVATE KEY----- or -----BEGIN RSA PRIVATE KEY-----"
-            .to_owned()
-    };
-    let der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| expected())?;
+/// Reads an existing key in PEM form.
+pub(crate) fn import(pem: &str) -> Result<NewKey, KeyError> {
+    let der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| KeyError::NotAKey)?;
     let rsa = match &der {
         PrivateKeyDer::Pkcs1(der) => rsa::PrivateKey::from_pkcs1_der(der.secret_pkcs1_der()).ok(),
         PrivateKeyDer::Pkcs8(der) => rsa::PrivateKey::from_pkcs8_der(der.secret_pkcs8_der()).ok(),
@@ -141,19 +171,18 @@ pub(crate) fn import(pem: &str) -> Result<NewKey, String> {
     };
     match rsa {
         Some(rsa) => rsa_key(&rsa),
-        None => ed25519_key(der.secret_der()).map_err(|_| expected()),
+        None => ed25519_key(der.secret_der()).map_err(|_| KeyError::NotAKey),
     }
 }
 
-fn rsa_key(key: &rsa::PrivateKey) -> Result<NewKey, String> {
-    let wrong = |error: &dyn fmt::Display| format!("this RSA key cannot be used: {error}");
-    let private = key.to_pkcs8_der().map_err(|error| wrong(&error))?;
-    let public = key.to_public_key().to_public_key_der().map_err(|error| wrong(&error))?;
+fn rsa_key(key: &rsa::PrivateKey) -> Result<NewKey, KeyError> {
+    let private = key.to_pkcs8_der().map_err(KeyError::rsa_encoding)?;
+    let public = key.to_public_key().to_public_key_der().map_err(KeyError::rsa_encoding)?;
     parse(RSA, private.as_bytes())?;
     let (_, info) =
-        SubjectPublicKeyInfo::from_der(public.as_bytes()).map_err(|error| wrong(&error))?;
+        SubjectPublicKeyInfo::from_der(public.as_bytes()).map_err(KeyError::rsa_encoding)?;
     if !is_short(key) && !is_portable(&info) {
-        return Err(UNUSABLE_RSA.to_owned());
+        return Err(KeyError::UnsupportedRsa);
     }
     Ok(NewKey {
         algorithm: RSA,
@@ -162,28 +191,28 @@ fn rsa_key(key: &rsa::PrivateKey) -> Result<NewKey, String> {
     })
 }
 
-fn ed25519_key(der: &[u8]) -> Result<NewKey, String> {
+fn ed25519_key(der: &[u8]) -> Result<NewKey, KeyError> {
     let key = ed25519(der)?;
     let public = BASE64_STANDARD.encode(key.public_key());
     let private = Zeroizing::new(der.to_vec());
     Ok(NewKey { algorithm: ED25519, private, value: format!("v=DKIM1; k=ed25519; p={public}") })
 }
 
-fn parse(algorithm: &str, der: &[u8]) -> Result<PrivateKey, String> {
+fn parse(algorithm: &str, der: &[u8]) -> Result<PrivateKey, KeyError> {
     match algorithm {
         RSA => rsa(der),
         ED25519 => ed25519(der).map(PrivateKey::Ed25519),
-        _ => Err(format!("keys of the kind {algorithm} are not known here: update ppswd")),
+        _ => Err(KeyError::UnknownAlgorithm(algorithm.to_owned())),
     }
 }
 
-fn rsa(der: &[u8]) -> Result<PrivateKey, String> {
+fn rsa(der: &[u8]) -> Result<PrivateKey, KeyError> {
     if let Ok(key) = RsaKeyPair::from_pkcs8(der) {
         return Ok(PrivateKey::Rsa(key));
     }
     match rsa::PrivateKey::from_pkcs8_der(der) {
         Ok(key) if is_short(&key) => Ok(PrivateKey::ShortRsa(Box::new(key))),
-        _ => Err(UNUSABLE_RSA.to_owned()),
+        _ => Err(KeyError::UnsupportedRsa),
     }
 }
 
@@ -192,42 +221,52 @@ fn is_short(key: &rsa::PrivateKey) -> bool {
 }
 
 /// Keys from OpenSSL lack the public half, so it cannot be compared.
-fn ed25519(der: &[u8]) -> Result<Ed25519KeyPair, String> {
-    Ed25519KeyPair::from_pkcs8_maybe_unchecked(der)
-        .map_err(|error| format!("this ed25519 key cannot sign: {error}"))
+fn ed25519(der: &[u8]) -> Result<Ed25519KeyPair, KeyError> {
+    Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map_err(KeyError::InvalidEd25519)
 }
 
-/// Returns the length of the key in one of our DNS records, if it is an RSA key that is shorter than
-/// RFC 8301 recommends.
+/// Returns the length of the key in one of our DNS records, if it is an RSA key that is shorter
+/// than RFC 8301 recommends.
 #[must_use]
 pub fn short_rsa_bits(value: &str) -> Option<usize> {
-    let der = BASE64_STANDARD.decode(value.split_once("p=")?.1).ok()?;
+    let (_, public_key) = value.split_once("p=")?;
+    let der = BASE64_STANDARD.decode(public_key).ok()?;
     let bits = rsa::PublicKey::from_public_key_der(&der).ok()?.n().bit_width();
-    SHORT_RSA_BITS.contains(&bits).then_some(bits as usize)
+    if SHORT_RSA_BITS.contains(&bits) { Some(bits as usize) } else { None }
 }
 
-/// Quotes the text of a TXT record for a zone file, in strings of at most 255 bytes (RFC 1035 §3.3, §5.1).
+/// Splits the text of a TXT record into quoted strings for a zone file (RFC 1035 §3.3, §5.1).
 #[must_use]
 pub fn zone_text(text: &str) -> String {
-    let escaped = |byte: &u8| match byte {
-        b' '..=b'~' if !b"\"\\".contains(byte) => char::from(*byte).to_string(),
-        _ => format!("\\{byte:03}"),
-    };
-    let quoted = |piece: &[u8]| format!("\"{}\"", String::from_iter(piece.iter().map(escaped)));
-    Vec::from_iter(text.as_bytes().chunks(255).map(quoted)).join(" ")
+    let strings: Vec<String> = text.as_bytes().chunks(TXT_STRING_BYTES_MAX).map(quote).collect();
+    strings.join(" ")
 }
 
-/// Whether one of the DNS records of a selector has this public key. White space does not matter, and neither do other
-/// tags.
+fn quote(bytes: &[u8]) -> String {
+    let mut quoted = String::from('"');
+    for &byte in bytes {
+        match byte {
+            b' '..=b'~' if byte != b'"' && byte != b'\\' => quoted.push(char::from(byte)),
+            _ => quoted.push_str(&format!("\\{byte:03}")),
+        }
+    }
+    quoted.push('"');
+    quoted
+}
+
+/// Whether one of a selector's DNS records has the same public key as the record `value`. White
+/// space and other tags do not matter.
 #[must_use]
 pub fn is_published(value: &str, records: &[String]) -> bool {
-    let public = |record: &str| {
-        let tag = record.split(';').find_map(|tag| tag.trim().strip_prefix('p'))?;
-        let text = tag.trim_start().strip_prefix('=')?;
-        Some(text.split_whitespace().collect::<String>())
-    };
-    let wanted = public(value);
-    wanted.is_some() && records.iter().any(|record| public(record) == wanted)
+    let wanted = public_key_tag(value);
+    wanted.is_some() && records.iter().any(|record| public_key_tag(record) == wanted)
+}
+
+/// Returns the value of a record's `p=` tag, without white space.
+fn public_key_tag(record: &str) -> Option<String> {
+    let tag = record.split(';').find_map(|tag| tag.trim().strip_prefix('p'))?;
+    let text = tag.trim_start().strip_prefix('=')?;
+    Some(text.split_whitespace().collect::<String>())
 }
 
 #[cfg(test)]
@@ -271,10 +310,10 @@ mod tests {
     fn only_keys_that_can_sign_are_imported() {
         for pem in ["", "garbage", "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n"]
         {
-            let why = import(pem).err().unwrap();
+            let why = import(pem).err().unwrap().to_string();
             assert!(why.starts_with("expected an unencrypted private key"), "{why}");
         }
-        let why = import(TOO_SHORT).err().unwrap();
+        let why = import(TOO_SHORT).err().unwrap().to_string();
         assert!(why.contains("1024"), "{why}");
     }
 

@@ -45,18 +45,19 @@ impl std::fmt::Debug for Grants {
 }
 
 impl Grants {
-    /// Waits until no other node uses the token of a grant, and reserves it. While the cluster has older nodes, it stores
-    /// no tokens.
+    /// Waits until no other node uses the token of a grant, and reserves it. A cluster with older
+    /// nodes stores no tokens, so the result is empty there.
     ///
     /// # Errors
-    /// If there is no majority, no node with the CA's key answers, or the token does not become free.
+    /// If there is no majority, no node with the CA's key answers, or the token stays in use.
     pub async fn claim(&self, id: &str) -> Result<RefreshToken, PlaneError> {
         let context: &Context = &self.0;
         if context.state().require_level(GRANT_LEVEL).is_err() {
             return Ok(RefreshToken::default());
         }
         let request = pb::OpenGrantRequest { id: id.to_owned(), node: context.node };
-        let (mut pause, mut waited) = (PAUSE_MIN, Duration::ZERO);
+        let mut pause = PAUSE_MIN;
+        let mut waited = Duration::ZERO;
         while waited < Duration::from_millis(CLAIM_MS) + 2 * PAUSE_MAX {
             let opened = if context.identity().ca_key.is_some() {
                 open(context, request.clone()).await
@@ -72,22 +73,28 @@ impl Grants {
                 return Ok(RefreshToken { text: Zeroizing::new(refresh_token), serial });
             }
             sleep(pause).await;
-            (pause, waited) = (PAUSE_MAX.min(2 * pause), waited + pause);
+            waited += pause;
+            pause = PAUSE_MAX.min(2 * pause);
         }
         Err(PlaneError::Peer("other nodes keep the refresh token in use".to_owned()))
     }
 
-    /// Ends a claim. `next` replaces the token with the serial number `replaces`, unless it is empty.
+    /// Ends a claim. Unless `next` is empty, it replaces the token whose serial is `replaces`.
     ///
     /// # Errors
     /// If the token may not have been stored. The call can be repeated.
     pub async fn release(&self, id: &str, next: &str, replaces: u64) -> Result<(), PlaneError> {
         let context: &Context = &self.0;
         if let Err(why) = context.state().require_level(GRANT_LEVEL) {
-            return if next.is_empty() { Ok(()) } else { Err(PlaneError::Refused(why)) };
+            return if next.is_empty() { Ok(()) } else { Err(PlaneError::Refused(why.into())) };
         }
-        let (id, node, refresh_token) = (id.to_owned(), context.node, next.to_owned());
-        let request = pb::CloseGrantRequest { id, node, refresh_token, replaces };
+
+        let request = pb::CloseGrantRequest {
+            id: id.to_owned(),
+            node: context.node,
+            refresh_token: next.to_owned(),
+            replaces,
+        };
         let closed = if context.identity().ca_key.is_some() {
             close(context, request).await
         } else {
@@ -115,6 +122,7 @@ pub(crate) async fn open(
     let claim = pb::ClaimGrant { id, node, at_ms: context.now().0 };
     let grant = context.command_and_wait(Change::ClaimGrant(claim)).await?;
     let grant = pb::OauthGrant::decode(grant).map_err(|e| Status::internal(e.to_string()))?;
+
     let busy = grant.claimed_by != node;
     let refresh_token = if busy || grant.sealed.is_empty() {
         String::new()
@@ -138,8 +146,9 @@ pub(crate) async fn close(
         let vault = context.vault().map_err(Status::failed_precondition)?;
         vault.encrypt(Purpose::RefreshToken(&id), token.as_bytes()).map_err(Status::internal)?
     };
-    let (sealed, at_ms) = (sealed.into(), context.now().0);
-    let release = pb::ReleaseGrant { id, node, at_ms, sealed, replaces };
+
+    let at_ms = context.now().0;
+    let release = pb::ReleaseGrant { id, node, at_ms, sealed: sealed.into(), replaces };
     context.command_and_wait(Change::ReleaseGrant(release)).await?;
     Ok(pb::CloseGrantReply {})
 }

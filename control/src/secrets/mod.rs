@@ -1,5 +1,7 @@
-//! Secrets of mail, which all nodes share: keys that sign it (DKIM), and secrets that mark return paths. The control group
-//! stores them encrypted, and a node without the CA's key gets them from another one.
+//! The secrets that all nodes need for mail: DKIM keys, and the secrets that sign return paths.
+//!
+//! The control group stores them encrypted, or *sealed*. Opening them takes the CA's key, so a node
+//! without that key asks another one.
 
 pub mod certificates;
 pub mod dkim;
@@ -14,9 +16,9 @@ use ppsw_proto::control::{self as pb, command::Change};
 use tonic::Status;
 use zeroize::Zeroizing;
 
-use crate::{context::Context, pki::issue, state::dkim::signs};
+use crate::{context::Context, error::PlaneError, pki::issue, state::dkim::signs};
 use dkim::SigningKey;
-use vault::Purpose;
+use vault::{Purpose, VaultError};
 
 /// Length of a secret that marks return paths: that of its signature's hash function.
 const PATH_SECRET_BYTES: usize = 32;
@@ -33,59 +35,60 @@ pub struct Secrets {
 ///
 /// # Errors
 /// Why neither this node nor another one could decrypt them.
-pub(crate) async fn current(context: &Context) -> Result<Secrets, String> {
+pub(crate) async fn current(context: &Context) -> Result<Secrets, PlaneError> {
     let state = context.state();
-    let any = state.dkim_keys.values().any(signs) || !state.path_secrets.is_empty();
-    let opened = if !any {
+    let has_secrets = state.dkim_keys.values().any(signs) || !state.path_secrets.is_empty();
+    let opened = if !has_secrets {
         pb::OpenSecretsReply::default()
     } else if context.identity().ca_key.is_some() {
-        open(context)?
+        open(context).map_err(|error| PlaneError::Peer(error.to_string()))?
     } else {
         let opened = issue::ask(context, |mut client| {
             async move { client.open_secrets(pb::OpenSecretsRequest {}).await }.boxed()
         });
-        opened.await.map_err(|status| status.message().to_owned())?
+        opened.await.map_err(|status| PlaneError::Peer(status.message().to_owned()))?
     };
-    let keys = opened.dkim_keys.into_iter().map(|key| {
+
+    let mut signing_keys = Vec::new();
+    for key in opened.dkim_keys {
         let der = Zeroizing::new(key.private_key.to_vec());
-        SigningKey::new(key.domain, key.selector, &key.algorithm, &der)
-    });
-    let path = |secret: pb::OpenPathSecret| (secret.number, Zeroizing::new(secret.secret.to_vec()));
-    Ok(Secrets {
-        signing_keys: keys.collect::<Result<_, _>>()?,
-        path_secrets: opened.path_secrets.into_iter().map(path).collect(),
-    })
+        let key = SigningKey::new(key.domain, key.selector, &key.algorithm, &der);
+        signing_keys.push(key.map_err(PlaneError::Peer)?);
+    }
+    let mut path_secrets = Vec::new();
+    for pb::OpenPathSecret { number, secret } in opened.path_secrets {
+        path_secrets.push((number, Zeroizing::new(secret.to_vec())));
+    }
+    Ok(Secrets { signing_keys, path_secrets })
 }
 
 /// Decrypts the secrets that are in use.
 ///
 /// # Errors
 /// If this node does not have the CA's key.
-pub(crate) fn open(context: &Context) -> Result<pb::OpenSecretsReply, String> {
-    let (state, vault) = (context.state(), context.vault()?);
-    let key = |key: &pb::DkimKey| {
+pub(crate) fn open(context: &Context) -> Result<pb::OpenSecretsReply, VaultError> {
+    let state = context.state();
+    let vault = context.vault()?;
+
+    let mut dkim_keys = Vec::new();
+    for key in state.dkim_keys.values().filter(|key| signs(key)) {
         let purpose = Purpose::DkimKey { domain: &key.domain, selector: &key.selector };
         let opened = vault.decrypt(purpose, &key.sealed_key)?;
-        Ok(pb::OpenDkimKey {
+        dkim_keys.push(pb::OpenDkimKey {
             domain: key.domain.clone(),
             selector: key.selector.clone(),
             algorithm: key.algorithm.clone(),
             private_key: opened.to_vec().into(),
-        })
-    };
-    let path = |secret: &pb::PathSecret| {
+        });
+    }
+
+    let mut path_secrets = Vec::new();
+    for secret in state.path_secrets.iter() {
         let opened = vault.decrypt(Purpose::PathSecret(secret.number), &secret.sealed)?;
-        Ok(pb::OpenPathSecret { number: secret.number, secret: opened.to_vec().into() })
-    };
-    Ok(pb::OpenSecretsReply {
-        dkim_keys: state
-            .dkim_keys
-            .values()
-            .filter(|key| signs(key))
-            .map(key)
-            .collect::<Result<_, String>>()?,
-        path_secrets: state.path_secrets.iter().map(path).collect::<Result<_, String>>()?,
-    })
+        path_secrets
+            .push(pb::OpenPathSecret { number: secret.number, secret: opened.to_vec().into() });
+    }
+    Ok(pb::OpenSecretsReply { dkim_keys, path_secrets })
 }
 
 /// Adds a secret that marks return paths from now on.
@@ -98,12 +101,14 @@ pub(crate) async fn add_path_secret(
 ) -> Result<pb::PathSecret, Status> {
     let state = context.state();
     state.require_level(SECRETS_LEVEL).map_err(Status::failed_precondition)?;
+
     let number = state.path_secrets.last().map_or(1, |last| last.number + 1);
     let mut secret = Zeroizing::new([0; PATH_SECRET_BYTES]);
     let random = SystemRandom::new().fill(&mut *secret);
     random.map_err(|_| Status::internal("the system has no random bytes"))?;
     let vault = context.vault().map_err(Status::failed_precondition)?;
     let sealed = vault.encrypt(Purpose::PathSecret(number), &*secret).map_err(Status::internal)?;
+
     let secret = pb::PathSecret { number, sealed: sealed.into(), by, created_ms: context.now().0 };
     let command = pb::AddPathSecret { secret: Some(secret.clone()) };
     context.command_and_wait(Change::AddPathSecret(command)).await?;

@@ -1,5 +1,7 @@
-//! The keys that nodes of every release can use. AWS-LC takes more of them than ring, which 0.4.0 and older have. Such a node
-//! would go without a stored certificate, or without all of its DKIM keys.
+//! Decides whether nodes of every release can use a key.
+//!
+//! AWS-LC accepts more kinds of keys than ring, which releases up to 0.4.0 use. Given such a key,
+//! an older node would lose the stored certificate, or all of its DKIM keys.
 
 use x509_parser::{public_key::PublicKey, x509::SubjectPublicKeyInfo};
 
@@ -8,7 +10,7 @@ const MODULUS_BYTES: [usize; 3] = [256, 384, 512];
 const EXPONENT_MIN: u64 = 65_537;
 const CURVE_BITS: [usize; 2] = [256, 384];
 
-/// Whether every release can sign with the private half of this key. DKIM also allows shorter RSA keys.
+/// Whether every release can sign with this key's private half. DKIM also allows shorter RSA keys.
 pub(super) fn is_portable(key: &SubjectPublicKeyInfo<'_>) -> bool {
     match key.parsed() {
         Ok(PublicKey::RSA(key)) => {

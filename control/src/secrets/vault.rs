@@ -1,19 +1,55 @@
-//! Encrypts the secrets that the control group stores: passwords, DKIM keys, SRS secrets, refresh tokens and the keys of
-//! new CAs.
+//! Encrypts the secrets that the control group stores: passwords, DKIM keys, SRS secrets, refresh
+//! tokens and the keys of new CAs.
 //!
-//! The key is derived from that of the cluster's first CA. When a CA is replaced, this key is stored under the new one,
-//! and so is the new CA's key under this one: nodes that have the old CA's key learn the new one.
+//! The vault's key is derived from the key of the cluster's first CA, and never changes. When the
+//! CA is replaced, the vault's key is stored encrypted with the new CA's key. The new CA's key in
+//! turn is stored in the vault, so that nodes with the old CA's key can learn it.
 
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey},
     hkdf::{HKDF_SHA256, Salt},
     rand::{SecureRandom, SystemRandom},
 };
+use ppsw_base::NodeId;
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject};
 use zeroize::Zeroizing;
 
+use crate::{error::PlaneError, pki::PkiError};
+
 /// Format of an encrypted secret: this byte, the nonce, and the output of AES-256-GCM.
 const FORMAT: u8 = 1;
+
+/// Why a secret cannot be encrypted or decrypted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum VaultError {
+    #[error(
+        "node {0} has no CA key (data/identity/ca-key.pem), so it cannot encrypt or decrypt \
+         passwords"
+    )]
+    NoCaKey(NodeId),
+    #[error("the CA's key cannot be used to encrypt passwords")]
+    UnusableCaKey,
+    #[error(transparent)]
+    Ca(#[from] PkiError),
+    #[error("the system's random number generator failed while encrypting")]
+    Random,
+    /// A secret cannot be decrypted. The text names the secret and the reason.
+    #[error("{0}")]
+    Unreadable(String),
+}
+
+impl From<VaultError> for PlaneError {
+    fn from(error: VaultError) -> Self {
+        Self::Refused(error.to_string())
+    }
+}
+
+/// Lets the error be passed directly to the constructors of a gRPC status.
+impl From<VaultError> for String {
+    fn from(error: VaultError) -> Self {
+        error.to_string()
+    }
+}
 
 /// Encrypts secrets with a key that every member derives from the CA's key.
 pub(crate) struct Vault {
@@ -59,8 +95,8 @@ impl Purpose<'_> {
         })
     }
 
-    fn unreadable(self, why: &str) -> String {
-        match self {
+    fn unreadable(self, why: &str) -> VaultError {
+        let text = match self {
             Self::Vault => format!("the key for stored passwords cannot be read: {why}"),
             Self::CaKey(_) => format!("the key of the new CA cannot be read: {why}"),
             Self::DkimKey { domain, selector } => {
@@ -77,7 +113,8 @@ impl Purpose<'_> {
             Self::Password(domain) => format!(
                 "the password of {domain} cannot be read ({why}): set it again with `ppswctl domains set`"
             ),
-        }
+        };
+        VaultError::Unreadable(text)
     }
 }
 
@@ -86,16 +123,19 @@ impl Vault {
     ///
     /// # Errors
     /// If the key is not a valid private key.
-    pub(crate) fn new(ca_key: &str, cluster: &str) -> Result<Self, String> {
-        let unusable = || "the CA's key cannot be used to encrypt passwords".to_owned();
-        let secret = PrivateKeyDer::from_pem_slice(ca_key.as_bytes()).map_err(|_| unusable())?;
+    pub(crate) fn new(ca_key: &str, cluster: &str) -> Result<Self, VaultError> {
+        Self::derive(ca_key, cluster).ok_or(VaultError::UnusableCaKey)
+    }
+
+    fn derive(ca_key: &str, cluster: &str) -> Option<Self> {
+        let secret = PrivateKeyDer::from_pem_slice(ca_key.as_bytes()).ok()?;
         let salt = Salt::new(HKDF_SHA256, b"ppswitch vault 1");
         let info = [b"https domain passwords of cluster ".as_slice(), cluster.as_bytes()];
         let key = salt.extract(secret.secret_der());
-        let key = key.expand(&info, &AES_256_GCM).map_err(|_| unusable())?;
+        let key = key.expand(&info, &AES_256_GCM).ok()?;
         let mut bytes = Zeroizing::new([0; 32]);
-        key.fill(&mut *bytes).map_err(|_| unusable())?;
-        Self::from_bytes(bytes).ok_or_else(unusable)
+        key.fill(&mut *bytes).ok()?;
+        Self::from_bytes(bytes)
     }
 
     fn from_bytes(bytes: Zeroizing<[u8; 32]>) -> Option<Self> {
@@ -104,49 +144,59 @@ impl Vault {
     }
 
     /// Encrypts the key of another vault, so that the CA's key of this one gives access to it.
-    pub(crate) fn encrypt_vault(&self, other: &Self) -> Result<Vec<u8>, String> {
+    pub(crate) fn encrypt_vault(&self, other: &Self) -> Result<Vec<u8>, VaultError> {
         self.encrypt(Purpose::Vault, &*other.bytes)
     }
 
     /// Decrypts a vault from [`Vault::encrypt_vault`].
-    pub(crate) fn decrypt_vault(&self, encrypted: &[u8]) -> Result<Self, String> {
+    pub(crate) fn decrypt_vault(&self, encrypted: &[u8]) -> Result<Self, VaultError> {
         let bytes = <[u8; 32]>::try_from(&**self.decrypt(Purpose::Vault, encrypted)?);
         let vault = bytes.ok().and_then(|bytes| Self::from_bytes(Zeroizing::new(bytes)));
         vault.ok_or_else(|| Purpose::Vault.unreadable("it is not valid"))
     }
 
     /// Encrypts a secret. Fails only if the system has no random bytes.
-    pub(crate) fn encrypt(&self, purpose: Purpose<'_>, plain: &[u8]) -> Result<Vec<u8>, String> {
-        let failed = |_| "the system's random number generator failed while encrypting".to_owned();
+    pub(crate) fn encrypt(
+        &self,
+        purpose: Purpose<'_>,
+        plain: &[u8],
+    ) -> Result<Vec<u8>, VaultError> {
         let mut nonce = [0; NONCE_LEN];
-        SystemRandom::new().fill(&mut nonce).map_err(failed)?;
-        // With room for the tag, the secret is encrypted in place, and no copy of it stays in memory.
+        SystemRandom::new().fill(&mut nonce).map_err(|_| VaultError::Random)?;
+
+        // With room for the tag, the buffer never moves, so no plain copy stays in memory.
         let mut secret = Vec::with_capacity(plain.len() + AES_256_GCM.tag_len());
         secret.extend_from_slice(plain);
         let nonce_used = Nonce::assume_unique_for_key(nonce);
         self.key
             .seal_in_place_append_tag(nonce_used, purpose.aad(), &mut secret)
-            .map_err(failed)?;
+            .map_err(|_| VaultError::Random)?;
         Ok([&[FORMAT], nonce.as_slice(), &secret].concat())
     }
 
-    /// Decrypts a secret. Fails if it was encrypted for another purpose or cluster, or by a newer version.
+    /// Decrypts a secret. Fails if it is for another purpose or cluster, or from a newer version.
     pub(crate) fn decrypt(
         &self,
         purpose: Purpose<'_>,
         encrypted: &[u8],
-    ) -> Result<Zeroizing<Vec<u8>>, String> {
-        let wrong = |why: &str| purpose.unreadable(why);
-        let (format, rest) = encrypted.split_first().ok_or_else(|| wrong("there is none"))?;
+    ) -> Result<Zeroizing<Vec<u8>>, VaultError> {
+        let (format, rest) =
+            encrypted.split_first().ok_or_else(|| purpose.unreadable("there is none"))?;
         if *format != FORMAT {
-            return Err(wrong(&format!("format {format}, this version reads {FORMAT}")));
+            return Err(
+                purpose.unreadable(&format!("format {format}, this version reads {FORMAT}"))
+            );
         }
-        let (nonce, secret) = rest.split_first_chunk().ok_or_else(|| wrong("cut short"))?;
+        let (nonce, secret) =
+            rest.split_first_chunk().ok_or_else(|| purpose.unreadable("cut short"))?;
+
         let mut secret = Zeroizing::new(secret.to_vec());
         let length = self
             .key
             .open_in_place(Nonce::assume_unique_for_key(*nonce), purpose.aad(), &mut secret)
-            .map_err(|_| wrong("it was encrypted with another key or for another purpose"))?
+            .map_err(|_| {
+                purpose.unreadable("it was encrypted with another key or for another purpose")
+            })?
             .len();
         secret.truncate(length);
         Ok(secret)
@@ -157,7 +207,7 @@ impl Vault {
         &self,
         purpose: Purpose<'_>,
         encrypted: &[u8],
-    ) -> Result<String, String> {
+    ) -> Result<String, VaultError> {
         let plain = self.decrypt(purpose, encrypted)?;
         let text = str::from_utf8(&plain).map_err(|_| purpose.unreadable("it is not valid UTF-8"));
         text.map(str::to_owned)
@@ -186,7 +236,7 @@ mod tests {
         assert!(vault(&format!("{}\n\n", key.trim())).decrypt(PASSWORD, &encrypted).is_ok());
         assert_ne!(encrypted, encrypt(), "each encryption has its own nonce");
         let refused = |vault: &Vault, purpose, encrypted: &[u8]| {
-            let why = vault.decrypt(purpose, encrypted).unwrap_err();
+            let why = vault.decrypt(purpose, encrypted).unwrap_err().to_string();
             assert!(why.contains("set it again") && !why.contains("wörd"), "{why}");
         };
         refused(&vault(&key), Purpose::Password("e.example"), &encrypted);

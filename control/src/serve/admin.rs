@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
-use ppsw_base::NodeId;
+use ppsw_base::{NodeId, levels::TOKEN_ADDRESS_LEVEL};
 use ppsw_proto::control::{self as pb, admin_server::Admin, command::Change};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -53,10 +53,11 @@ impl Admin for Service {
         let request = pb::QueueRequest { replicas: Vec::new(), ..request.into_inner() };
         // Checked here, so that a mistake causes one error instead of one for each node.
         self.0.filter(request.filter.clone())?;
-        let nodes = self.asked(request.filter.as_ref())?;
-        let (context, asked) = (Arc::clone(&self.0), request.clone());
+        let nodes = self.nodes_for(request.filter.as_ref())?;
+        let context = Arc::clone(&self.0);
+        let asked = request.clone();
         let led = nodes.into_iter().map(move |node| queue_of(&context, node, asked.clone()));
-        // The nodes are read one after the other, which bounds the memory and keeps the order stable.
+        // Reading one node after the other bounds the memory and keeps the order stable.
         let pages = stream::iter(led).flatten();
         let pages = if request.unconfirmed {
             pages.chain(unconfirmed(Arc::clone(&self.0), request)).boxed()
@@ -74,7 +75,7 @@ impl Admin for Service {
         let request = pb::QueueRequest { replicas: Vec::new(), ..request.into_inner() };
         // Checked here, so that a mistake causes one error instead of one for each node.
         context.filter(request.filter.clone())?;
-        let nodes = self.asked(request.filter.as_ref())?;
+        let nodes = self.nodes_for(request.filter.as_ref())?;
         let max_wait = limits::QUEUE_TIMEOUT;
         let (led, _) = queue::summary_of(context, &nodes, &request, max_wait).await;
         if !request.unconfirmed {
@@ -239,12 +240,8 @@ impl Admin for Service {
         &self,
         request: Request<pb::DestinationRequest>,
     ) -> Result<Response<pb::DestinationReply>, Status> {
-        let asking = destination::everywhere(
-            &self.0,
-            request.into_inner(),
-            Recall::Show,
-            limits::QUEUE_TIMEOUT,
-        );
+        let request = request.into_inner();
+        let asking = destination::everywhere(&self.0, request, Recall::Show, limits::QUEUE_TIMEOUT);
         Ok(Response::new(asking.await))
     }
 
@@ -257,12 +254,9 @@ impl Admin for Service {
             by = caller(&request),
             "destination forgotten"
         );
-        let asking = destination::everywhere(
-            &self.0,
-            request.into_inner(),
-            Recall::Forget,
-            limits::QUEUE_TIMEOUT,
-        );
+        let request = request.into_inner();
+        let asking =
+            destination::everywhere(&self.0, request, Recall::Forget, limits::QUEUE_TIMEOUT);
         Ok(Response::new(asking.await))
     }
 
@@ -361,13 +355,8 @@ impl Admin for Service {
         let by = caller(&request);
         let pb::SetPlacementRequest { voters, replace_after_ms } = request.into_inner();
         tracing::info!(voters, replace_after_ms, by, "placement settings changed");
-        self.0
-            .command_and_wait(Change::Configure(pb::Configure {
-                voters,
-                replace_after_ms,
-                ..pb::Configure::default()
-            }))
-            .await?;
+        let configure = pb::Configure { voters, replace_after_ms, ..pb::Configure::default() };
+        self.0.command_and_wait(Change::Configure(configure)).await?;
         let settings = pb::Settings { voters, replace_after_ms, ..pb::Settings::default() };
         Ok(Response::new(pb::SetPlacementReply { settings: Some(settings) }))
     }
@@ -385,15 +374,17 @@ impl Admin for Service {
                 TOKEN_LIFETIME_MAX.as_secs() / 86_400
             )));
         }
+
         let context = &self.0;
         let fingerprint = pki::fingerprint(&context.identity().ca)
             .map_err(|error| Status::internal(error.to_string()))?;
         let state = context.state();
         // During an upgrade, the joining machine may be too old to understand the address.
-        let own = state.require_level(ppsw_base::levels::TOKEN_ADDRESS_LEVEL).ok();
-        let own = own.and_then(|()| state.members.get(&context.node));
+        let may_name_peer = state.require_level(TOKEN_ADDRESS_LEVEL).is_ok();
+        let own = if may_name_peer { state.members.get(&context.node) } else { None };
         let peer = own.and_then(|member| member.control.parse().ok());
         let token = Token { peer, ..Token::new(&fingerprint) };
+
         let hash = token::hash(&token.secret);
         let now = context.now();
         let expires_ms = now.plus(lifetime).0;
@@ -606,7 +597,8 @@ impl Admin for Service {
         &self,
         request: Request<pb::TraceRequest>,
     ) -> Result<Response<Self::TraceStream>, Status> {
-        let (by, request) = (caller(&request), request.into_inner());
+        let by = caller(&request);
+        let request = request.into_inner();
         let nodes = self.nodes(request.node)?;
         // Logged, because an operator sees who writes to whom.
         tracing::info!(
@@ -724,16 +716,16 @@ impl Service {
         // Checked here, so that a mistake causes one error instead of one for each node.
         self.0.filter(request.filter.clone())?;
         access::may_want(role, &Wanted::new(&request)?)?;
-        let nodes = self.asked(request.filter.as_ref())?;
+        let nodes = self.nodes_for(request.filter.as_ref())?;
         Ok(operate::everywhere(&self.0, nodes, request))
     }
 
     /// Returns the nodes that a queue request is for, if they all understand it.
-    fn asked(&self, filter: Option<&pb::QueueFilter>) -> Result<Vec<NodeId>, Status> {
+    fn nodes_for(&self, filter: Option<&pb::QueueFilter>) -> Result<Vec<NodeId>, Status> {
         let settings = self.0.state().settings;
-        filter
-            .map_or(Ok(()), |filter| understood(filter, &settings))
-            .map_err(Status::failed_precondition)?;
+        if let Some(filter) = filter {
+            understood(filter, &settings).map_err(Status::failed_precondition)?;
+        }
         self.nodes(filter.map_or(0, |filter| filter.node))
     }
 
@@ -786,6 +778,7 @@ pub(super) fn queue_of(
     pages::of_node(client.map(|mut client| async move { client.queue(request).await }), silent)
 }
 
+/// Returns the name in the caller's certificate.
 fn caller<T>(request: &Request<T>) -> String {
     request.extensions().get::<Peer>().map(|peer| peer.name.clone()).unwrap_or_default()
 }

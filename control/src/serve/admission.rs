@@ -13,7 +13,8 @@ use crate::{
     sockets::{self, Packets},
 };
 
-/// Fails if the machine cannot be reached at `control`, or if a member has its name or address. The caller has checked the token.
+/// Fails if the machine cannot be reached at `control`, or if a member has its name or address. The
+/// caller must have checked the token.
 pub(super) async fn check(
     context: &Context,
     machine: &pb::NewMachine,
@@ -21,19 +22,21 @@ pub(super) async fn check(
     key_hash: &[u8],
 ) -> Result<(), Status> {
     connect_back(context, control).await?;
+
     let state = context.state();
-    let mut twins = Vec::new();
+    let mut duplicates = Vec::new();
     for member in state.members.values() {
         // A member with this key is the machine itself, after a join that was interrupted.
-        let counts = member.key_hash != key_hash && !state.is_lost(member.id);
+        let is_other_node = member.key_hash != key_hash && !state.is_lost(member.id);
         let has_name = canonical(&member.host_name) == canonical(&machine.host_name);
-        if counts && (has_name || member.control == control) {
-            twins.push(member);
+        if is_other_node && (has_name || member.control == control) {
+            duplicates.push(member);
         }
     }
-    match twins[..] {
+
+    match duplicates[..] {
         [] => Ok(()),
-        [twin] => replace(context, machine, twin).await,
+        [duplicate] => replace(context, machine, duplicate).await,
         [first, second, ..] => Err(Status::already_exists(format!(
             "both {} and {} have the name or the address of this machine. Choose others with --name and --address, or \
              remove those nodes with `ppswctl node remove`",
@@ -64,13 +67,13 @@ async fn connect_back(context: &Context, control: &str) -> Result<(), Status> {
 async fn replace(
     context: &Context,
     machine: &pb::NewMachine,
-    twin: &pb::Member,
+    duplicate: &pb::Member,
 ) -> Result<(), Status> {
-    let node = twin.id;
+    let node = duplicate.id;
     if node == context.node || reach::is_running(&context.dialer, node).await {
         return Err(Status::already_exists(format!(
             "{} is running with the same name or address as this machine. Choose another with --name or --address",
-            describe(twin)
+            describe(duplicate)
         )));
     }
     if !machine.replace {
@@ -78,7 +81,7 @@ async fn replace(
             "{} has the same name or address as this machine, and does not answer. If it is gone for good, as after a \
              reinstallation, add --replace, which first does `ppswctl node remove {node} --force`. Otherwise, use --name or \
              --address",
-            describe(twin)
+            describe(duplicate)
         )));
     }
     let reason = "replaced by a new installation".to_owned();

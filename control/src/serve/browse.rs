@@ -1,5 +1,7 @@
-//! Counts the matching messages, groups them and lists some. Most filters need only the totals that the queue keeps. The
-//! others take one pass over its messages.
+//! Counts the queued messages that match a filter, groups them, and lists the first ones.
+//!
+//! The queue keeps totals for each *class* of similar messages. Most filters need only those. The
+//! others take one pass over all messages.
 
 use std::{collections::BTreeSet, pin::pin};
 
@@ -16,14 +18,14 @@ use crate::{
     dial::Client,
     limits,
     scan::scan,
-    state::filter::{self, Cause, Filter, Found},
+    state::filter::{self, Cause, Filter, Selection},
     tally::Tally,
 };
 
 /// Groups that a node counts at the same time, in a few megabytes.
 const COUNTED_MAX: usize = 20_000;
 
-/// Groups that a node reports. They are more than are shown, because the counts of all nodes are added up.
+/// A node reports more groups than are shown, because the counts of all nodes are added up.
 const REPORTED_MAX: usize = 1_000;
 const SHOWN_MAX: usize = 50;
 
@@ -38,9 +40,10 @@ const EXAMPLE_BYTES_MAX: usize = 300;
 /// The condition that selects a group, and its value.
 type Key = (Condition, String);
 
-/// Groups, each with the time at which its oldest message was received, and something about that message.
+/// Counted groups, each with the arrival time of its oldest message and a `T` about that message.
 type Groups<T> = Tally<Key, Option<(u64, T)>>;
 
+/// Asks the leaders of all partitions, and adds up their answers.
 pub(super) async fn everywhere(
     context: &Context,
     request: pb::BrowseRequest,
@@ -58,9 +61,10 @@ pub(super) async fn everywhere(
         filter::understood(conditions, &state.settings).map_err(Status::failed_precondition)?;
     }
     start(&request)?;
+
     let asking = context.ask_leaders(&request, limits::QUEUE_TIMEOUT, |reply| &reply.searched);
     let (replies, missing) = asking.await;
-    let mut all = pb::BrowseReply { missing, ..<_>::default() };
+    let mut all = pb::BrowseReply { missing, ..Default::default() };
     let mut groups = Groups::new(usize::MAX);
     for reply in replies {
         all.messages += reply.messages;
@@ -90,7 +94,7 @@ impl Question for pb::BrowseRequest {
             reply: pb::BrowseReply::default(),
             groups: Groups::new(COUNTED_MAX),
             listed: BTreeSet::new(),
-            found: self.remember_as.map(|_| Found::default()),
+            selection: self.remember_as.map(|_| Selection::default()),
         };
         let only_node = self.filter.as_ref().map_or(0, |filter| filter.node);
         for partition in context.led() {
@@ -102,15 +106,15 @@ impl Question for pb::BrowseRequest {
             if only_node != 0 && only_node != context.node {
                 continue;
             }
-            if search.filter.is_about_classes() && search.found.is_none() {
+            if search.filter.is_about_classes() && search.selection.is_none() {
                 search.add_classes(&partition).await;
             } else {
                 search.add_messages(&partition).await;
             }
         }
-        if let Some((number, mut found)) = self.remember_as.zip(search.found.take()) {
-            found.partitions.clone_from(&search.reply.searched);
-            context.remembered.locked().insert(number, found, context.clock.instant());
+        if let Some((number, mut selection)) = self.remember_as.zip(search.selection.take()) {
+            selection.partitions.clone_from(&search.reply.searched);
+            context.remembered.locked().insert(number, selection, context.clock.instant());
         }
         Ok(search.finish(context))
     }
@@ -131,7 +135,7 @@ struct Search {
     /// The first `limit` messages after `after`.
     listed: BTreeSet<(MessageId, PartitionId)>,
     /// The recipients to remember.
-    found: Option<Found>,
+    selection: Option<Selection>,
 }
 
 impl Search {
@@ -148,7 +152,7 @@ impl Search {
     }
 
     fn depends_on_sender(&self, class: &Class) -> bool {
-        self.filter.names_sender() || self.grouping == Grouping::Sender && class.user.is_empty()
+        self.filter.names_sender() || (self.grouping == Grouping::Sender && class.user.is_empty())
     }
 
     async fn add_members(&mut self, partition: &Partition, total: &ClassTotal) {
@@ -194,10 +198,10 @@ impl Search {
         let mut keys = Vec::new();
         for number in numbers {
             keys.extend(self.key_of(message, number));
-            if let Some((found, it)) =
-                self.found.as_mut().zip(message.recipients.get(number as usize))
+            if let Some(selection) = &mut self.selection
+                && let Some(recipient) = message.recipients.get(number as usize)
             {
-                found.add(message.id, it);
+                selection.add(message.id, recipient);
             }
         }
         self.add_groups(keys, 1, message.envelope.received, (message.id, partition));
@@ -267,6 +271,7 @@ impl Search {
     }
 }
 
+/// Returns the id after which the list begins.
 fn start(request: &pb::BrowseRequest) -> Result<Option<MessageId>, Status> {
     let id = request.after.as_deref().map(str::parse).transpose();
     id.map_err(|_| Status::invalid_argument("expected a message id after which the list begins"))

@@ -32,7 +32,8 @@ pub(super) async fn set(
     let pb::SetCertificateRequest { names, chain, key, force } = request;
     let vault = vault(context)?;
     let (name, names) = checked_names(&names)?;
-    let (key, now_ms) = (separated(&key), context.now().0);
+    let key = separated(&key);
+    let now_ms = context.now().0;
     let issued = read(&names, chain.as_bytes(), key.as_bytes(), now_ms);
     let mut issued = issued.map_err(|unfit| Status::invalid_argument(unfit.to_string()))?;
     if force && now_ms < issued.valid_from_ms {
@@ -44,12 +45,21 @@ pub(super) async fn set(
         let remedy = "name it too, or add --force, which skips the TLSA check for all names";
         check_dropped_names(context, &name, &names, remedy).await?;
     }
+
     issued.key = seal(&vault, Purpose::TlsKey(&name), key.as_bytes())?;
     let stored = update(context, &name, |present| {
-        let (old, new) = (present.and_then(|it| it.active), Some(issued.clone()));
-        let (active, next) = if force { (new, None) } else { (old, new) };
-        let (name, by) = (name.clone(), by.clone());
-        Ok(Some(pb::ServerCertificate { name, active, next, by, ..<_>::default() }))
+        let mut certificate = pb::ServerCertificate {
+            name: name.clone(),
+            by: by.clone(),
+            ..pb::ServerCertificate::default()
+        };
+        if force {
+            certificate.active = Some(issued.clone());
+        } else {
+            certificate.active = present.and_then(|present| present.active);
+            certificate.next = Some(issued.clone());
+        }
+        Ok(Some(certificate))
     });
     let stored = stored.await?;
     tracing::info!(name, by, force, "TLS certificate set");
@@ -70,30 +80,34 @@ pub(super) async fn order(
     }
     let remedy = "name it too, or remove its TLSA records and wait for their TTL";
     check_dropped_names(context, &name, &settings.names, remedy).await?;
+
     let account = account(context, &vault, &settings, &binding_key)?;
     let purpose = Purpose::TlsKey(&name);
     let wanted_key = if new_key { generate()?.serialize_pem() } else { separated(&key) };
     let stored = update(context, &name, |present| {
         let mut certificate = present.unwrap_or_default();
         let old = certificate.acme.take().unwrap_or_default();
-        let shown = certificate.active.as_ref().map(|active| &active.key);
-        let kept = [Some(&old.key), shown].into_iter().flatten().find(|key| !key.is_empty());
-        let key = match kept {
-            _ if !wanted_key.is_empty() => wanted_key.clone(),
-            Some(kept) => vault.decrypt_text(purpose, kept).map_err(Status::internal)?,
-            None => generate()?.serialize_pem(),
+        let key = if wanted_key.is_empty() {
+            existing_or_new_key(&vault, purpose, &old, &certificate)?
+        } else {
+            wanted_key.clone()
         };
         KeyPair::from_pem(&key).map_err(|_| unusable_key(&key))?;
-        let is_same = |it: &pb::AcmeSettings| {
-            it.names == settings.names && it.directory == settings.directory
-        };
-        let is_repeated = wanted_key.is_empty() && old.settings.as_ref().is_some_and(is_same);
+
+        // Repeating the same order keeps its progress.
+        let is_same = old
+            .settings
+            .as_ref()
+            .is_some_and(|old| old.names == settings.names && old.directory == settings.directory);
+        let is_repeated = wanted_key.is_empty() && is_same;
         let issued = old.issued && is_repeated;
         let order_url = if is_repeated { old.order_url } else { String::new() };
         if !issued {
-            (certificate.next, certificate.use_from_ms) = (None, 0);
+            certificate.next = None;
+            certificate.use_from_ms = 0;
             certificate.waits_for.clear();
         }
+
         let key = seal(&vault, purpose, key.as_bytes())?;
         let settings = Some(settings.clone());
         let acme = Some(pb::AcmeRenewal { settings, key, issued, order_url, ..account.clone() });
@@ -104,8 +118,31 @@ pub(super) async fn order(
     Ok(reply(stored))
 }
 
-/// Returns the keys of the account. All certificates of a directory and binding share it, because many CAs accept a
-/// binding only once.
+/// Returns the key of the previous order, or else that of the active certificate, so that TLSA
+/// records stay valid. Makes a new key if there is neither.
+fn existing_or_new_key(
+    vault: &Vault,
+    purpose: Purpose<'_>,
+    previous: &pb::AcmeRenewal,
+    certificate: &pb::ServerCertificate,
+) -> Result<String, Status> {
+    let sealed = match &certificate.active {
+        Some(active) if previous.key.is_empty() => &active.key,
+        _ => &previous.key,
+    };
+    if sealed.is_empty() {
+        return Ok(generate()?.serialize_pem());
+    }
+    vault.decrypt_text(purpose, sealed).map_err(Status::internal)
+}
+
+fn uses_same_account(renewal: &pb::AcmeRenewal, settings: &pb::AcmeSettings) -> bool {
+    let Some(other) = &renewal.settings else { return false };
+    other.directory == settings.directory && other.binding_id == settings.binding_id
+}
+
+/// Returns the keys of the ACME account. All certificates with the same directory and binding share
+/// one account, because many CAs accept a binding only once.
 fn account(
     context: &Context,
     vault: &Vault,
@@ -122,12 +159,10 @@ fn account(
         })?;
         account.binding_key = seal(vault, purpose, &key)?;
     }
+
     let state = context.state();
-    let is_same = |it: &pb::AcmeSettings| {
-        it.directory == settings.directory && it.binding_id == settings.binding_id
-    };
     let mut all = state.certificates.values().filter_map(|it| it.acme.as_ref());
-    if let Some(known) = all.find(|acme| acme.settings.as_ref().is_some_and(is_same)) {
+    if let Some(known) = all.find(|renewal| uses_same_account(renewal, settings)) {
         account.account_key = known.account_key.clone();
         account.account_public_key = known.account_public_key.clone();
     } else {
@@ -148,7 +183,7 @@ pub(super) async fn remove(
     by: &str,
 ) -> Result<pb::CertificatesReply, Status> {
     let pb::RemoveCertificateRequest { name, force } = request;
-    let name = name.trim_end_matches('.').to_ascii_lowercase();
+    let name = normalised(&name);
     let Some(removed) = context.state().certificates.get(&name).cloned() else {
         return Err(Status::not_found(format!(
             "the cluster has no certificate whose first name is {name:?}: `ppswctl certificates list` shows all"
@@ -163,8 +198,8 @@ pub(super) async fn remove(
     Ok(reply([removed]))
 }
 
-/// Refuses to take the certificate `name` away from a host that may have TLSA records. `kept` are the hosts that keep it.
-/// The others return to the files of each node, which the cluster cannot compare with the records.
+/// Refuses to take the certificate `name` away from a host that may have TLSA records. Hosts that
+/// are not in `kept` return to each node's own files, which the cluster cannot check against them.
 async fn check_dropped_names(
     context: &Context,
     name: &str,
@@ -211,21 +246,25 @@ fn unusable_key(pem: &str) -> Status {
     )
 }
 
-/// Makes a key of P-256.
+/// Makes a P-256 key.
 fn generate() -> Result<KeyPair, Status> {
     crate::pki::generate_key()
         .map_err(|error| Status::internal(format!("cannot make a key: {error}")))
 }
 
+fn normalised(host: &str) -> String {
+    host.trim_end_matches('.').to_ascii_lowercase()
+}
+
 /// Returns the first name, and all names once in lower case.
 fn checked_names(given: &[String]) -> Result<(String, Vec<String>), Status> {
-    let Some(first) = given.first().filter(|_| given.len() <= NAMES_MAX) else {
+    if given.is_empty() || given.len() > NAMES_MAX {
         let why = format!("expected 1 to {NAMES_MAX} names, found {}", given.len());
         return Err(Status::invalid_argument(why));
-    };
-    let plain = |name: &str| name.trim_end_matches('.').to_ascii_lowercase();
+    }
+
     let mut names = Vec::new();
-    for name in given.iter().map(|name| plain(name)) {
+    for name in given.iter().map(|name| normalised(name)) {
         if !matches!(ServerName::try_from(name.as_str()), Ok(ServerName::DnsName(_))) {
             return Err(Status::invalid_argument(format!(
                 "expected a host name in ASCII without wildcards, such as mx.example.org, found {name:?}"
@@ -235,7 +274,7 @@ fn checked_names(given: &[String]) -> Result<(String, Vec<String>), Status> {
             names.push(name);
         }
     }
-    Ok((plain(first), names))
+    Ok((normalised(&given[0]), names))
 }
 
 fn checked_settings(settings: pb::AcmeSettings) -> Result<(String, pb::AcmeSettings), Status> {
@@ -243,7 +282,8 @@ fn checked_settings(settings: pb::AcmeSettings) -> Result<(String, pb::AcmeSetti
     let directory = Url::parse(&settings.directory).map_err(|_| {
         Status::invalid_argument("--directory: expected the https:// URL of an ACME directory")
     })?;
-    let (ca, max) = (settings.ca_pem.as_bytes(), limits::CA_PEM_BYTES_MAX);
+    let ca = settings.ca_pem.as_bytes();
+    let max = limits::CA_PEM_BYTES_MAX;
     let has_certificate = matches!(CertificateDer::pem_slice_iter(ca).next(), Some(Ok(_)));
     if !ca.is_empty() && (ca.len() > max || !has_certificate) {
         let why = format!("--ca-file: expected certificates in PEM form, at most {max} bytes");
@@ -252,10 +292,13 @@ fn checked_settings(settings: pb::AcmeSettings) -> Result<(String, pb::AcmeSetti
     Ok((name, pb::AcmeSettings { names, directory: directory.to_string(), ..settings }))
 }
 
+/// Lists certificates for an operator, without their keys.
 fn reply(all: impl IntoIterator<Item = pb::ServerCertificate>) -> pb::CertificatesReply {
     let mut certificates = Vec::from_iter(all);
     for certificate in &mut certificates {
-        keys(certificate).into_iter().for_each(|(_, key)| key.clear());
+        for (_, key) in keys(certificate) {
+            key.clear();
+        }
     }
     pb::CertificatesReply { certificates }
 }

@@ -27,14 +27,17 @@ pub(super) async fn create(
     let pb::CreateCredentialRequest { name, role, lifetime_ms, csr } = request;
     let role = Role::parse_operator(&role).map_err(Status::invalid_argument)?;
     let lifetime = if lifetime_ms == 0 { LIFETIME } else { Duration::from_millis(lifetime_ms) };
-    credential::check(&name, lifetime).map_err(Status::invalid_argument)?;
+    credential::check(&name, lifetime)
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
     pki::request_key_hash(&csr).map_err(|error| Status::invalid_argument(error.to_string()))?;
+
     let state = context.state();
     state.require_level(CREDENTIAL_LEVEL).map_err(Status::failed_precondition)?;
     let revoked = state.revoked_at(&name);
     let wanted = credential::wanted(&name, role, context.now(), lifetime, revoked);
     let request = pb::SignRequest { node: 0, csr, credential: Some(wanted) };
     let (certificate, credential) = sign_with_newest_ca(context, request).await?;
+
     let credential = pb::Credential { by: by.clone(), ..credential };
     let add = pb::AddCredential { credential: Some(credential.clone()), at_ms: context.now().0 };
     context.command_and_wait(Change::AddCredential(add)).await?;
@@ -54,7 +57,7 @@ async fn sign_with_newest_ca(
     while Instant::now() < deadline {
         let signed = issue::anywhere(context, request.clone()).await?;
         let peer = pki::peer_pem(&signed.certificate);
-        let peer = peer.map_err(|error| Status::internal(error.to_string()))?;
+        let peer = peer.map_err(internal)?;
         let credential = pki::credential(&peer);
         let state = context.state();
         if state.authorities.last().is_none_or(|ca| ca.name == credential.authority) {
@@ -80,11 +83,10 @@ pub(super) async fn revoke(
     Ok(())
 }
 
-/// Creates a new CA and returns its name. Each node takes its key and a certificate from it when it hears of it.
+/// Creates a new CA and returns its name. Each node then takes its key and a new certificate.
 pub(super) async fn rotate_ca(context: &Context, by: String) -> Result<String, Status> {
     let state = context.state();
     state.require_level(CREDENTIAL_LEVEL).map_err(Status::failed_precondition)?;
-    let internal = |error: pki::PkiError| Status::internal(error.to_string());
     let identity = context.identity();
     let Some(current) = identity.authority().map_err(internal)? else {
         let signs = state.members.values().filter(|member| member.signs);
@@ -95,6 +97,7 @@ pub(super) async fn rotate_ca(context: &Context, by: String) -> Result<String, S
             signs.join(", ")
         )));
     };
+
     let next = current.successor(context.now()).map_err(internal)?;
     let vault = context.vault().map_err(Status::failed_precondition)?;
     let sealed_key =
@@ -102,6 +105,7 @@ pub(super) async fn rotate_ca(context: &Context, by: String) -> Result<String, S
     let sealed_vault = Vault::new(&next.key, &identity.cluster)
         .and_then(|of_next| of_next.encrypt_vault(&vault))
         .map_err(Status::internal)?;
+
     let old = pb::Authority {
         name: pki::ca_name(current.certificate()).map_err(internal)?,
         certificate: current.certificate().to_owned(),
@@ -137,4 +141,8 @@ pub(super) async fn retire_ca(context: &Context, by: &str, force: bool) -> Resul
     state.check_retirement(&retire).map_err(Status::failed_precondition)?;
     context.command_and_wait(Change::RetireAuthority(retire)).await?;
     Ok(authority)
+}
+
+fn internal(error: pki::PkiError) -> Status {
+    Status::internal(error.to_string())
 }

@@ -11,14 +11,17 @@ use crate::{
     hooks::Recall,
 };
 
-/// Entries that one node reports.
+/// The most entries that one node reports.
 const ENTRIES_MAX: usize = 1_000;
 
+/// Returns what this node has learned. With [`Recall::Forget`], it also forgets that.
 pub(super) fn here(context: &Context, name: &str, recall: Recall) -> pb::DestinationReply {
     let mut remembered = context.hooks.destination(name, recall);
     let omitted = remembered.len().saturating_sub(ENTRIES_MAX) as u64;
     remembered.truncate(ENTRIES_MAX);
-    remembered.iter_mut().for_each(|entry| entry.node = context.node);
+    for entry in &mut remembered {
+        entry.node = context.node;
+    }
     pb::DestinationReply { remembered, omitted, silent: Vec::new() }
 }
 
@@ -38,6 +41,7 @@ impl Question for (pb::DestinationRequest, Recall) {
     }
 }
 
+/// Does [`here`] on all nodes. The reply names those that have not answered within `limit`.
 pub(super) async fn everywhere(
     context: &Context,
     request: pb::DestinationRequest,
@@ -45,7 +49,7 @@ pub(super) async fn everywhere(
     limit: Duration,
 ) -> pb::DestinationReply {
     let answers = context.ask_all(&context.started_members(), &(request, recall), limit).await;
-    let mut all = pb::DestinationReply { silent: answers.silent, ..<_>::default() };
+    let mut all = pb::DestinationReply { silent: answers.silent, ..Default::default() };
     for answer in answers.by_node.into_values() {
         all.remembered.extend(answer.remembered);
         all.omitted += answer.omitted;

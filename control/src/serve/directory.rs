@@ -1,5 +1,5 @@
-//! Directories that an operator has uploaded to try them. They never become a version, so their blobs are removed
-//! after a while.
+//! Policy directories that an operator has uploaded only to try them. They never become a version,
+//! so their blobs are removed after a while.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::{
     versions::{Files, files::ActiveFiles, transfer},
 };
 
-/// Returns the files that would be active after a push of the directory. `None` if the request names no directory.
+/// Returns the files that would be active after a push of `directory`, or `None` if that is empty.
 pub(super) async fn as_if_pushed(
     context: &Arc<Context>,
     role: Option<Role>,
@@ -27,15 +27,19 @@ pub(super) async fn as_if_pushed(
     if role != Some(Role::Admin) {
         return Err(Status::permission_denied("--dir needs admin credentials, or --offline"));
     }
+
     let mut paths = tables::files_of_directory(directory)?;
     if context.state().versions.any() {
         let active = ActiveFiles::of(context, context.state()).await.map_err(status)?;
         let separate = active.separate();
-        let kept = tables::files_of(context, 0, |path| separate.contains(path)).await?;
-        let hashes = kept.values().copied().collect();
-        transfer::fetch(context, hashes, None).await.map_err(Status::unavailable)?;
-        paths.extend(kept);
+        let unaffected = tables::files_of(context, 0, |path| separate.contains(path)).await?;
+        let hashes = unaffected.values().copied().collect();
+        let fetched = transfer::fetch(context, hashes, None).await;
+        fetched.map_err(|error| Status::unavailable(error.to_string()))?;
+        paths.extend(unaffected);
     }
-    let (paths, blobs) = (paths.into_iter().collect(), context.store.blobs.clone());
+
+    let paths = paths.into_iter().collect();
+    let blobs = context.store.blobs.clone();
     Ok(Some(Files { paths, separate: None, review: Review::Done, blobs }))
 }

@@ -11,7 +11,7 @@ use tonic::Status;
 use crate::{
     context::Context,
     secrets::{
-        dkim::{self, NewKey},
+        dkim::{self, KeyError, NewKey},
         vault::Purpose,
     },
     state::{State, dkim::is_selector},
@@ -40,23 +40,23 @@ pub(super) async fn add(
             "--selector {selector:?}: expected letters, digits and hyphens, such as s2026"
         )));
     }
+
     let vault = context.vault().map_err(Status::failed_precondition)?;
-    let has_ed25519 = |key: &pb::DkimKey| {
-        key.domain == domain && key.algorithm == dkim::ED25519 && key.retired_ms == 0
-    };
-    let ed25519 =
-        ed25519 || (rotate && key.is_empty() && state.dkim_keys.values().any(has_ed25519));
+    // A rotation also replaces the domain's Ed25519 key, if it has one.
+    let ed25519 = ed25519 || (rotate && key.is_empty() && has_ed25519(&state, &domain));
     let made = spawn_blocking(move || make(&key, ed25519)).await;
     let made = made.map_err(|error| Status::internal(error.to_string()))?;
-    let made = made.map_err(Status::invalid_argument)?;
+    let made = made.map_err(|error| Status::invalid_argument(error.to_string()))?;
     if made.iter().any(|key| dkim::short_rsa_bits(&key.value).is_some()) {
         state.require_level(SHORT_RSA_LEVEL).map_err(Status::failed_precondition)?;
     }
+
     let created_ms = context.now().0;
-    let first = if selector.is_empty() { free(&state, &domain, created_ms) } else { selector };
+    let first =
+        if selector.is_empty() { unused_selector(&state, &domain, created_ms) } else { selector };
     let mut keys = Vec::new();
     for NewKey { algorithm, private, value } in made {
-        // Both belong to the same rotation, so their names show it.
+        // The second selector is derived from the first, to show that the keys belong together.
         let selector = if keys.is_empty() { first.clone() } else { format!("{first}-{algorithm}") };
         let purpose = Purpose::DkimKey { domain: &domain, selector: &selector };
         let sealed = vault.encrypt(purpose, &private).map_err(Status::internal)?;
@@ -71,32 +71,44 @@ pub(super) async fn add(
             ..pb::DkimKey::default()
         });
     }
+
     tracing::info!(domain, by, selector = first, rotate, "DKIM key added");
     let command = pb::AddDkimKeys { keys: keys.clone(), rotate };
     context.command_and_wait(Change::AddDkimKeys(command)).await?;
     Ok(reply(keys))
 }
 
-fn make(pem: &str, ed25519: bool) -> Result<Vec<NewKey>, String> {
+fn has_ed25519(state: &State, domain: &str) -> bool {
+    let mut keys = state.dkim_keys.values();
+    keys.any(|key| key.domain == domain && key.algorithm == dkim::ED25519 && key.retired_ms == 0)
+}
+
+/// Imports the key in `pem`, or makes an RSA key if that is empty. `ed25519` adds a second key.
+fn make(pem: &str, ed25519: bool) -> Result<Vec<NewKey>, KeyError> {
     let first = if pem.is_empty() { dkim::new_rsa() } else { dkim::import(pem) }?;
-    let second = ed25519.then(dkim::new_ed25519).transpose()?;
-    if second.is_some() && first.algorithm == dkim::ED25519 {
-        return Err("the key is already an ed25519 key: omit --ed25519".to_owned());
+    if !ed25519 {
+        return Ok(vec![first]);
     }
-    Ok([Some(first), second].into_iter().flatten().collect())
+    let second = dkim::new_ed25519()?;
+    if first.algorithm == dkim::ED25519 {
+        return Err(KeyError::AlreadyEd25519);
+    }
+    Ok(vec![first, second])
 }
 
 /// Returns a selector that the domain does not use, made from the date.
-fn free(state: &State, domain: &str, now_ms: u64) -> String {
+fn unused_selector(state: &State, domain: &str, now_ms: u64) -> String {
     let day = jiff::Timestamp::from_millisecond(i64::try_from(now_ms).unwrap_or_default())
         .map(|now| now.strftime("%Y%m%d").to_string())
         .unwrap_or_default();
-    let names = (1..).map(|number: u32| match number {
-        1 => format!("ppsw{day}"),
-        number => format!("ppsw{day}-{number}"),
-    });
-    let taken = |name: &String| state.dkim_keys.contains_key(&(domain.to_owned(), name.clone()));
-    names.into_iter().find(|name| !taken(name)).unwrap_or_default()
+
+    let mut selector = format!("ppsw{day}");
+    let mut number = 1;
+    while state.dkim_keys.contains_key(&(domain.to_owned(), selector.clone())) {
+        number += 1;
+        selector = format!("ppsw{day}-{number}");
+    }
+    selector
 }
 
 pub(super) fn list(context: &Context) -> pb::DkimReply {
@@ -108,7 +120,8 @@ pub(super) async fn remove(
     request: pb::RemoveDkimRequest,
     by: &str,
 ) -> Result<pb::DkimReply, Status> {
-    let (domain, selector) = (canonical(&request.domain).into_owned(), request.selector);
+    let domain = canonical(&request.domain).into_owned();
+    let selector = request.selector;
     let mut keys = context.state().list_dkim_keys(context.now().0);
     keys.retain(|key| key.domain == domain && (selector.is_empty() || key.selector == selector));
     if keys.is_empty() {
@@ -122,7 +135,10 @@ pub(super) async fn remove(
     Ok(reply(keys))
 }
 
+/// Lists keys for an operator, without their private halves.
 fn reply(mut keys: Vec<pb::DkimKey>) -> pb::DkimReply {
-    keys.iter_mut().for_each(|key| key.sealed_key.clear());
+    for key in &mut keys {
+        key.sealed_key.clear();
+    }
     pb::DkimReply { keys }
 }

@@ -10,6 +10,7 @@ use crate::{
     limits,
 };
 
+/// Checks the DNS of a domain, or of all domains if `domain` is empty.
 pub(crate) async fn check(
     context: &Context,
     domain: &str,
@@ -17,10 +18,12 @@ pub(crate) async fn check(
     context.hooks.check_dns(appearances(context).await, domain).await
 }
 
+/// Returns the records that should be published, as the text of a zone file.
 pub(super) async fn records(context: &Context, domain: &str) -> Result<String, HookError> {
     context.hooks.dns_records(appearances(context).await, domain).await
 }
 
+/// Asks a node how it appears to other mail servers: its names, addresses and certificates.
 #[derive(Clone)]
 struct AppearanceQuestion;
 

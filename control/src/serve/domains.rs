@@ -1,4 +1,4 @@
-//! Managed domains, for operators.
+//! Serves `ppswctl domains`: lists the managed domains, and sets where their aliases are fetched.
 
 use ppsw_mail::canonical;
 use ppsw_proto::control::{self as pb, command::Change};
@@ -8,7 +8,7 @@ use crate::{
     context::Context,
     https::{self, Password},
     secrets::vault::Purpose,
-    state::versions::NOTHING_YET,
+    state::Refusal,
 };
 
 /// Lists all domains, or only one.
@@ -27,7 +27,7 @@ pub(super) fn list(
     Ok(pb::ListDomainsReply { domains })
 }
 
-/// Fetches a domain from now on, or from another URL.
+/// Has the aliases of a domain fetched from a URL from now on. This replaces an earlier URL.
 pub(super) async fn set(
     context: &Context,
     mut request: pb::SetHttpsRequest,
@@ -35,16 +35,18 @@ pub(super) async fn set(
 ) -> Result<pb::SetHttpsReply, Status> {
     let password = Password::new(std::mem::take(&mut request.password));
     request.domain = canonical(&request.domain).into_owned();
-    let url = https::check(&request).map_err(Status::invalid_argument)?;
-    password.check().map_err(Status::invalid_argument)?;
+    let url = https::check(&request)?;
+    password.check()?;
     let state = context.state();
     if !state.versions.any() {
         // Fetched aliases change the active version, so there must be one.
-        return Err(Status::failed_precondition(NOTHING_YET));
+        return Err(Status::failed_precondition(Refusal::NothingPushed));
     }
+
     let vault = context.vault().map_err(Status::failed_precondition)?;
     let sealed = vault.encrypt(Purpose::Password(&request.domain), password.expose().as_bytes());
     let sealed = sealed.map_err(Status::internal)?;
+
     let pb::SetHttpsRequest { domain, user, ca_pem, .. } = request;
     let replaced = state.https_domains.contains_key(&domain);
     tracing::info!(domain, %url, user, by, "aliases of a domain are fetched from now on");

@@ -34,6 +34,7 @@ pub(super) async fn session(
             "--callout needs admin credentials, because it contacts other hosts",
         ));
     }
+
     let files = directory::as_if_pushed(context, role, take(&mut open.directory)).await?;
     let dry_run = context.hooks.begin_dry_run(open, files).await?;
     let dialogue = Dialogue { dry_run, inputs, begun: false };
@@ -41,25 +42,27 @@ pub(super) async fn session(
         let mut dialogue = dialogue?;
         match dialogue.next().await {
             Ok(None) => None,
-            Ok(Some(step)) => {
-                let goes_on = !step.closed;
-                Some((Ok(step), goes_on.then_some(dialogue)))
-            }
+            Ok(Some(step)) if step.closed => Some((Ok(step), None)),
+            Ok(Some(step)) => Some((Ok(step), Some(dialogue))),
             Err(status) => Some((Err(status), None)),
         }
     });
     Ok(steps.boxed())
 }
 
+/// A dry run of an SMTP session, in which the operator plays the client.
 struct Dialogue {
     dry_run: Box<dyn DryRun>,
     inputs: Streaming<pb::SessionInput>,
+    /// Whether the banner has been sent.
     begun: bool,
 }
 
 impl Dialogue {
+    /// Returns the server's next reply, or `None` when the operator's input ends.
     async fn next(&mut self) -> Result<Option<pb::SessionStep>, Status> {
-        if !std::mem::replace(&mut self.begun, true) {
+        if !self.begun {
+            self.begun = true;
             return Ok(Some(self.dry_run.banner().await));
         }
         loop {

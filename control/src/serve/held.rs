@@ -1,9 +1,9 @@
-//! Single messages in the queue, for the node that shows them on its web pages or obeys a moderator.
+//! Lists, reads and decides on single queued messages, for the web pages and for moderators.
 
 use std::sync::Arc;
 
 use futures::StreamExt;
-use ppsw_base::{NodeId, levels::DERIVE_LEVEL};
+use ppsw_base::{NodeId, PartitionId, levels::DERIVE_LEVEL};
 use ppsw_proto::control as pb;
 
 use super::{admin::queue_of, operate, standing::cat_anywhere};
@@ -15,11 +15,25 @@ use crate::{
     },
 };
 
+/// Why a verb was not applied to a message, or why this is not known.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ApplyError {
+    #[error("{}", .0.message())]
+    InvalidRequest(tonic::Status),
+    #[error("{0}")]
+    Refused(String),
+    #[error("partition {0} has no leader at the moment; try again")]
+    NoLeader(PartitionId),
+    /// The message may be on one of these nodes.
+    #[error("nodes {0:?} do not answer")]
+    Silent(Vec<NodeId>),
+}
+
 /// Lists the held messages for a recipient, on all nodes that answer. Oldest first on each.
 pub(crate) async fn list(
     context: &Arc<Context>,
     recipient: String,
-    most: usize,
+    limit: usize,
 ) -> Vec<pb::QueueItem> {
     let filter = pb::QueueFilter {
         recipient: Some(recipient),
@@ -33,8 +47,8 @@ pub(crate) async fn list(
         let mut pages = queue_of(context, node, request.clone());
         while let Some(page) = pages.next().await {
             found.extend(page.items);
-            if found.len() >= most {
-                found.truncate(most);
+            if found.len() >= limit {
+                found.truncate(limit);
                 return found;
             }
         }
@@ -42,7 +56,7 @@ pub(crate) async fn list(
     found
 }
 
-/// Whether each partition has a leader that answers. Otherwise a listing lacks the messages of some.
+/// Whether each partition has a leader that answers. Otherwise, a listing is incomplete.
 pub(crate) async fn are_all_led(context: &Context) -> bool {
     let state = context.last_state();
     let reports = context.reports(&state).await;
@@ -50,14 +64,12 @@ pub(crate) async fn are_all_led(context: &Context) -> bool {
 }
 
 /// Applies a verb to one message, if it is held for this recipient. Returns whether it was.
-///
-/// # Errors
-/// Why nothing has changed, or that this is not known.
 pub(crate) async fn decide(
     context: &Arc<Context>,
-    (id, recipient): (String, String),
+    id: String,
+    recipient: String,
     wanted: &Wanted,
-) -> Result<bool, String> {
+) -> Result<bool, ApplyError> {
     let filter = pb::QueueFilter {
         ids: vec![id],
         recipient: Some(recipient),
@@ -68,14 +80,11 @@ pub(crate) async fn decide(
 }
 
 /// Applies a verb to the one message that a filter selects. Returns whether there was one.
-///
-/// # Errors
-/// Why nothing has changed, or that this is not known.
 pub(crate) async fn apply(
     context: &Arc<Context>,
     filter: pb::QueueFilter,
     wanted: &Wanted,
-) -> Result<bool, String> {
+) -> Result<bool, ApplyError> {
     let rejection = match &wanted.verb {
         Verb::Reject { explanation } => Some(explanation.clone()),
         _ => None,
@@ -91,42 +100,42 @@ pub(crate) async fn apply(
         only_quarantined: wanted.verb == Verb::ReleaseQuarantined,
         ..pb::OperateRequest::default()
     };
-    Wanted::new(&request).map_err(|status| status.message().to_owned())?;
+    Wanted::new(&request).map_err(ApplyError::InvalidRequest)?;
+
     let mut pages = operate::everywhere(context, nodes(context), request);
-    let (mut silent, mut searched) = (Vec::new(), Vec::new());
+    let mut silent = Vec::new();
+    let mut searched = Vec::new();
     while let Some(page) = pages.next().await {
         if let Some(done) = page.items.into_iter().next() {
-            return if done.refused.is_empty() { Ok(true) } else { Err(done.refused) };
+            if done.refused.is_empty() {
+                return Ok(true);
+            }
+            return Err(ApplyError::Refused(done.refused));
         }
         silent.extend(page.silent);
         searched.extend(page.searched);
     }
+
     let state = context.last_state();
     if state.settings.feature_level >= DERIVE_LEVEL {
-        // During an election or a handover, all nodes may answer although none has searched a partition.
+        // During an election or a handover, all nodes may answer without searching some partition.
         return match state.partitions.keys().find(|partition| !searched.contains(partition)) {
-            Some(partition) => {
-                Err(format!("partition {partition} has no leader at the moment; try again"))
-            }
+            Some(partition) => Err(ApplyError::NoLeader(*partition)),
             None => Ok(false),
         };
     }
-    match silent.is_empty() {
-        true => Ok(false),
-        // The message may be there.
-        false => Err(format!("nodes {silent:?} do not answer")),
-    }
+    if silent.is_empty() { Ok(false) } else { Err(ApplyError::Silent(silent)) }
 }
 
 /// Reads the beginning of a message. `None` if no node that answers has it.
-pub(crate) async fn read(context: &Arc<Context>, id: String, most: usize) -> Option<Vec<u8>> {
+pub(crate) async fn read(context: &Arc<Context>, id: String, limit: usize) -> Option<Vec<u8>> {
     let request = pb::CatRequest { id, ..pb::CatRequest::default() };
     let mut chunks = cat_anywhere(context, request).await.ok()?;
     let mut content = Vec::new();
     while let Some(chunk) = chunks.next().await {
         content.extend_from_slice(&chunk.ok()?.content);
-        if content.len() >= most {
-            content.truncate(most);
+        if content.len() >= limit {
+            content.truncate(limit);
             break;
         }
     }

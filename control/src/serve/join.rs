@@ -1,5 +1,5 @@
-//! The service for joining machines. It is the only one without a client certificate, so it reads little and checks
-//! the token first.
+//! The gRPC service for joining machines. It is the only one without a client certificate, so it
+//! accepts only small requests and checks the token first.
 
 use std::sync::Arc;
 
@@ -44,23 +44,14 @@ impl Join for Service {
                 "this node does not know the state of the cluster yet",
             ));
         }
-        // The control group decides; this check only keeps strangers away from it. The state of this node may be a
-        // moment older than its replica.
-        let newest = context.machine.watch().borrow().clone();
-        let has_token = |state: &Arc<State>| state.token(&token_hash, now_ms).is_some();
-        let mut is_known = has_token(&state) || has_token(&newest);
-        if !is_known && !context.has_control_vote() {
-            // Without a vote, it learns of a new token only when it next asks for the state.
-            let mut states = context.state.subscribe();
-            let heard = async { states.wait_for(has_token).await.is_ok() };
-            is_known = timeout(limits::STATE_TIMEOUT, heard).await.unwrap_or(false);
-        }
-        if !is_known {
+        // The control group decides. This check only keeps strangers away from it.
+        if !knows_token(context, &state, &token_hash, now_ms).await {
             metrics::counter!("ppsw_control_refused_joins_total").increment(1);
             return Err(Status::permission_denied(
                 "the token is unknown, revoked or expired: get a new one with `ppswctl token create`",
             ));
         }
+
         let key_hash: Bytes = pki::request_key_hash(&csr).map_err(refuse)?.into();
         if let Some(machine) = &machine {
             admission::check(context, machine, &control, &key_hash).await?;
@@ -73,8 +64,26 @@ impl Join for Service {
     }
 }
 
-/// Gives a new number to a member that has lost its log. Refused while the old number is in use, and if a group has no
-/// majority without it.
+/// Whether this node knows a valid token with this hash, or learns of one in a moment.
+async fn knows_token(context: &Context, state: &State, hash: &[u8], now_ms: u64) -> bool {
+    // The state of this node may be a moment older than its replica.
+    let newest = context.machine.watch().borrow().clone();
+    if state.token(hash, now_ms).is_some() || newest.token(hash, now_ms).is_some() {
+        return true;
+    }
+    if context.has_control_vote() {
+        return false;
+    }
+
+    // Without a vote, it learns of a new token only when it next asks for the state.
+    let mut states = context.state.subscribe();
+    let heard =
+        async { states.wait_for(|state| state.token(hash, now_ms).is_some()).await.is_ok() };
+    timeout(limits::STATE_TIMEOUT, heard).await.unwrap_or(false)
+}
+
+/// Gives a new number to a member that has lost its log. This is refused while the old number is in
+/// use, and if a group has no majority without it.
 pub(crate) async fn readmit(
     context: &Context,
     old: NodeId,
@@ -86,6 +95,8 @@ pub(crate) async fn readmit(
     if !state.known() {
         return Err(Status::unavailable("this node does not know the state of the cluster yet"));
     }
+
+    // If a member has this key, the request is repeated and has passed these checks before.
     if !state.members.values().any(|member| member.key_hash == key_hash) {
         if state.has_left(old) {
             return Err(access::has_left(old, &state));
@@ -97,8 +108,10 @@ pub(crate) async fn readmit(
             return Err(Status::already_exists(copy_of_running(old, address)));
         }
         let status = overview::status(&state, &reports, &overview::Probes::new());
-        safety::rejoin_is_safe(old, &status).map_err(Status::failed_precondition)?;
+        safety::rejoin_is_safe(old, &status)
+            .map_err(|why| Status::failed_precondition(why.to_string()))?;
     }
+
     let readmit = pb::Readmit { old, now_ms: context.now().0, key_hash, control };
     let admitted = context.command(Change::Readmit(readmit)).await?;
     let reply = enrolled(context, admitted, csr).await?;

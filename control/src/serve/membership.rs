@@ -1,5 +1,5 @@
-//! Drains and removals, with the checks before them, and the rebuilding of partitions that a removal leaves without a
-//! majority (docs/internals/consensus.md, "Members").
+//! Serves drains and removals, after checking that they are safe. Also rebuilds the partitions that
+//! a removal leaves without a majority (docs/internals/consensus.md, "Members").
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,7 +11,6 @@ use tonic::Status;
 
 use crate::{
     context::Context,
-    dial::Client,
     limits,
     pki::Peer,
     reach,
@@ -47,6 +46,7 @@ pub(super) async fn drain(
         let checked = check(context, |_, status| drain_is_safe(node, status)).await;
         checked.map_err(|why| Status::failed_precondition(format!("{why}, or use --force")))?;
     }
+
     tracing::info!(node, by, force, "drain requested");
     let force = force || joins_drained_site(node, &state);
     let drain = pb::StartDrain { node, by, at_ms: context.now().0, force };
@@ -79,15 +79,16 @@ pub(super) async fn undrain(context: &Context, caller: &Peer, node: NodeId) -> R
     Ok(())
 }
 
-/// A node that is down or older is not reached. The caller sees that, because it waits for the node to lead its partition.
+/// Tells a node to stop standing aside. This fails if the node is down or too old. The operator
+/// notices that, because `ppswctl undrain` waits for the node to lead its partition.
 async fn end_standing_aside(context: &Context, node: NodeId) {
     if node == context.node {
         return context.return_to_service();
     }
-    let call = |mut client: Client| async move {
+    let call = context.dialer.call(node, limits::REPORT_TIMEOUT, |mut client| async move {
         client.return_to_service(pb::ReturnToServiceRequest {}).await
-    };
-    if context.dialer.call(node, limits::REPORT_TIMEOUT, call).await.is_err() {
+    });
+    if call.await.is_err() {
         tracing::debug!(node, "cannot tell the node to stop standing aside");
     }
 }
@@ -117,6 +118,7 @@ pub(super) async fn remove(
     if reason.trim().is_empty() {
         return Err(Status::invalid_argument("expected a --reason, for the audit trail"));
     }
+
     if !state.removals.contains_key(&node) {
         let checked = check(context, |state, status| removal_is_safe(node, force, state, status));
         checked.await.map_err(|why| Status::failed_precondition(why.to_string()))?;
@@ -128,6 +130,7 @@ pub(super) async fn remove(
             )));
         }
     }
+
     let mut given_up = String::new();
     if force && !state.is_lost(node) {
         given_up = safety::entries_that_depend_on(node, &context.survey(&state).await).join("\n");
@@ -141,6 +144,7 @@ pub(super) async fn remove(
         }
         tracing::error!(by, entries = given_up, "an operator gives up damaged entries");
     }
+
     tracing::warn!(node, by, force, reason, "node removal requested");
     let removal = pb::StartRemoval { node, by, reason, at_ms: context.now().0, forced: force };
     context.command_and_wait(Change::StartRemoval(removal)).await?;
@@ -148,7 +152,7 @@ pub(super) async fn remove(
     Ok(pb::RemoveNodeReply { rebuilt, given_up })
 }
 
-/// Runs a check on a fresh survey of the cluster, and repeats that for a moment if the obstacle may pass.
+/// Runs a check on a fresh survey of the cluster, and retries briefly if the obstacle may pass.
 async fn check(
     context: &Context,
     verdict: impl Fn(&State, &pb::StatusReply) -> Result<(), UnsafeStop>,
@@ -164,7 +168,7 @@ async fn check(
     }
 }
 
-/// Rebuilds the partitions that have no majority without `lost` and the other nodes that are lost for good.
+/// Rebuilds the partitions that have no majority without `lost` and the nodes lost before it.
 async fn rebuild_all(context: &Context, lost: NodeId) -> Result<Vec<pb::RebuiltPartition>, Status> {
     let state = context.state();
     let reports = context.reports(&state).await;
@@ -172,7 +176,8 @@ async fn rebuild_all(context: &Context, lost: NodeId) -> Result<Vec<pb::RebuiltP
     if rebuilds.is_empty() {
         return Ok(rebuilds);
     }
-    // The level may have waited for the lost nodes.
+
+    // The lost nodes may have been all that kept the feature level down.
     if let Some(feature_level) = common_level(&state, &reports) {
         let configure = pb::Configure { feature_level, ..pb::Configure::default() };
         context.command_and_wait(Change::Configure(configure)).await?;
@@ -182,13 +187,15 @@ async fn rebuild_all(context: &Context, lost: NodeId) -> Result<Vec<pb::RebuiltP
             "node {lost} is being removed, but its partitions cannot be rebuilt yet: {why}"
         ))
     })?;
+
     // The new replicas must go to nodes that answer, so that mail does not stay on a single disk.
     for node in state.present().into_iter().filter(|node| !reports.contains_key(node)) {
         let away = pb::SetAway { node, away: true, at_ms: context.now().0 };
         context.command_and_wait(Change::SetAway(away)).await?;
     }
     for pb::RebuiltPartition { partition, node, .. } in &rebuilds {
-        ask_to_rebuild(context, *node, *partition).await.map_err(|why| {
+        ask_to_rebuild(context, *node, *partition).await.map_err(|status| {
+            let why = status.message();
             Status::failed_precondition(format!(
                 "node {node} could not rebuild partition {partition}: {why}. Repeat this command"
             ))
@@ -201,11 +208,11 @@ async fn ask_to_rebuild(
     context: &Context,
     node: NodeId,
     partition: PartitionId,
-) -> Result<(), String> {
-    let call =
-        |mut client: Client| async move { client.rebuild(pb::RebuildRequest { partition }).await };
-    let answer = context.dialer.call(node, REBUILD_TIMEOUT, call).await;
-    answer.map(drop).map_err(|status| status.message().to_owned())
+) -> Result<(), Status> {
+    let call = context.dialer.call(node, REBUILD_TIMEOUT, |mut client| async move {
+        client.rebuild(pb::RebuildRequest { partition }).await
+    });
+    call.await.map(drop)
 }
 
 /// Makes this node the only voter of a partition. The leader then adds the wanted voters as usual.

@@ -1,4 +1,4 @@
-//! The gRPC server of a node. Its services are for Raft groups, other nodes, operators and joining machines.
+//! The gRPC server of a node, with services for Raft, other nodes, operators and joining machines.
 
 mod admin;
 mod admission;
@@ -123,8 +123,8 @@ fn encrypt(
     })
 }
 
-/// Accepts connections. Log entries arrive over them, so they may use the last file descriptors, which are reserved
-/// for nodes. The pause is necessary because tonic would try again at once, in a busy loop.
+/// Accepts connections. Log entries arrive over them, so they may use the last file descriptors,
+/// which are reserved for nodes. It pauses after an error, as tonic would retry in a busy loop.
 fn accept(
     listener: impl Stream<Item = io::Result<TcpStream>> + Unpin,
 ) -> impl Stream<Item = io::Result<TcpStream>> {

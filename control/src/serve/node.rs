@@ -42,7 +42,7 @@ impl Node for Service {
         let request = request.into_inner();
         let deadline = deadline(request.deadline_ms);
         let recorded = outcome::record(&self.0, request, deadline).await;
-        recorded.map(Response::new).map_err(Status::invalid_argument)
+        recorded.map(Response::new).map_err(|error| Status::invalid_argument(error.to_string()))
     }
 
     async fn report(
@@ -236,7 +236,8 @@ impl Node for Service {
         let state = self.0.state();
         // The caller goes on to another node if this one knows nothing.
         let is_news = state.revision > request.get_ref().known || !state.known();
-        Ok(Response::new(pb::StateReply { state: is_news.then(|| state.to_proto()) }))
+        let state = if is_news { Some(state.to_proto()) } else { None };
+        Ok(Response::new(pb::StateReply { state }))
     }
 
     async fn time(&self, _: Request<pb::TimeRequest>) -> Result<Response<pb::TimeReply>, Status> {

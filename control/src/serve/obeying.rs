@@ -1,4 +1,5 @@
-//! Waits until the leaders of all partitions obey a new standing rule, and counts the deliveries that it came too late for.
+//! Waits until the leaders of all partitions obey a new standing rule, and counts the deliveries
+//! that were already under way.
 
 use std::time::Duration;
 
@@ -27,10 +28,13 @@ pub(super) async fn confirm(context: &Context, rule: &mut pb::StandingRule) {
     let question = pb::AwaitRuleRequest { rule: rule.id };
     let (answers, unconfirmed) =
         context.ask_leaders(&question, CONFIRM_TIMEOUT, |answer| &answer.partitions).await;
+
     // A drained node leads nothing, but may still be waiting for answers.
     let mut drained = context.started_members();
     drained.retain(|node| context.last_state().drained(*node));
     let of_drained = context.ask_all(&drained, &question, DRAINED_TIMEOUT).await.by_node;
+
+    // A drained node that still leads may have answered both questions, and must count once.
     let leading = answers.iter().filter(|answer| !answer.partitions.is_empty());
     let idle = of_drained.values().filter(|answer| answer.partitions.is_empty());
     rule.under_way = leading.chain(idle).map(|answer| answer.under_way).sum();
@@ -58,6 +62,7 @@ impl Question for pb::AwaitRuleRequest {
     }
 }
 
+/// Waits until this node's state contains a rule.
 async fn until_known(context: &Context, id: u64) -> pb::StandingRule {
     let mut changes = context.state.subscribe();
     loop {
@@ -70,6 +75,7 @@ async fn until_known(context: &Context, id: u64) -> pb::StandingRule {
     }
 }
 
+/// Whether the rules would have stopped a delivery that is under way.
 fn concerns(context: &Context, rules: &ActiveRules, delivery: &Unanswered) -> bool {
     let now = context.now();
     let hosts = delivery.hosts.iter().map(String::as_str);

@@ -1,4 +1,4 @@
-//! Operators' verbs for queued messages, such as hold and bounce. The leader of each partition applies them.
+//! Applies verbs such as hold and bounce to queued messages, on the leader of each partition.
 
 use std::{future::ready, sync::Arc, time::Duration};
 
@@ -21,11 +21,18 @@ use crate::{
     },
 };
 
-/// Messages that are changed at the same time. Each change is a log entry, and concurrent entries share a sync.
+/// How many messages are changed at once. Each change is a log entry, and they can share a sync.
 const CONCURRENT_MAX: usize = 64;
 
 /// Messages in one page of results.
 const PAGE_MESSAGES_MAX: usize = 1_000;
+
+/// A message that a filter has selected, with the numbers of the selected recipients.
+struct Target {
+    partition: Partition,
+    message: Arc<QueuedMessage>,
+    recipients: Vec<u32>,
+}
 
 /// Asks the nodes one after the other. If one does not answer, or stops, its last page names it.
 pub(super) fn everywhere(
@@ -40,22 +47,24 @@ pub(super) fn everywhere(
     };
     let request = pb::OperateRequest { filter: Some(filter), ..request };
     let context = Arc::clone(context);
-    let parts = nodes.into_iter().map(move |node| at(Arc::clone(&context), node, request.clone()));
+    let parts =
+        nodes.into_iter().map(move |node| on_node(Arc::clone(&context), node, request.clone()));
     stream::iter(parts).flatten().boxed()
 }
 
-fn at(
+fn on_node(
     context: Arc<Context>,
     node: NodeId,
     request: pb::OperateRequest,
 ) -> BoxStream<'static, pb::OperatePage> {
     let silent = pb::OperatePage { silent: vec![node], ..pb::OperatePage::default() };
     if node == context.node {
-        let filter = context.filter(request.filter.clone());
-        return match (filter, Wanted::new(&request)) {
-            (Ok(filter), Ok(wanted)) => here(context, filter, wanted).boxed(),
-            _ => stream::once(async move { silent }).boxed(),
-        };
+        if let Ok(filter) = context.filter(request.filter.clone())
+            && let Ok(wanted) = Wanted::new(&request)
+        {
+            return here(context, filter, wanted).boxed();
+        }
+        return stream::once(async move { silent }).boxed();
     }
     let client = context.dialer.node(node);
     pages::of_node(client.map(|mut client| async move { client.operate(request).await }), silent)
@@ -72,32 +81,18 @@ pub(super) fn here(
     if matches!(verb, Verb::Retry | Verb::Release | Verb::ReleaseQuarantined) {
         context.hooks.forget_hosts();
     }
+
     let led = context.led();
     // Without the lease, a newer leader may have messages that this node has not seen.
     let searched = led.iter().filter(|it| it.may_deliver() && filter.can_search(it.id()));
     let searched = searched.map(|partition| partition.id()).collect();
     let last = pb::OperatePage { searched, ..pb::OperatePage::default() };
-    let ids = filter.ids();
-    let matching = stream::iter(led)
-        .flat_map(move |partition| {
-            let named: Vec<_> = ids.iter().filter_map(|id| partition.get(*id)).collect();
-            let messages = match ids.is_empty() {
-                true => scan(partition.messages()).boxed(),
-                false => stream::iter(named).boxed(),
-            };
-            messages.map(move |message| (partition.clone(), message))
-        })
-        .filter_map(move |(partition, message)| {
-            let recipients = filter.open_recipients(&message);
-            ready(recipients.map(|recipients| (partition, message, recipients)))
-        });
+
+    let targets = select(led, filter);
     let wanted = Arc::new(wanted);
-    matching
-        .map(move |(partition, message, recipients)| {
-            let (context, wanted) = (Arc::clone(&context), Arc::clone(&wanted));
-            // A task, so that each change is completed and logged even if the operator disconnects.
-            tokio::spawn(one(context, partition, message, recipients, wanted))
-        })
+    targets
+        // Each change is a task, so that it is completed and logged if the operator disconnects.
+        .map(move |target| tokio::spawn(apply(Arc::clone(&context), target, Arc::clone(&wanted))))
         .buffered(CONCURRENT_MAX)
         // A panic ends the process, so there are no errors to handle.
         .filter_map(async |done| done.ok())
@@ -106,33 +101,50 @@ pub(super) fn here(
         .chain(stream::once(ready(last)))
 }
 
+/// Streams the messages that match a filter. If it names ids, only those messages are read.
+fn select(partitions: Vec<Partition>, filter: Filter) -> impl Stream<Item = Target> + Send {
+    let ids = filter.ids();
+    let candidates = stream::iter(partitions).flat_map(move |partition| {
+        let messages = if ids.is_empty() {
+            scan(partition.messages()).boxed()
+        } else {
+            let named: Vec<_> = ids.iter().filter_map(|id| partition.get(*id)).collect();
+            stream::iter(named).boxed()
+        };
+        messages.map(move |message| (partition.clone(), message))
+    });
+    candidates.filter_map(move |(partition, message)| {
+        let recipients = filter.open_recipients(&message);
+        ready(recipients.map(|recipients| Target { partition, message, recipients }))
+    })
+}
+
 /// Explains why a partition that this node leads cannot be changed now.
 fn no_majority(partition: &Partition) -> Option<String> {
     let group = partition.group();
     if group.is_led() {
         return None;
     }
-    let status = group.status();
-    let silent =
-        |heard: Option<u64>| heard.is_none_or(|ms| Duration::from_millis(ms) >= LEADER_SILENT_MAX);
-    let silent = status.heard_ms.iter().filter(|(_, heard)| silent(**heard));
-    let down: Vec<NodeId> = silent.map(|(node, _)| *node).collect();
+
+    let mut down = Vec::new();
+    for (node, heard_ms) in group.status().heard_ms {
+        if heard_ms.is_none_or(|ms| Duration::from_millis(ms) >= LEADER_SILENT_MAX) {
+            down.push(node);
+        }
+    }
     Some(format!("partition {} has no majority: {}", partition.id(), are_down(&down)))
 }
 
-async fn one(
-    context: Arc<Context>,
-    partition: Partition,
-    message: Arc<QueuedMessage>,
-    recipients: Vec<u32>,
-    wanted: Arc<Wanted>,
-) -> pb::Operated {
+/// Applies the verb to one message, and counts the deliveries that it came too late for.
+async fn apply(context: Arc<Context>, target: Target, wanted: Arc<Wanted>) -> pb::Operated {
+    let Target { partition, message, recipients } = target;
     let key = (partition.id(), message.id);
     let done = match no_majority(&partition) {
         // The change would wait in vain.
         Some(why) => Err(why),
         None => context.hooks.operate(partition, message.id, &recipients, &wanted).await,
     };
+
     let stops = wanted.verb == Verb::Hold || wanted.verb.is_about_recipients();
     let mut under_way = 0;
     if stops {

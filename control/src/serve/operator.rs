@@ -1,4 +1,5 @@
-//! The commands that the console offers. They take the same path as those of `ppswctl`, with the rights of the role `operator`.
+//! The commands that the web console offers. They take the same path as those of `ppswctl`, with
+//! the rights of the role `operator`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,7 +32,7 @@ pub struct Operator {
 pub struct Operated {
     pub done: u64,
     pub refused: u64,
-    /// Why the first of these was refused.
+    /// The reason for the first refusal.
     pub why: String,
     /// Every partition that was meant has been searched.
     pub is_complete: bool,
@@ -71,13 +72,15 @@ impl Operator {
         Ok((reply.into(), items))
     }
 
+    /// Applies a verb to the matching messages, and counts the results.
     pub async fn operate(&self, request: pb::OperateRequest) -> Result<Operated, HookError> {
         let state = self.context.state();
-        state.require_level(CONSOLE_LEVEL).map_err(HookError::Unavailable)?;
+        state.require_level(CONSOLE_LEVEL).map_err(|why| HookError::Unavailable(why.into()))?;
         let is_for_one_node = request.filter.as_ref().is_some_and(|filter| filter.node != 0);
         let service = Service(Arc::clone(&self.context));
         let mut pages =
             service.operate_as(self.name.clone(), Role::Operator, request).map_err(explain)?;
+
         let mut result = Operated::default();
         let mut searched = Vec::new();
         let mut all_answered = true;
@@ -85,13 +88,17 @@ impl Operator {
             searched.extend(page.searched);
             all_answered &= page.silent.is_empty();
             for item in page.items {
-                result.done += u64::from(item.refused.is_empty());
-                result.refused += u64::from(!item.refused.is_empty());
+                if item.refused.is_empty() {
+                    result.done += 1;
+                } else {
+                    result.refused += 1;
+                }
                 if result.why.is_empty() {
                     result.why = item.refused;
                 }
             }
         }
+
         let has_all = state.partitions.keys().all(|partition| searched.contains(partition));
         result.is_complete = if is_for_one_node { all_answered } else { has_all };
         Ok(result)
@@ -128,14 +135,14 @@ impl Operator {
             destination: destination.to_owned(),
             reason: reason.to_owned(),
             duration_ms: u64::try_from(duration.as_millis()).unwrap_or(u64::MAX),
-            ..<_>::default()
+            ..Default::default()
         };
         standing::add(&self.context, self.name.clone(), request).await.map(drop).map_err(explain)
     }
 
     /// Ends one suspension. A newer one of the same destination stays.
     pub async fn resume(&self, rule: u64) -> Result<(), HookError> {
-        let request = pb::CancelStandingRequest { ids: vec![rule], ..<_>::default() };
+        let request = pb::CancelStandingRequest { ids: vec![rule], ..Default::default() };
         standing::cancel(&self.context, &self.name, request).await.map(drop).map_err(explain)
     }
 

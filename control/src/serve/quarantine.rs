@@ -1,4 +1,4 @@
-//! Lists held spam by its recipients. The work does not depend on the mail of other people.
+//! Lists held spam by its recipients. An index keeps the cost independent of other people's mail.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
@@ -14,11 +14,18 @@ use crate::{
     limits::{self, QUARANTINE_LISTED_MAX as LISTED_MAX},
 };
 
-/// Recipients without an owner that are listed of one message.
+/// The most recipients without an owner that are listed for one message.
 const GROUPS_MAX: usize = 3;
 
 /// Recipients that are decoded before other tasks may run.
 const RECIPIENTS_AT_ONCE: usize = 1_000;
+
+/// A message that the index has for one of the requested addresses.
+struct Hit<'a> {
+    id: MessageId,
+    partition: &'a Partition,
+    address: &'a str,
+}
 
 /// Asks all nodes at once. Also returns whether every partition was searched.
 pub(crate) async fn everywhere(
@@ -76,7 +83,7 @@ pub(crate) async fn in_replicas(
 async fn search(partitions: &[Partition], request: &pb::QuarantineRequest) -> pb::QuarantineReply {
     let mut reply = pb::QuarantineReply::default();
     let id: Option<MessageId> = request.id.as_ref().and_then(|id| id.parse().ok());
-    let mut found: Vec<(MessageId, &Partition, &str)> = Vec::new();
+    let mut found = Vec::new();
     for partition in partitions {
         reply.searched.push(partition.id());
         if let Some(message) = id.and_then(|id| partition.get(id)) {
@@ -84,10 +91,11 @@ async fn search(partitions: &[Partition], request: &pb::QuarantineRequest) -> pb
         }
         for address in &request.addresses {
             for id in partition.spam_for(address, LISTED_MAX) {
-                found.push((id, partition, address));
+                found.push(Hit { id, partition, address });
             }
         }
     }
+
     for prefix in &request.prefixes {
         for partition in partitions {
             let room = LISTED_MAX - reply.addresses.len();
@@ -99,10 +107,12 @@ async fn search(partitions: &[Partition], request: &pb::QuarantineRequest) -> pb
         reply.addresses.extend(BTreeSet::from_iter(later).into_iter().take(LISTED_MAX));
     }
     reply.more = found.len().max(reply.addresses.len()) >= LISTED_MAX;
-    found.sort_unstable_by_key(|(id, ..)| Reverse(*id));
+
+    // Only the newest messages are read.
+    found.sort_unstable_by_key(|hit| Reverse(hit.id));
     found.truncate(LISTED_MAX);
     let mut decoded = 0;
-    for (id, partition, address) in found {
+    for Hit { id, partition, address } in found {
         let Some(message) = partition.get(id) else { continue };
         reply.messages.extend(items(&message, Some(address)));
         decoded += message.recipients.len();
@@ -114,25 +124,36 @@ async fn search(partitions: &[Partition], request: &pb::QuarantineRequest) -> pb
     reply
 }
 
-/// Describes a message for each recipient in whose quarantine it is, or for those under `only`.
+/// Describes a held message for each open recipient, or for those with the quarantine key `only`.
 fn items(message: &QueuedMessage, only: Option<&str>) -> Vec<pb::HeldSpam> {
-    let envelope = &message.envelope;
-    let Some(hold) = envelope.quarantine.as_ref().filter(|_| message.is_held_as_spam()) else {
+    let Some(hold) = &message.envelope.quarantine else { return Vec::new() };
+    if !message.is_held_as_spam() {
         return Vec::new();
+    }
+
+    let limit = match only {
+        None => usize::MAX,
+        Some("") => GROUPS_MAX,
+        // A person gets one copy, however many of their addresses the sender has used.
+        Some(_) => 1,
     };
-    let item = |recipient: &Recipient| pb::HeldSpam {
+    let open = message.recipients.iter().filter(|attempt| attempt.is_open());
+    open.map(|attempt| &attempt.recipient)
+        .filter(|recipient| only.is_none_or(|only| quarantine_key(recipient) == only))
+        .take(limit)
+        .map(|recipient| item(message, recipient, &hold.reason))
+        .collect()
+}
+
+fn item(message: &QueuedMessage, recipient: &Recipient, reason: &str) -> pb::HeldSpam {
+    let envelope = &message.envelope;
+    pb::HeldSpam {
         id: message.id.to_string(),
         recipient: recipient.address.clone(),
         owner: recipient.owner.stored(),
         received_ms: envelope.received.0,
         sender: envelope.sender.clone(),
         author: envelope.provenance.as_ref().map(|it| it.author.clone()).unwrap_or_default(),
-        reason: hold.reason.clone(),
-    };
-    let open = message.recipients.iter().filter(|attempt| attempt.is_open());
-    let recipients = open.map(|attempt| &attempt.recipient);
-    let Some(only) = only else { return recipients.map(item).collect() };
-    // A person gets one copy, however many of their addresses the sender has used.
-    let most = if only.is_empty() { GROUPS_MAX } else { 1 };
-    recipients.filter(|it| quarantine_key(it) == only).take(most).map(item).collect()
+        reason: reason.to_owned(),
+    }
 }

@@ -1,5 +1,5 @@
-//! Listings and summaries of the queue. Each node reports the partitions that it leads. For a partition without a leader,
-//! one node reports what its replica has.
+//! Listings and summaries of the queue. Each node reports the partitions that it leads. For a
+//! partition without a leader, one node reports what its replica has.
 
 use std::{cmp::Reverse, collections::BTreeMap, future::ready, sync::Arc, time::Duration};
 
@@ -24,8 +24,8 @@ use crate::{
     },
 };
 
-/// Ages by which a summary groups messages: just arrived, first retries (every 15 minutes), hours, the delay warning
-/// after a day, and soon to be returned.
+/// The ages by which a summary groups messages: just arrived, in the first retries (every 15
+/// minutes), hours old, past the delay warning after a day, and soon to be returned.
 const AGE_STEPS: [Duration; 6] = [
     Duration::ZERO,
     Duration::from_secs(600),
@@ -50,20 +50,22 @@ struct Source {
     messages: Box<dyn Iterator<Item = Arc<QueuedMessage>> + Send>,
 }
 
-/// Returns the partitions that this node leads, or only the requested replicas, which have no leader.
+/// Returns the leaderless replicas that a request names, or else the partitions that are led here.
 async fn sources(context: &Context, request: &pb::QueueRequest) -> Vec<Source> {
     let replicas = &request.replicas;
     if replicas.is_empty() {
         let led = context.led().into_iter().map(|partition| Source {
             partition: partition.id(),
             unconfirmed: !partition.group().is_led(),
-            messages: match request.for_review {
-                true => Box::new(partition.for_review()),
-                false => Box::new(partition.messages()),
+            messages: if request.for_review {
+                Box::new(partition.for_review())
+            } else {
+                Box::new(partition.messages())
             },
         });
         return led.collect();
     }
+
     let mut sources = Vec::new();
     for partition in replicas.iter().filter_map(|id| context.spool.get(*id)) {
         let id = partition.id();
@@ -81,8 +83,8 @@ async fn sources(context: &Context, request: &pb::QueueRequest) -> Vec<Source> {
     sources
 }
 
-/// Finds the partitions that no node leads, and the nodes to ask about them. `only`: the home node of a partition, or 0
-/// for all.
+/// Finds the partitions that no node leads, and the nodes to ask about them. Unless `only` is 0, it
+/// limits the search to the home partition of that node.
 pub(super) fn replicas_to_ask(
     context: &Context,
     reports: &Reports,
@@ -97,11 +99,12 @@ pub(super) fn replicas_to_ask(
     found
 }
 
-/// Whether a recipient has no error that still holds. A suspension or a lock has ended when its mail is due again.
+/// Whether a recipient has no error that still holds. A suspension or a lock has ended when its
+/// mail is due again.
 fn only_waits_for_its_turn(recipient: &Attempt, now: UnixMs) -> bool {
     let was_paused = matches!(recipient.reason, Reason::Suspended { .. } | Reason::Locked);
     let is_due = recipient.is_open() && recipient.next_due <= now;
-    recipient.state == RecipientState::New || was_paused && is_due
+    recipient.state == RecipientState::New || (was_paused && is_due)
 }
 
 /// Returns a function that describes a message with what only its leader knows.
@@ -145,6 +148,7 @@ pub(crate) async fn pages_here(
             unconfirmed,
             ..describe(partition, &message)
         });
+
     Ok(stream::unfold(items.fuse().boxed(), |mut items| async move {
         let mut page = pb::QueuePage::default();
         let mut bytes = 0;
@@ -154,7 +158,7 @@ pub(crate) async fn pages_here(
             bytes += item.encoded_len();
             page.items.push(item);
         }
-        (!page.items.is_empty()).then_some((page, items))
+        if page.items.is_empty() { None } else { Some((page, items)) }
     }))
 }
 
@@ -175,8 +179,8 @@ pub(crate) async fn summary_here(
     Ok(sum.finish())
 }
 
-/// Requests the summaries of several nodes at once, and adds them up. Also returns how long the slowest node took
-/// that answered. The summary names nodes that did not.
+/// Requests the summaries of several nodes at once, and adds them up. The sum names the nodes that
+/// did not answer. Also returns how long the slowest answer took.
 pub(crate) async fn summary_of(
     context: &Context,
     nodes: &[NodeId],
@@ -188,14 +192,16 @@ pub(crate) async fn summary_of(
     let parts = nodes.iter().map(|node| async {
         match context.ask(*node, request.clone(), max_wait).await.ok() {
             Some(summary) => (summary, clock.instant().saturating_duration_since(start)),
-            None => (pb::QueueSummary { silent: vec![*node], ..<_>::default() }, Duration::ZERO),
+            None => {
+                (pb::QueueSummary { silent: vec![*node], ..Default::default() }, Duration::ZERO)
+            }
         }
     });
     let (parts, times): (Vec<_>, Vec<_>) = join_all(parts).await.into_iter().unzip();
     (merge(parts), times.into_iter().max().unwrap_or_default())
 }
 
-/// Requests summaries of the partitions that no node leads, one for each. Leaves out those that do not arrive in time.
+/// Requests a summary of each partition that no node leads. Late answers are left out.
 pub(crate) async fn unconfirmed_summaries(
     context: &Context,
     request: &pb::QueueRequest,
@@ -256,6 +262,7 @@ pub(crate) fn merge(parts: Vec<pb::QueueSummary>) -> pb::QueueSummary {
     sum.finish()
 }
 
+/// A summary of the queue that is being added up.
 struct Summary {
     now: UnixMs,
     total: pb::QueueSummary,
@@ -271,9 +278,8 @@ impl Summary {
     fn new(now: UnixMs, locks: Locks) -> Self {
         // All steps are listed, so that a summary always has the same rows.
         let ages = AGE_STEPS.into_iter().map(|step| (millis(step), 0)).collect();
-        let (domains, locked) = (BTreeMap::new(), BTreeMap::new());
-        let total = pb::QueueSummary { deferred: Some(0), ..<_>::default() };
-        Self { now, total, domains, ages, locks, locked }
+        let total = pb::QueueSummary { deferred: Some(0), ..Default::default() };
+        Self { now, total, domains: BTreeMap::new(), ages, locks, locked: BTreeMap::new() }
     }
 
     fn add(&mut self, message: &QueuedMessage) {
@@ -281,6 +287,7 @@ impl Summary {
         self.total.messages += 1;
         self.total.bytes += message.size;
         self.total.oldest_ms = oldest(self.total.oldest_ms, received_ms);
+
         let lock = self.locks.of(&message.envelope.origin.authenticated, self.now);
         if let Some(lock) = lock {
             *self.locked.entry(canonical_user(&lock.user)).or_default() += 1;
@@ -291,6 +298,7 @@ impl Summary {
         if let Some((_, messages)) = self.ages.range_mut(..=age).next_back() {
             *messages += 1;
         }
+
         let is_bounce = message.envelope.sender.is_empty();
         let mut waits = false;
         for attempt in message.recipients.iter().filter(|attempt| attempt.is_open()) {
@@ -300,7 +308,7 @@ impl Summary {
                 domain: AddrSpec::new(address).canonical_domain().into_owned(),
                 recipients: 1,
                 oldest_ms: received_ms,
-                ..<_>::default()
+                ..Default::default()
             };
             if attempt.state == RecipientState::Deferred {
                 waits = true;
@@ -343,9 +351,12 @@ impl Summary {
             })
             .collect();
         // Undeliverable bounces come after ordinary mail.
-        let rank =
-            |d: &pb::DomainSummary| Reverse((d.recipients.saturating_sub(d.bounces), d.recipients));
-        domains.sort_by(|a, b| rank(a).cmp(&rank(b)).then_with(|| a.domain.cmp(&b.domain)));
+        // The sort is stable, so equal domains stay in the order of their names.
+        domains.sort_by_key(|domain| {
+            let ordinary = domain.recipients.saturating_sub(domain.bounces);
+            Reverse((ordinary, domain.recipients))
+        });
+
         let ages = self.ages.into_iter();
         let ages = ages.map(|(from_ms, messages)| pb::AgeSummary { from_ms, messages }).collect();
         let locked = self.locked.into_iter();
@@ -359,12 +370,8 @@ fn millis(time: Duration) -> u64 {
 }
 
 /// Returns the earlier of two times, where 0 means none.
-const fn oldest(a: u64, b: u64) -> u64 {
-    match (a, b) {
-        (0, other) | (other, 0) => other,
-        (a, b) if a < b => a,
-        (_, b) => b,
-    }
+fn oldest(a: u64, b: u64) -> u64 {
+    if a == 0 || b == 0 { a.max(b) } else { a.min(b) }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::{
 use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
 
-/// Rates are averages over this time. If nobody looked for longer, over the time since then.
+/// Rates are averages over this time, or over the time since the last view if that is longer.
 const WINDOW: Duration = Duration::from_secs(60);
 
 /// Mail per second of all nodes together.
@@ -28,36 +28,56 @@ pub(super) struct History(VecDeque<Sample>);
 
 struct Sample {
     at: Instant,
-    /// By node: when its process started, and its totals since then.
+    /// For each node, when its process started and its totals since then.
     nodes: BTreeMap<NodeId, (u64, pb::Totals)>,
 }
 
+impl Sample {
+    /// Adds up what the nodes have done since an earlier sample. A node that is missing there is
+    /// left out, because its totals may be older. Returns `None` if no node is in both samples.
+    fn since(&self, earlier: &Self) -> Option<pb::Totals> {
+        let mut sum: Option<pb::Totals> = None;
+        for (node, (started_ms, new)) in &self.nodes {
+            let Some((earlier_start_ms, old)) = earlier.nodes.get(node) else { continue };
+            // A process that was restarted counts from 0.
+            let old = if earlier_start_ms == started_ms { *old } else { pb::Totals::default() };
+
+            let sum = sum.get_or_insert_default();
+            sum.accepted += new.accepted.saturating_sub(old.accepted);
+            sum.delivered += new.delivered.saturating_sub(old.delivered);
+        }
+        sum
+    }
+}
+
 impl History {
-    /// Adds the totals of a view, and returns the rates. `None` if there is nothing to compare them with.
+    /// Adds the totals of a view, and returns the rates if there is an earlier view to compare.
     pub(super) fn add(&mut self, at: Instant, status: &pb::StatusReply) -> Option<MailRates> {
-        let reports = status.nodes.iter().filter_map(|node| node.report.as_ref());
-        let nodes = reports.filter_map(|r| Some((r.node, (r.started_ms, r.totals?)))).collect();
+        let mut nodes = BTreeMap::new();
+        for report in status.nodes.iter().filter_map(|node| node.report.as_ref()) {
+            if let Some(totals) = report.totals {
+                nodes.insert(report.node, (report.started_ms, totals));
+            }
+        }
         self.0.push_back(Sample { at, nodes });
-        let is_old = |sample: &Sample| at.saturating_duration_since(sample.at) >= WINDOW;
-        while self.0.get(1).is_some_and(is_old) {
+
+        // Keep one sample from before the window, to compare with.
+        while let Some(second) = self.0.get(1)
+            && at.saturating_duration_since(second.at) >= WINDOW
+        {
             self.0.pop_front();
         }
-        let (first, last) = (self.0.front()?, self.0.back()?);
+
+        let first = self.0.front()?;
         let over = at.saturating_duration_since(first.at);
-        // What a node did that is missing in the first sample may be older.
-        let both = last.nodes.iter().filter_map(|(id, new)| Some((first.nodes.get(id)?, new)));
-        let done = both.map(|((began, old), (begins, new))| {
-            // A process that was restarted counts from 0.
-            let old = if began == begins { *old } else { pb::Totals::default() };
-            let accepted = new.accepted.saturating_sub(old.accepted);
-            (accepted, new.delivered.saturating_sub(old.delivered))
-        });
-        let (accepted, delivered) = done.reduce(|a, b| (a.0 + b.0, a.1 + b.1))?;
-        let rate = |number: u64| number as f64 / over.as_secs_f64();
-        (!over.is_zero()).then(|| MailRates {
+        if over.is_zero() {
+            return None;
+        }
+        let done = self.0.back()?.since(first)?;
+        Some(MailRates {
             over,
-            accepted: rate(accepted),
-            delivered: rate(delivered),
+            accepted: done.accepted as f64 / over.as_secs_f64(),
+            delivered: done.delivered as f64 / over.as_secs_f64(),
         })
     }
 }
@@ -71,12 +91,12 @@ mod tests {
     fn status(nodes: &[(NodeId, u64, u64)]) -> pb::StatusReply {
         let node = |(node, started_ms, accepted): &(NodeId, u64, u64)| {
             let (accepted, delivered) = (*accepted, accepted / 2);
-            let totals = Some(pb::Totals { accepted, delivered, ..<_>::default() });
+            let totals = Some(pb::Totals { accepted, delivered, ..Default::default() });
             let (node, started_ms) = (*node, *started_ms);
-            let report = pb::NodeReport { node, started_ms, totals, ..<_>::default() };
-            pb::NodeStatus { report: Some(report), ..<_>::default() }
+            let report = pb::NodeReport { node, started_ms, totals, ..Default::default() };
+            pb::NodeStatus { report: Some(report), ..Default::default() }
         };
-        pb::StatusReply { nodes: nodes.iter().map(node).collect(), ..<_>::default() }
+        pb::StatusReply { nodes: nodes.iter().map(node).collect(), ..Default::default() }
     }
 
     #[test]

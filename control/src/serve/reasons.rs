@@ -1,4 +1,4 @@
-//! Why mail waits: the last errors of recipients in a form that anybody may read, and the most frequent one.
+//! Removes private data from the last errors of recipients, and finds the most frequent error.
 
 use ppsw_base::Reason;
 use ppsw_mail::AddrSpec;
@@ -6,9 +6,9 @@ use ppsw_mail::AddrSpec;
 /// Characters of an error in a summary. The reason is at the beginning of most replies.
 const ERROR_CHARS: usize = 160;
 
-/// Errors of a domain that are counted at the same time. One that more than this part of the recipients have is never
-/// missed.
-const COUNTED: usize = 4;
+/// How many different errors of a domain are counted at once. With four, an error is never missed
+/// if more than a quarter of the recipients have it.
+const COUNTED_MAX: usize = 4;
 
 /// Stands for an address or name that was left out.
 const HIDDEN: &str = "***";
@@ -25,7 +25,7 @@ impl Errors {
         }
         if let Some((_, count)) = self.0.iter_mut().find(|(known, _)| *known == error) {
             *count += recipients;
-        } else if self.0.len() < COUNTED {
+        } else if self.0.len() < COUNTED_MAX {
             self.0.push((error, recipients));
         } else if recipients > 0
             && let Some(rarest) = self.0.iter_mut().min_by_key(|(_, count)| *count)
@@ -34,7 +34,7 @@ impl Errors {
         }
     }
 
-    /// Returns the most frequent error and about how many recipients have it. Of equal ones, the last counts.
+    /// Returns the most frequent error and about how many recipients have it. The last wins a tie.
     pub(super) fn most_frequent(self) -> (String, u64) {
         self.0.into_iter().max_by_key(|(_, count)| *count).unwrap_or_default()
     }
@@ -57,30 +57,37 @@ pub(super) fn public_error(reason: Reason, last_error: &str, recipient: &str) ->
     }
 }
 
-/// Replaces mail addresses, what stands alone in angle brackets, and the local part of the recipient.
+/// Hides mail addresses, single words in angle brackets, and the local part of the recipient.
 pub(super) fn without_addresses(text: &str, recipient: &str) -> String {
-    let own = bare(AddrSpec::new(recipient).local());
+    let local_part = bare(AddrSpec::new(recipient).local());
     // A quoted local part may contain spaces.
     let has_quoted = text.contains("\"@");
     let mut in_quotes = false;
-    let ends_word = |c: char| {
+    let chunks = text.split_inclusive(|c: char| {
         in_quotes ^= has_quoted && c == '"';
         !in_quotes && is_separator(c)
-    };
+    });
+
     let mut shown = String::with_capacity(text.len());
-    let mut opened = false;
-    for chunk in text.split_inclusive(ends_word) {
+    let mut follows_bracket = false;
+    for chunk in chunks {
         let (word, end) = chunk.split_at(chunk.trim_end_matches(is_separator).len());
-        let is_name = |part| !own.is_empty() && bare(part).eq_ignore_ascii_case(own);
-        let hidden = !word.is_empty()
-            && (opened && end == ">"
-                || ["@", "%40", "+40"].iter().any(|at| word.contains(at))
-                || word.split('=').any(is_name));
+        let is_bracketed = follows_bracket && end == ">";
+        let hidden = !word.is_empty() && (is_bracketed || reveals_address(word, local_part));
         shown.push_str(if hidden { HIDDEN } else { word });
         shown.push_str(end);
-        opened = end == "<";
+        follows_bracket = end == "<";
     }
     shown
+}
+
+/// Whether a word contains an `@`, even in URL or xtext encoding, or is the given local part.
+fn reveals_address(word: &str, local_part: &str) -> bool {
+    if ["@", "%40", "+40"].iter().any(|at| word.contains(at)) {
+        return true;
+    }
+    !local_part.is_empty()
+        && word.split('=').any(|part| bare(part).eq_ignore_ascii_case(local_part))
 }
 
 /// Characters that cannot be in an address, unless they are quoted.
@@ -88,6 +95,7 @@ fn is_separator(c: char) -> bool {
     c.is_whitespace() || matches!(c, '<' | '>' | '(' | ')' | '[' | ']' | ',' | ';' | ':')
 }
 
+/// Removes the punctuation around a word.
 fn bare(word: &str) -> &str {
     word.trim_matches(|c: char| !c.is_alphanumeric())
 }

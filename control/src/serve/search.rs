@@ -1,4 +1,5 @@
-//! Searches the mail logs of all nodes. Where one does not answer, the message histories of the others replace its log.
+//! Searches the mail logs of all nodes, first for the ids of matching messages and then for their
+//! lines. If a node does not answer, the message histories of the others replace its log.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,17 +20,20 @@ const MESSAGES: u32 = 1_000;
 /// Most messages in one answer, and in a list of ids. Their lines take some 20 MB.
 const MESSAGES_MAX: u32 = 10_000;
 
-/// Messages that a node may report for each of two conditions that only a message as a whole can match.
+/// The most candidates that a node reports if a query is about both the arrival and a recipient.
+/// These events may be in the logs of different nodes, so they are only combined here.
 const CANDIDATES_MAX: u32 = 200_000;
 
-/// Connections to the other nodes. They are new ones, because a slow operator must not fill the flow-control window of
-/// a connection that Raft uses.
+/// Connections to the other nodes. They are new ones, because a slow operator must not fill the
+/// flow-control window of a connection that Raft uses.
 type Clients = BTreeMap<NodeId, Option<NodeClient<Channel>>>;
 
 /// Messages and problems that the nodes have reported.
 #[derive(Default)]
-struct Found {
+struct Matches {
+    /// The ids of messages whose arrival matches.
     arrived: BTreeSet<String>,
+    /// The ids of messages with a matching recipient.
     addressed: BTreeSet<String>,
     more: bool,
     problems: BTreeSet<String>,
@@ -47,22 +51,25 @@ pub(crate) async fn everywhere(
     // The addresses are known even if this node has not reached the control group yet.
     let others = context.dialer.known().into_iter().filter(|node| *node != context.node);
     let mut clients: Clients = others.map(|node| (node, context.dialer.transfer(node))).collect();
+
     let state = context.state();
     let both = query.recipient.is_some() && is_about_arrival(&query);
     let limit = if both { CANDIDATES_MAX } else { query.limit };
     let logs = pb::MailLogQuery { log: true, limit, ..query.clone() };
-    let mut found = Found::default();
+    let mut found = Matches::default();
     found.add_all(ask(context, &clients, &logs)?).await;
     clients.retain(|node, _| !found.silent.contains(node));
+
     // The log of a removed node is gone.
     let mut removed = state.removed.values();
     let history = !query.not_accepted
         && (!found.silent.is_empty() || removed.any(|removal| removal.since_ms >= query.since_ms));
     if query.rejected {
-        let text = |node| {
-            format!("node {node} does not answer, so the mail that it has rejected is missing")
-        };
-        found.problems.extend(found.silent.iter().map(text));
+        for node in &found.silent {
+            found.problems.insert(format!(
+                "node {node} does not answer, so the mail that it has rejected is missing"
+            ));
+        }
     }
     if history {
         let histories = pb::MailLogQuery { log: false, history, rejected: false, ..logs };
@@ -71,8 +78,8 @@ pub(crate) async fn everywhere(
 
     let answered: BTreeSet<NodeId> = clients.keys().copied().chain([context.node]).collect();
     let is_old = UnixMs(query.since_ms).plus(limits::HISTORY_AGE_MAX) < context.now();
-    let is_missing = |node: &NodeId| is_old || !is_replaced(*node, &state.partitions, &answered);
-    let silent = found.silent.iter().copied().filter(is_missing).collect();
+    let mut silent: Vec<NodeId> = found.silent.iter().copied().collect();
+    silent.retain(|node| is_old || !is_replaced(*node, &state.partitions, &answered));
     let (ids, more) = found.newest(both, query.limit as usize);
     let first = pb::MailLogPage {
         more,
@@ -80,6 +87,7 @@ pub(crate) async fn everywhere(
         silent,
         ..pb::MailLogPage::default()
     };
+
     let lines = if ids.is_empty() {
         stream::empty().boxed()
     } else {
@@ -94,21 +102,23 @@ pub(crate) async fn everywhere(
 
 /// Checks a query, and adds the defaults.
 fn checked(query: pb::MailLogQuery) -> Result<pb::MailLogQuery, Status> {
-    let wrong = |text: String| Err(Status::invalid_argument(text));
     if query.ids.len() > MESSAGES_MAX as usize {
-        return wrong(format!("expected at most {MESSAGES_MAX} ids"));
+        return Err(Status::invalid_argument(format!("expected at most {MESSAGES_MAX} ids")));
     }
     let mut first = None;
     for text in &query.ids {
         let Ok(id) = text.parse::<MessageId>() else {
-            return wrong(format!("expected a message id like 1vN3kq-000001-02, not `{text}`"));
+            return Err(Status::invalid_argument(format!(
+                "expected a message id like 1vN3kq-000001-02, not `{text}`"
+            )));
         };
         let received_ms = id.second.saturating_mul(1000);
         first = Some(first.unwrap_or(received_ms).min(received_ms));
     }
     if query.until_ms != 0 && query.until_ms < query.since_ms {
-        return wrong("expected --since before --until".to_owned());
+        return Err(Status::invalid_argument("expected --since before --until"));
     }
+
     let limit = if query.limit == 0 { MESSAGES } else { query.limit.min(MESSAGES_MAX) };
     // Ids tell the time of reception, so earlier logs need not be read.
     let since_ms = query.since_ms.max(first.unwrap_or(0));
@@ -128,28 +138,37 @@ fn ask(
 ) -> Result<impl Stream<Item = pb::MailLogPage> + Send + use<>, Status> {
     // This node checks the patterns, so that a mistake causes one error.
     let own = context.hooks.search_mail_log(query)?;
-    let others = clients.iter().map(|(node, client)| {
+
+    let mut streams = Vec::new();
+    for (node, client) in clients {
         let silent = pb::MailLogPage { silent: vec![*node], ..pb::MailLogPage::default() };
         let query = query.clone();
         let asked =
             client.clone().map(|mut client| async move { client.search_mail_log(query).await });
-        (*node, client.clone(), pages::of_node(asked, silent))
-    });
-    let all = others.chain([(context.node, None, own)]).map(|(node, client, pages)| {
-        let name = move |mut page: pb::MailLogPage| {
-            // The connection lasts as long as a client for it.
-            let _open = &client;
-            for problem in &mut page.problems {
-                *problem = format!("node {node}: {problem}");
-            }
-            page
-        };
-        pages.map(name).boxed()
-    });
-    Ok(stream::select_all(all))
+        streams.push(labelled(pages::of_node(asked, silent), *node, client.clone()));
+    }
+    streams.push(labelled(own, context.node, None));
+    Ok(stream::select_all(streams))
 }
 
-impl Found {
+/// Adds the node's number to the problems that it reports, and keeps its connection open.
+fn labelled(
+    pages: BoxStream<'static, pb::MailLogPage>,
+    node: NodeId,
+    client: Option<NodeClient<Channel>>,
+) -> BoxStream<'static, pb::MailLogPage> {
+    let pages = pages.map(move |mut page| {
+        // The connection lasts as long as a client for it.
+        let _open = &client;
+        for problem in &mut page.problems {
+            *problem = format!("node {node}: {problem}");
+        }
+        page
+    });
+    pages.boxed()
+}
+
+impl Matches {
     async fn add_all(&mut self, pages: impl Stream<Item = pb::MailLogPage> + Send) {
         let mut pages = std::pin::pin!(pages);
         while let Some(page) = pages.next().await {
@@ -164,27 +183,29 @@ impl Found {
         }
     }
 
-    /// Returns the newest messages, and whether there are more. `both`: a message must have been found by both kinds of
-    /// conditions.
+    /// Returns the newest messages, and whether there are more. With `both`, a message counts only
+    /// if its arrival and a recipient match.
     fn newest(&self, both: bool, limit: usize) -> (Vec<String>, bool) {
-        let ids: BTreeSet<&String> = match both {
-            true => self.arrived.intersection(&self.addressed).collect(),
-            false => self.arrived.union(&self.addressed).collect(),
+        let ids: BTreeSet<&String> = if both {
+            self.arrived.intersection(&self.addressed).collect()
+        } else {
+            self.arrived.union(&self.addressed).collect()
         };
         let more = self.more || ids.len() > limit;
         (ids.into_iter().rev().take(limit).cloned().collect(), more)
     }
 }
 
-/// Whether the message histories of the nodes that answered replace the log of a node: they need a replica of every
-/// partition that the node could have led.
+/// Whether the message histories of the nodes that answered replace the log of a node. For that,
+/// they need a replica of every partition that the node could have led.
 fn is_replaced(
     node: NodeId,
     partitions: &BTreeMap<PartitionId, Vec<NodeId>>,
     answered: &BTreeSet<NodeId>,
 ) -> bool {
-    let mut its = partitions.values().filter(|voters| voters.contains(&node)).peekable();
-    its.peek().is_some() && its.all(|voters| voters.iter().any(|voter| answered.contains(voter)))
+    let mut groups = partitions.values().filter(|voters| voters.contains(&node)).peekable();
+    groups.peek().is_some()
+        && groups.all(|voters| voters.iter().any(|voter| answered.contains(voter)))
 }
 
 #[cfg(test)]
@@ -194,10 +215,10 @@ mod tests {
     #[test]
     fn newest_messages_match_all_conditions() {
         let set = |ids: &[&str]| ids.iter().map(|id| (*id).to_owned()).collect();
-        let found = Found {
+        let found = Matches {
             arrived: set(&["1", "2", "4"]),
             addressed: set(&["2", "3", "4"]),
-            ..Found::default()
+            ..Matches::default()
         };
         let ids = |ids: &[&str]| ids.iter().map(|id| (*id).to_owned()).collect::<Vec<_>>();
         assert_eq!(found.newest(true, 9), (ids(&["4", "2"]), false));

@@ -1,4 +1,4 @@
-//! Standing rules, and the content of single messages.
+//! Serves the commands that add and cancel standing rules, and `ppswctl queue cat`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,6 @@ use tonic::Status;
 use super::{obeying, queue};
 use crate::{
     context::Context,
-    dial::Client,
     limits,
     state::{
         filter::{self, Filter, Pattern, comparable},
@@ -28,6 +27,7 @@ const LIFETIME_MAX: Duration = Duration::from_secs(31 * 24 * 3600);
 /// Largest chunk of a message that `ppswctl queue cat` receives.
 const CAT_CHUNK_BYTES: usize = 256 << 10;
 
+/// Creates a rule. If it stops deliveries, this waits until the leaders of all partitions obey it.
 pub(super) async fn add(
     context: &Arc<Context>,
     by: String,
@@ -45,41 +45,19 @@ pub(super) async fn add(
             LIFETIME_MAX.as_secs() / 86_400
         )));
     }
+
     let order = match order {
         Some(order) => Some(checked(pb::OperateRequest { by: by.clone(), ..order }, context)?),
         None => None,
     };
-    let destination = match &order {
-        None if shed.is_none() && !soft_bounce => {
-            let read = Pattern::destination(&destination);
-            let read =
-                read.map_err(|why| Status::invalid_argument(format!("`{destination}`: {why}")));
-            read?.text().to_lowercase()
-        }
-        _ => destination,
-    };
-    if let Some(pb::Shed { personality, percent }) = &shed {
-        if !(1..=100).contains(percent) {
-            return Err(Status::invalid_argument("expected a share from 1% to 100%"));
-        }
-        let known = context.hooks.personalities();
-        if !known.contains(personality) {
-            return Err(Status::invalid_argument(format!(
-                "no personality `{personality}`; there are {}",
-                known.join(", ")
-            )));
-        }
+    let is_suspension = order.is_none() && shed.is_none() && !soft_bounce;
+    let destination = if is_suspension { parse_destination(&destination)? } else { destination };
+    if let Some(shed) = &shed {
+        check_shed(shed, context)?;
     }
     let reason = order.as_ref().map_or(reason, |order| order.reason.clone()).trim().to_owned();
-    if reason.is_empty() || reason.len() > limits::REASON_BYTES_MAX {
-        return Err(Status::invalid_argument(format!(
-            "expected a --reason of up to {} bytes, for the audit trail",
-            limits::REASON_BYTES_MAX
-        )));
-    }
-    if reason.chars().any(char::is_control) {
-        return Err(Status::invalid_argument("expected a --reason in one line"));
-    }
+    check_reason(&reason)?;
+
     let since_ms = context.now().0;
     let rule = pb::StandingRule {
         id: 0,
@@ -104,6 +82,41 @@ pub(super) async fn add(
         obeying::confirm(context, &mut rule).await;
     }
     Ok(rule)
+}
+
+fn parse_destination(destination: &str) -> Result<String, Status> {
+    match Pattern::destination(destination) {
+        Ok(pattern) => Ok(pattern.text().to_lowercase()),
+        Err(why) => Err(Status::invalid_argument(format!("`{destination}`: {why}"))),
+    }
+}
+
+fn check_shed(shed: &pb::Shed, context: &Context) -> Result<(), Status> {
+    let pb::Shed { personality, percent } = shed;
+    if !(1..=100).contains(percent) {
+        return Err(Status::invalid_argument("expected a share from 1% to 100%"));
+    }
+    let known = context.hooks.personalities();
+    if !known.contains(personality) {
+        return Err(Status::invalid_argument(format!(
+            "no personality `{personality}`; there are {}",
+            known.join(", ")
+        )));
+    }
+    Ok(())
+}
+
+fn check_reason(reason: &str) -> Result<(), Status> {
+    if reason.is_empty() || reason.len() > limits::REASON_BYTES_MAX {
+        return Err(Status::invalid_argument(format!(
+            "expected a --reason of up to {} bytes, for the audit trail",
+            limits::REASON_BYTES_MAX
+        )));
+    }
+    if reason.chars().any(char::is_control) {
+        return Err(Status::invalid_argument("expected a --reason in one line"));
+    }
+    Ok(())
 }
 
 /// Checks a rule that applies a verb to future messages, and parses its conditions.
@@ -138,6 +151,7 @@ pub(crate) fn soft_bounce(context: &Context) -> Option<pb::StandingRule> {
     context.standing_rules().into_iter().find(|rule| rule.soft_bounce)
 }
 
+/// Cancels the rules that a request names, and returns them.
 pub(super) async fn cancel(
     context: &Arc<Context>,
     by: &str,
@@ -151,25 +165,10 @@ pub(super) async fn cancel(
             "expected the numbers of rules, a destination or a personality: `ppswctl queue rules` shows them",
         ));
     }
-    let read = Pattern::destination(&destination).map(|pattern| comparable(pattern.text()));
-    let meant = |rule: &pb::StandingRule| {
-        let sheds = rule.shed.as_ref().is_some_and(|shed| {
-            request.personality == "*" || request.personality == shed.personality
-        });
-        // Older versions stored the destination as the operator typed it.
-        let suspends = !destination.is_empty()
-            && (rule.destination == destination
-                || !rule.destination.is_empty()
-                    && read.as_ref().is_ok_and(|read| comparable(&rule.destination) == *read));
-        request.ids.contains(&rule.id)
-            || suspends
-            || sheds
-            || (request.soft_bounce && rule.soft_bounce)
-    };
+
     let mut rules = context.standing_rules();
-    rules.retain(meant);
-    let stands = |id: &&u64| !rules.iter().any(|rule| rule.id == **id);
-    if let Some(missing) = request.ids.iter().find(stands) {
+    rules.retain(|rule| is_named(rule, &request) || suspends(rule, &destination));
+    if let Some(missing) = request.ids.iter().find(|id| rules.iter().all(|rule| rule.id != **id)) {
         return Err(Status::not_found(format!(
             "there is no standing rule {missing}: `ppswctl queue rules` shows all"
         )));
@@ -193,15 +192,36 @@ pub(super) async fn cancel(
             "{destination} is not suspended: `ppswctl queue rules` shows what is"
         )));
     }
+
     let ids: Vec<u64> = rules.iter().map(|rule| rule.id).collect();
     tracing::info!(?ids, by, "standing rules cancelled");
     context.command_and_wait(Change::CancelStanding(pb::CancelStanding { ids })).await?;
     Ok(rules)
 }
 
+/// Whether a request names a rule by its number, by its personality, or as soft bounce.
+fn is_named(rule: &pb::StandingRule, request: &pb::CancelStandingRequest) -> bool {
+    let sheds = rule
+        .shed
+        .as_ref()
+        .is_some_and(|shed| request.personality == "*" || request.personality == shed.personality);
+    request.ids.contains(&rule.id) || sheds || (request.soft_bounce && rule.soft_bounce)
+}
+
+/// Whether a rule suspends a destination, in any spelling.
+fn suspends(rule: &pb::StandingRule, destination: &str) -> bool {
+    if destination.is_empty() || rule.destination.is_empty() {
+        return false;
+    }
+    // Older versions stored the destination as the operator typed it.
+    rule.destination == destination
+        || Pattern::destination(destination)
+            .is_ok_and(|pattern| comparable(pattern.text()) == comparable(&rule.destination))
+}
+
 type Chunks = BoxStream<'static, Result<pb::CatChunk, Status>>;
 
-/// Streams the content of a message in a partition that this node leads, or in one of the `replicas` of the request.
+/// Streams a message from a partition that this node leads, or from the request's `replicas`.
 pub(super) async fn cat_here(
     context: &Context,
     request: &pb::CatRequest,
@@ -286,8 +306,10 @@ async fn cat_at(
     node: NodeId,
     request: pb::CatRequest,
 ) -> Result<Chunks, Status> {
-    let call = |mut client: Client| async move { client.cat(request).await };
-    let chunks = context.dialer.call(node, limits::QUEUE_TIMEOUT, call).await?;
+    let call = context
+        .dialer
+        .call(node, limits::QUEUE_TIMEOUT, |mut client| async move { client.cat(request).await });
+    let chunks = call.await?;
     Ok(with_timeout(chunks).boxed())
 }
 

@@ -16,10 +16,7 @@ use tonic::{Status, Streaming};
 use crate::{
     context::Context,
     events, limits,
-    state::{
-        BlobHash, State, is_bookkeeping,
-        versions::{NOTHING_YET, not_kept},
-    },
+    state::{BlobHash, Refusal, State, is_bookkeeping},
     versions::{
         Expected, NewContent, NewContents, Outcome, VersionError, backup, change,
         files::{self, ActiveFiles},
@@ -52,9 +49,11 @@ pub(super) async fn offer(
             context.node
         )));
     }
+
     let active = &state.versions;
     let unchanged = active.manifest(active.active) == Some(BlobHash::of(&manifest.encode()));
-    let (blobs, now) = (context.store.blobs.clone(), context.now());
+    let blobs = context.store.blobs.clone();
+    let now = context.now();
     let asked = spawn_blocking(move || blobs.missing(manifest.hashes(), now)).await;
     let lacking = asked.map_err(|error| Status::internal(error.to_string()))?;
     Ok(pb::OfferReply {
@@ -83,7 +82,7 @@ pub(super) async fn upload(
         )));
     }
     let received = transfer::receive(&context.store.blobs, chunks).await;
-    let received = received.map_err(Status::aborted)?;
+    let received = received.map_err(|error| Status::aborted(error.to_string()))?;
     Ok(pb::UploadReply { blobs: received.blobs, bytes: received.bytes })
 }
 
@@ -97,7 +96,7 @@ pub(super) async fn push(
     tracing::info!(by = credit.by, reason = credit.reason, force, allow_open_relay, "push");
     let by = credit.by.clone();
     let done = push::push(context, Push { files, expected, credit, force, allow_open_relay }).await;
-    reply(context, ("push", by), done)
+    reply(context, "push", by, done)
 }
 
 pub(super) async fn roll_back(
@@ -109,7 +108,8 @@ pub(super) async fn roll_back(
     let credit = pb::Credit { by, author, reason, at_ms: context.now().0 };
     tracing::info!(by = credit.by, reason = credit.reason, version, "rollback");
     let by = credit.by.clone();
-    reply(context, ("rollback", by), push::roll_back(context, version, credit, asks_first).await)
+    let done = push::roll_back(context, version, credit, asks_first).await;
+    reply(context, "rollback", by, done)
 }
 
 pub(super) async fn change(
@@ -135,7 +135,7 @@ pub(super) async fn change(
     tracing::info!(by, reason, tables = new.len(), "user tables changed");
     let source = pb::Source::Edit;
     let new = NewContents { files: new, by: by.clone(), author, reason, source, force };
-    reply(context, ("change", by), change::change(context, new).await)
+    reply(context, "change", by, change::change(context, new).await)
 }
 
 async fn uploaded(context: &Context, hash: BlobHash) -> Result<Bytes, Status> {
@@ -145,9 +145,11 @@ async fn uploaded(context: &Context, hash: BlobHash) -> Result<Bytes, Status> {
     read.map(Bytes::from).map_err(|error| Status::failed_precondition(error.to_string()))
 }
 
+/// Turns the result of an activation into a reply, counts it, and reports a refusal as an event.
 fn reply(
     context: &Context,
-    (kind, by): (&'static str, String),
+    kind: &'static str,
+    by: String,
     done: Result<Outcome, VersionError>,
 ) -> Result<pb::ActivateReply, Status> {
     let open_relay = matches!(done, Err(VersionError::OpenRelay(_)));
@@ -187,22 +189,22 @@ pub(super) async fn diff(
 ) -> Result<pb::DiffReply, Status> {
     let limit = (request.limit as usize).min(DIFF_ENTRIES_MAX);
     let only = canonical_path(request.path.trim_end_matches('/')).into_owned();
-    let wanted = |path: &str| match path.strip_prefix(&only) {
-        Some("") => true,
-        Some(rest) => (only.is_empty() || rest.starts_with('/')) && !is_bookkeeping(path),
-        None => false,
-    };
-    let (before, after) = if request.directory.is_empty() {
-        (files_of(context, request.a, wanted).await?, files_of(context, request.b, wanted).await?)
+    let before;
+    let mut after;
+    if request.directory.is_empty() {
+        before = files_of(context, request.a, |path| is_compared(path, &only)).await?;
+        after = files_of(context, request.b, |path| is_compared(path, &only)).await?;
     } else {
-        let mut after = files_of_directory(request.directory)?;
-        after.retain(|path, _| wanted(path));
-        // Before the first push, everything is new.
-        match context.state().versions.any() {
-            true => (files_of(context, request.a, wanted).await?, after),
-            false => (BTreeMap::new(), after),
-        }
-    };
+        after = files_of_directory(request.directory)?;
+        after.retain(|path, _| is_compared(path, &only));
+        before = if context.state().versions.any() {
+            files_of(context, request.a, |path| is_compared(path, &only)).await?
+        } else {
+            // Before the first push, everything is new.
+            BTreeMap::new()
+        };
+    }
+
     let mut paths: Vec<&String> = before.keys().chain(after.keys()).collect();
     paths.sort_unstable();
     paths.dedup();
@@ -210,10 +212,21 @@ pub(super) async fn diff(
     let omitted = paths.len().saturating_sub(DIFF_FILES_MAX);
     let mut files = Vec::new();
     for path in paths.into_iter().take(DIFF_FILES_MAX) {
-        let (a, b) = (before.get(path), after.get(path));
-        files.push(file_diff(context, path, a.copied(), b.copied(), limit).await?);
+        let old = before.get(path).copied();
+        let new = after.get(path).copied();
+        files.push(file_diff(context, path, old, new, limit).await?);
     }
     Ok(pb::DiffReply { files, omitted: u32::try_from(omitted).unwrap_or(u32::MAX) })
+}
+
+/// Whether a diff of the file or directory `only` includes a path. Tables that only the cluster
+/// writes are included only if they are named.
+fn is_compared(path: &str, only: &str) -> bool {
+    match path.strip_prefix(only) {
+        Some("") => true,
+        Some(rest) => (only.is_empty() || rest.starts_with('/')) && !is_bookkeeping(path),
+        None => false,
+    }
 }
 
 async fn file_diff(
@@ -225,14 +238,17 @@ async fn file_diff(
 ) -> Result<pb::FileDiff, Status> {
     let a = content(context, before).await?;
     let b = content(context, after).await?;
-    let (hooks, name) = (Arc::clone(&context.hooks), path.to_owned());
+    let hooks = Arc::clone(&context.hooks);
+    let name = path.to_owned();
     let compared =
         spawn_blocking(move || hooks.diff(&name, a.as_deref(), b.as_deref(), limit)).await;
     let diff = compared.map_err(|error| Status::internal(error.to_string()))?;
-    let kind = match (before, after) {
-        (None, _) => Kind::Added,
-        (_, None) => Kind::Removed,
-        _ => Kind::Changed,
+    let kind = if before.is_none() {
+        Kind::Added
+    } else if after.is_none() {
+        Kind::Removed
+    } else {
+        Kind::Changed
     };
     Ok(pb::FileDiff { path: path.to_owned(), kind: kind.into(), ..diff })
 }
@@ -264,11 +280,13 @@ pub(super) async fn files_of(
         active.manifest.with(&active.listing.hashes())
     } else {
         let hash = active.state.versions.manifest(number);
-        let hash = hash.ok_or_else(|| Status::not_found(not_kept(number)))?;
+        let hash = hash.ok_or_else(|| Status::not_found(Refusal::UnknownVersion(number)))?;
         let manifest = prepare::manifest(context, hash, None).await;
-        manifest.map_err(|error| status(error.into()))?.0.with(&BTreeMap::new())
+        let (manifest, _) = manifest.map_err(|error| status(error.into()))?;
+        manifest.with(&BTreeMap::new())
     };
     all.retain(|path, _| wanted(path));
+
     let mut edited = active.edited();
     edited.retain(|path, _| number == 0 && wanted(path));
     let mut contents = Vec::new();
@@ -294,7 +312,7 @@ pub(super) fn status(error: VersionError) -> Status {
 /// Returns the text of an active file, in chunks.
 pub(super) async fn export(context: &Arc<Context>, path: &str) -> Result<Chunks, Status> {
     if !context.state().versions.any() {
-        return Err(Status::failed_precondition(NOTHING_YET));
+        return Err(Status::failed_precondition(Refusal::NothingPushed));
     }
     let file = files::one(context, &canonical_path(path)).await.map_err(status)?;
     let content = file.ok_or_else(|| no_table(path))?.content;
@@ -304,7 +322,7 @@ pub(super) async fn export(context: &Arc<Context>, path: &str) -> Result<Chunks,
 /// Returns the files of a version as they were pushed, in the form of a backup.
 pub(super) async fn pull(context: &Arc<Context>, version: u64) -> Result<Chunks, Status> {
     if version == 0 {
-        return Err(Status::failed_precondition(NOTHING_YET));
+        return Err(Status::failed_precondition(Refusal::NothingPushed));
     }
     let all = files_of(context, version, |_| true).await?;
     let context = Arc::clone(context);
@@ -325,10 +343,12 @@ fn chunks(content: Result<Bytes, VersionError>) -> Chunks {
 
 pub(super) async fn backup(context: &Arc<Context>, by: &str) -> Result<Chunks, Status> {
     tracing::info!(by, "backup, with all private keys");
-    Ok(backup::backup(Arc::clone(context)).await.map_err(status)?.flat_map(chunks).boxed())
+    let parts = backup::backup(Arc::clone(context)).await.map_err(status)?;
+    Ok(parts.flat_map(chunks).boxed())
 }
 
-/// Records the time of a backup. This needs a majority, so it also shows that the backup is not that of a stale node.
+/// Records the time of a backup. This needs a majority, so it also shows that the backup did not
+/// come from a node that is cut off.
 pub(super) async fn backup_stored(context: &Context) -> Result<pb::BackupStoredReply, Status> {
     if context.state().require_level(BACKUP_LEVEL).is_ok() {
         let record = pb::RecordBackup { at_ms: context.now().0 };
@@ -343,7 +363,8 @@ pub(super) async fn restore(
     request: pb::RestoreRequest,
 ) -> Result<pb::ActivateReply, Status> {
     tracing::info!(by, replace = request.replace, "restore");
-    reply(context, ("restore", by.clone()), backup::restore(context, by, request).await)
+    let done = backup::restore(context, by.clone(), request).await;
+    reply(context, "restore", by, done)
 }
 
 fn no_table(name: &str) -> Status {
@@ -363,11 +384,12 @@ pub(super) async fn versions(
         return Ok(versions);
     }
     let active = ActiveFiles::of(context, state).await.map_err(status)?;
-    let (mut changes, running) = (active.listing.0.clone(), context.hooks.running());
+    let mut changes = active.listing.0.clone();
+    let running = context.hooks.running();
     for (path, credit) in active.edited() {
         let content = active.read(context, path).await.map_err(status)?.unwrap_or_default();
         let entries = running.as_ref().map_or(0, |running| running.entries_of(path));
-        changes.insert(path.to_owned(), active.describe((path, &content, entries), credit));
+        changes.insert(path.to_owned(), active.describe(path, &content, entries, credit));
     }
     Ok(pb::Versions { changes: changes.into_values().collect(), ..versions })
 }
@@ -383,14 +405,11 @@ pub(super) fn mailing_lists(context: &Context) -> Result<pb::ListMailingListsRep
         .filter(|(_, table)| files::MAIN_TABLES.contains(table))
         .map(|(name, _)| name)
         .collect();
-    let lists = names.into_iter().map(|name| {
-        let entries = |table: &str| running.entries_of(&format!("lists/{name}/{table}"));
-        pb::MailingList {
-            name: name.to_owned(),
-            members: entries("members"),
-            moderators: entries("moderators"),
-            managers: entries("managers"),
-        }
+    let lists = names.into_iter().map(|name| pb::MailingList {
+        name: name.to_owned(),
+        members: running.entries_of(&format!("lists/{name}/members")),
+        moderators: running.entries_of(&format!("lists/{name}/moderators")),
+        managers: running.entries_of(&format!("lists/{name}/managers")),
     });
     Ok(pb::ListMailingListsReply { lists: lists.collect() })
 }

@@ -15,6 +15,7 @@ const LOCK_TIME_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
 /// The table with the users that can log in with a password.
 const PASSWORDS: &str = "users/passwd";
 
+/// Locks a user under their usual name, even if the request gives another one.
 pub(crate) async fn lock(
     context: &Arc<Context>,
     by: String,
@@ -43,6 +44,7 @@ pub(crate) async fn lock(
             LOCK_TIME_MAX.as_secs() / 86_400
         )));
     }
+
     let usual = synonyms(context, &user).into_iter().next();
     let user = usual.filter(|usual| *usual != canonical_user(&user)).unwrap_or(user);
     let since_ms = context.now().0;
@@ -55,6 +57,7 @@ pub(crate) async fn lock(
     Ok(pb::LockUserReply { lock: Some(lock), stranger })
 }
 
+/// Ends the locks under all names of a user, and returns the first of them.
 pub(crate) async fn unlock(
     context: &Arc<Context>,
     by: &str,
@@ -77,7 +80,8 @@ pub(crate) fn synonyms(context: &Context, user: &str) -> Vec<String> {
     context.hooks.running().map_or_else(|| vec![user.to_owned()], |it| it.synonyms(user))
 }
 
-/// Whether the table of passwords lacks this user. Without such a table, other machines know the users.
+/// Whether the table of passwords lacks this user. If there is no such table, other machines know
+/// the users, so nobody counts as a stranger.
 fn is_stranger(context: &Context, user: &str) -> bool {
     let running = context.hooks.running();
     let table = running.and_then(|running| running.look_up(PASSWORDS, &canonical_user(user), ""));

@@ -1,5 +1,5 @@
-//! Views of the whole cluster for many readers, such as the status page. Each is collected once and shared for some
-//! seconds.
+//! Views of the whole cluster for many readers, such as those of the status page. Each view is
+//! collected once and shared for some seconds.
 
 use std::{
     sync::Arc,
@@ -25,8 +25,8 @@ use crate::{
 /// A view is shown to all callers for this long: about the time that a person needs to read it.
 const LIFETIME: Duration = Duration::from_secs(3);
 
-/// A view that was expensive lives longer: this many times as long as it took to summarise the queue. So views use at
-/// most a twentieth of a processor.
+/// An expensive view lives this many times as long as it took to summarise the queue. So views use
+/// at most a twentieth of a processor.
 const COST_FACTOR: u32 = 20;
 
 /// No view lives longer than this, however expensive it was.
@@ -47,7 +47,7 @@ pub struct ClusterView {
     pub traffic: Vec<pb::TrafficSample>,
     /// The standing rules, including suspended destinations and shed load.
     pub standing: Vec<pb::StandingRule>,
-    /// The active version of policy and tables. 0: each node uses its own directory.
+    /// The active version of policy and tables, or 0 if each node uses its own directory.
     pub version: u64,
     /// Generation of the active version.
     pub generation: u64,
@@ -60,7 +60,7 @@ pub(crate) struct Views(Arc<Mutex<Cache>>);
 #[derive(Default)]
 struct Cache {
     last: Option<CachedView>,
-    /// For the rates.
+    /// The totals of earlier views, from which the rates are computed.
     history: History,
 }
 
@@ -70,14 +70,17 @@ struct CachedView {
 }
 
 impl Views {
-    /// Returns the last view, or collects a new one if that has expired. Only one is collected at a time. `None` if
-    /// the process is about to end.
+    /// Returns the last view, or collects a new one if that has expired. Only one is collected at a
+    /// time. Returns `None` if the process is about to end.
     pub(crate) async fn get(&self, context: &Arc<Context>) -> Option<Arc<ClusterView>> {
         let mut cache = Arc::clone(&self.0).lock_owned().await;
         let asked = context.clock.instant();
-        if let Some(kept) = cache.last.as_ref().filter(|kept| asked < kept.good_until) {
-            return Some(Arc::clone(&kept.view));
+        if let Some(last) = &cache.last
+            && asked < last.good_until
+        {
+            return Some(Arc::clone(&last.view));
         }
+
         let context = Arc::clone(context);
         // A task, so that the work is not lost if its caller disconnects.
         let collected = tokio::spawn(async move {
@@ -94,11 +97,12 @@ impl Views {
 
 /// Returns the status of all nodes and groups.
 pub(crate) async fn status(context: &Context) -> pb::StatusReply {
-    look(context).await.0
+    let (status, _) = status_and_leaderless(context).await;
+    status
 }
 
 /// Returns the status, and a summary of each partition that no node leads.
-async fn look(context: &Context) -> (pb::StatusReply, Vec<pb::QueueSummary>) {
+async fn status_and_leaderless(context: &Context) -> (pb::StatusReply, Vec<pb::QueueSummary>) {
     let state = context.last_state();
     let reports = context.reports(&state).await;
     let request = pb::QueueRequest::default();
@@ -107,6 +111,7 @@ async fn look(context: &Context) -> (pb::StatusReply, Vec<pb::QueueSummary>) {
         queue::unconfirmed_summaries(context, &request, &reports, 0, max_wait),
         context.probe_all(&state, &reports),
     );
+
     let mut known = overview::status(&state, &reports, &probes);
     for node in &mut known.nodes {
         let id = node.member.as_ref().map_or(0, |member| member.id);
@@ -114,9 +119,11 @@ async fn look(context: &Context) -> (pb::StatusReply, Vec<pb::QueueSummary>) {
     }
     for (id, summary) in &summaries {
         // The report counts only the messages in entries that the replica knows to be committed.
-        let group = known.partitions.iter_mut().find(|group| group.id == *id);
-        group.into_iter().for_each(|group| group.messages = summary.messages);
+        if let Some(group) = known.partitions.iter_mut().find(|group| group.id == *id) {
+            group.messages = summary.messages;
+        }
     }
+
     let status = pb::StatusReply {
         cluster: context.identity().cluster.clone(),
         settings: Some(pb::Settings {
@@ -132,7 +139,7 @@ async fn look(context: &Context) -> (pb::StatusReply, Vec<pb::QueueSummary>) {
     (context.with_verdict(status), summaries.into_iter().map(|(_, summary)| summary).collect())
 }
 
-/// Returns how long a view lives, by the time that it took. Waiting for a silent node does not count.
+/// Returns how long a view lives. Its `cost` does not include the wait for a silent node.
 fn lifetime(cost: Duration) -> Duration {
     cost.saturating_mul(COST_FACTOR).clamp(LIFETIME, LIFETIME_MAX)
 }
@@ -143,8 +150,10 @@ async fn collect(context: &Context) -> (ClusterView, Duration) {
     let nodes: Vec<NodeId> = state.members.keys().copied().collect();
     let request = pb::QueueRequest::default();
     let max_wait = limits::REPORT_TIMEOUT;
-    let ((mut status, mut summaries), (led, cost)) =
-        join!(look(context), queue::summary_of(context, &nodes, &request, max_wait));
+    let ((mut status, mut summaries), (led, cost)) = join!(
+        status_and_leaderless(context),
+        queue::summary_of(context, &nodes, &request, max_wait)
+    );
     summaries.push(led);
     hide_addresses(&mut status);
     let view = ClusterView {

@@ -1,7 +1,7 @@
-//! The gRPC server of a node that cannot start yet, because it needs others to make up for damage in its log.
+//! The gRPC server of a node that cannot start until others have made up for damage in its log.
 //!
-//! It tells operators and other nodes what it waits for. It also sends the entries that it has, because otherwise
-//! nodes that start together, each with other damage, would wait for each other forever.
+//! It tells operators and other nodes what it waits for. It also serves the entries that it has.
+//! Otherwise, nodes that start together with different damage would wait for each other forever.
 
 use std::{
     future::{pending, poll_fn},
@@ -34,7 +34,7 @@ use tonic::{
 use super::{accept, encrypt};
 use crate::{
     access::{self, Guard},
-    dial::{ANY_NODE, Dialer},
+    dial::{ANY_NODE, PeerDialer},
     pki::Peer,
     reach,
 };
@@ -50,12 +50,13 @@ pub(crate) struct Waiting {
     node: NodeId,
     guard: Arc<Guard>,
     tls: Arc<ServerConfig>,
-    dialer: Arc<Dialer>,
+    dialer: Arc<PeerDialer>,
     /// The reason why the node waits, as a sentence without its subject.
     obstacle: watch::Sender<Option<String>>,
 }
 
-/// Fails the handshake of an old `ppswctl` while the node waits, because only then does it try its next address.
+/// Fails the handshake of an old `ppswctl` while the node waits. Nothing else makes such a client
+/// try its next address.
 #[derive(Debug)]
 struct RefusingOldClients {
     usual: Arc<dyn ResolvesServerCert>,
@@ -76,7 +77,7 @@ impl Waiting {
         node: NodeId,
         guard: Arc<Guard>,
         tls: Arc<ServerConfig>,
-        dialer: Arc<Dialer>,
+        dialer: Arc<PeerDialer>,
     ) -> Self {
         let obstacle = watch::Sender::default();
         let mut tls = Arc::unwrap_or_clone(tls);
@@ -100,11 +101,14 @@ impl Waiting {
         work: impl Future<Output = T>,
     ) -> T {
         let mut work = pin!(work);
-        let no_entries = || Router::new().fallback(async || starting());
-        let routes = groups.map_or_else(no_entries, |groups| groups.service().into_axum_router());
+        let routes = match groups {
+            Some(groups) => groups.service().into_axum_router(),
+            None => Router::new().fallback(async || starting()),
+        };
         let routes = routes
             .layer(middleware::from_fn_with_state(self.clone(), answer))
             .layer(middleware::from_fn_with_state(Arc::clone(&self.guard), access::check));
+
         let connections = encrypt(accept(listener), watch::channel(Arc::clone(&self.tls)).1);
         // With a signal for shutdown, the server closes its connections when it is dropped.
         let server = Server::builder().add_routes(routes.into());
@@ -121,8 +125,13 @@ impl Waiting {
     async fn forward(&self, request: Request) -> Option<Response> {
         let others = self.dialer.known().into_iter().filter(|node| *node != self.node);
         let running =
-            others.map(async |node| reach::reaches(&self.dialer, node).await.then_some(node));
+            others.map(
+                async |node| {
+                    if reach::reaches(&self.dialer, node).await { Some(node) } else { None }
+                },
+            );
         let node = join_all(running).await.into_iter().flatten().next()?;
+
         let mut channel = self.dialer.channel(node, PeerChannel::Control)?;
         poll_fn(|context| channel.poll_ready(context)).await.ok()?;
         let response = channel.call(request.map(tonic::body::Body::new)).await.ok()?;
@@ -137,10 +146,11 @@ impl Waiting {
     }
 }
 
-/// Refuses most calls as temporary. As unknown methods, they would make this node look like an old version.
+/// Refuses most calls as unavailable. If they were unknown, the node would seem to be an old one.
 async fn answer(Shared(waiting): Shared<Waiting>, request: Request, next: Next) -> Response {
     let Some(caller) = request.extensions().get::<Peer>() else { return starting() };
-    // This node may not know that another one was removed, and its peer would not see who asks.
+    // Only requests of operators are forwarded. This node may not know that a calling node was
+    // removed, and the node that gets the request would not see who has sent it.
     let is_operator = caller.node.is_none();
     match request.uri().path() {
         READ => next.run(request).await,

@@ -21,7 +21,22 @@ use crate::{context::Context, events, limits};
 /// Time between two tries to watch a node that does not answer.
 const RETRY: Duration = Duration::from_secs(2);
 
-/// Streams the dialogue of SMTP sessions on this node. The stream does not delay the node when it stops.
+/// Why another node sends nothing.
+#[derive(Debug, thiserror::Error)]
+enum WatchError {
+    #[error("the address of the node is not known")]
+    UnknownAddress,
+    #[error("it does not answer")]
+    NoAnswer,
+    #[error("{}", .0.message())]
+    Refused(Status),
+    #[error("the node has stopped")]
+    Ended,
+    #[error("the node stopped answering")]
+    Interrupted,
+}
+
+/// Streams the dialogue of SMTP sessions on this node. The stream ends when the node stops.
 pub(super) fn trace_here(
     context: &Context,
     request: &pb::TraceRequest,
@@ -40,25 +55,31 @@ pub(super) fn trace_everywhere(
     nodes: Vec<NodeId>,
     request: &pb::TraceRequest,
 ) -> Result<BoxStream<'static, pb::TracePage>, Status> {
-    // The trace of this node checks the request, so that a mistake causes only one error. It also determines when the
-    // whole stream ends.
+    // The trace of this node checks the request, so that a mistake causes only one error. It also
+    // determines when the whole stream ends.
     let own = trace_here(context, request)?;
-    let mine = nodes.contains(&context.node);
+    let includes_own = nodes.contains(&context.node);
     // Its pages are dropped if the operator did not ask for this node.
-    let own = own.filter(move |_| ready(mine));
-    let others = nodes.into_iter().filter(|node| *node != context.node).map(|node| {
-        let request = request.clone();
-        let ask = move |mut client: NodeClient<Channel>, _: Option<u64>| {
-            let request = request.clone();
-            async move { client.trace(request).await }
-        };
-        follow(Arc::clone(context), node, ask).map(Some).boxed()
-    });
+    let own = own.filter(move |_| ready(includes_own));
+    let others = nodes.into_iter().filter(|node| *node != context.node);
+    let others = others.map(|node| trace_of(context, node, request.clone()).map(Some).boxed());
+
     // The end of this node's trace ends those of the others.
     let own = own.map(Some).chain(stream::once(async { None })).boxed();
     let all = stream::select_all(others.chain([own]));
     let all = all.take_while(|page| ready(page.is_some()));
     Ok(all.filter_map(ready).boxed())
+}
+
+fn trace_of(
+    context: &Arc<Context>,
+    node: NodeId,
+    request: pb::TraceRequest,
+) -> impl Stream<Item = pb::TracePage> + Send + use<> {
+    follow(Arc::clone(context), node, move |mut client, _| {
+        let request = request.clone();
+        async move { client.trace(request).await }
+    })
 }
 
 /// Streams the events of this node. The first page has the past ones.
@@ -78,22 +99,14 @@ pub(super) async fn events_everywhere(
 ) -> Result<BoxStream<'static, pb::EventsPage>, Status> {
     let time = events::duration(request.for_ms)?;
     let about = request.node;
-    // The other nodes are watched for longer than the operator asked for, because the stream ends here.
+    // This node ends the stream, so the others are asked for the longest possible time.
     let asked = pb::EventsRequest { node: 0, for_ms: ms_max(), ..request };
     let mut streams = vec![events_here(context, &asked)?];
     for node in context.last_state().members.keys().copied().filter(|node| *node != context.node) {
-        let ask = move |mut client: NodeClient<Channel>, newest: Option<u64>| {
-            // After a lost connection, this requests the events that were missed.
-            let since_ms = newest.map_or(asked.since_ms, |newest| newest + 1);
-            async move { client.events(pb::EventsRequest { since_ms, ..asked }).await }
-        };
-        let told = follow(Arc::clone(context), node, ask).map(|mut page: pb::EventsPage| {
-            // This node reports the same event.
-            page.events.retain(|event| !event.everywhere);
-            page
-        });
-        streams.push(told.boxed());
+        streams.push(events_of(context, node, asked));
     }
+
+    // Merge the first pages, which have the past events.
     let firsts = join_all(streams.iter_mut().map(|pages| pages.next())).await;
     let mut past: Vec<pb::EventsPage> = firsts.into_iter().flatten().collect();
     let mut events: Vec<pb::Event> =
@@ -107,12 +120,31 @@ pub(super) async fn events_everywhere(
     let first = pb::EventsPage { node: context.node, events, ..pb::EventsPage::default() };
     let silent = past.into_iter().filter(|page| !page.trouble.is_empty());
     let known = stream::iter([first].into_iter().chain(silent).collect::<Vec<_>>());
+
     let live = stream::select_all(streams).map(move |mut page| {
         page.events.retain(|event| about == 0 || event.node == about);
         page
     });
     let live = live.take_until(sleep(time)).take_until(context.stop.clone().cancelled_owned());
     Ok(known.chain(live).boxed())
+}
+
+/// Streams the events of another node, except those that every node reports.
+fn events_of(
+    context: &Arc<Context>,
+    node: NodeId,
+    request: pb::EventsRequest,
+) -> BoxStream<'static, pb::EventsPage> {
+    let pages = follow(Arc::clone(context), node, move |mut client, newest| {
+        // After a lost connection, this requests the events that were missed.
+        let since_ms = newest.map_or(request.since_ms, |newest| newest + 1);
+        async move { client.events(pb::EventsRequest { since_ms, ..request }).await }
+    });
+    let pages = pages.map(|mut page: pb::EventsPage| {
+        page.events.retain(|event| !event.everywhere);
+        page
+    });
+    pages.boxed()
 }
 
 fn ms_max() -> u64 {
@@ -152,15 +184,16 @@ struct Following<P, Ask> {
     context: Arc<Context>,
     node: NodeId,
     ask: Ask,
-    /// Kept with its own connection. A slow operator must not fill the flow-control window of the connection that
-    /// Raft uses.
+    /// The open stream, with a connection of its own. A slow operator must not fill the
+    /// flow-control window of the connection that Raft uses.
     pages: Option<(Streaming<P>, NodeClient<Channel>)>,
     /// The operator knows that the node sends nothing.
-    told: bool,
+    is_reported: bool,
     newest: Option<u64>,
 }
 
-/// Streams the pages of another node, and connects again after each failure. Only the first one in a row is reported.
+/// Streams the pages of another node, and connects again after each failure. Of several failures in
+/// a row, only the first is reported.
 fn follow<P, Ask, Asked>(
     context: Arc<Context>,
     node: NodeId,
@@ -171,15 +204,15 @@ where
     Ask: Fn(NodeClient<Channel>, Option<u64>) -> Asked + Send + 'static,
     Asked: Future<Output = Result<Response<Streaming<P>>, Status>> + Send + 'static,
 {
-    let begin = Following { context, node, ask, pages: None, told: false, newest: None };
+    let begin = Following { context, node, ask, pages: None, is_reported: false, newest: None };
     stream::unfold(begin, |mut following| async move {
         loop {
             match following.next().await {
                 Ok(page) => return Some((page, following)),
-                Err(_) if following.told => sleep(RETRY).await,
+                Err(_) if following.is_reported => sleep(RETRY).await,
                 Err(why) => {
-                    following.told = true;
-                    let page = P::trouble(following.node, why);
+                    following.is_reported = true;
+                    let page = P::trouble(following.node, why.to_string());
                     return Some((page, following));
                 }
             }
@@ -193,9 +226,8 @@ where
     Ask: Fn(NodeClient<Channel>, Option<u64>) -> Asked,
     Asked: Future<Output = Result<Response<Streaming<P>>, Status>> + Send + 'static,
 {
-    /// # Errors
-    /// Why the node sends nothing.
-    async fn next(&mut self) -> Result<P, String> {
+    /// Returns the next page, and connects first if necessary.
+    async fn next(&mut self) -> Result<P, WatchError> {
         let (mut pages, client) = match self.pages.take() {
             Some(open) => open,
             None => {
@@ -206,32 +238,35 @@ where
         match pages.message().await {
             Ok(Some(page)) => {
                 self.pages = Some((pages, client));
-                self.told = false;
+                self.is_reported = false;
                 self.newest = page.newest().max(self.newest);
                 Ok(page)
             }
-            Ok(None) => Err("the node has stopped".to_owned()),
-            Err(_) => Err("the node stopped answering".to_owned()),
+            Ok(None) => Err(WatchError::Ended),
+            Err(_) => Err(WatchError::Interrupted),
         }
     }
 
     /// Sends the request.
-    fn begin(&self) -> Result<(Asked, NodeClient<Channel>), String> {
+    fn begin(&self) -> Result<(Asked, NodeClient<Channel>), WatchError> {
         let client = self.context.dialer.transfer(self.node);
-        let client = client.ok_or("the address of the node is not known")?;
-        let newest = self.newest.or_else(|| self.told.then(|| self.context.now().0));
+        let client = client.ok_or(WatchError::UnknownAddress)?;
+        let newest = match self.newest {
+            None if self.is_reported => Some(self.context.now().0),
+            newest => newest,
+        };
         Ok(((self.ask)(client.clone(), newest), client))
     }
 }
 
 async fn answer<P>(
     asked: impl Future<Output = Result<Response<Streaming<P>>, Status>>,
-) -> Result<Streaming<P>, String> {
+) -> Result<Streaming<P>, WatchError> {
     match timeout(limits::REPORT_TIMEOUT, asked).await {
         Ok(Ok(pages)) => Ok(pages.into_inner()),
         Ok(Err(status)) if status.code() != tonic::Code::Unavailable => {
-            Err(status.message().to_owned())
+            Err(WatchError::Refused(status))
         }
-        _ => Err("it does not answer".to_owned()),
+        _ => Err(WatchError::NoAnswer),
     }
 }

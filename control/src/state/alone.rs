@@ -1,4 +1,4 @@
-//! The state of a cluster that one node continues after the others were lost for good (`ppswd recover`).
+//! The state with which one node continues after the others were lost for good (`ppswd recover`).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,13 +9,13 @@ use ppsw_spool::group::Lineage;
 use super::{State, lineage};
 use crate::limits;
 
-/// Node numbers that are skipped. The lost nodes may have given some that this replica does not know, and the machines
-/// that have them must be refused.
+/// How many node numbers a recovery skips. The lost nodes may have assigned numbers that this
+/// replica does not know, and the machines that have them must be refused.
 const NUMBERS_SKIPPED: NodeId = 100;
 
-/// The facts that a recovery needs besides the node's state.
+/// What a recovery needs to know about the surviving node, besides its control state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Rest {
+pub(crate) struct RecoveryInput {
     /// Its partitions, with the lineage that each continues with.
     pub(crate) partitions: BTreeMap<PartitionId, Lineage>,
     /// The revision of the newest state that it has seen.
@@ -26,33 +26,36 @@ pub(crate) struct Rest {
 }
 
 impl State {
-    /// Returns the state with `node` as the only member. Partitions without a replica there are lost. All other members
-    /// count as removed, so that they are refused from now on.
-    pub(crate) fn alone(&self, node: NodeId, rest: &Rest) -> Self {
+    /// Returns the state with `node` as the only member. Partitions without a replica there are
+    /// lost. All other members count as removed, so that they are refused from now on.
+    pub(crate) fn alone(&self, node: NodeId, input: &RecoveryInput) -> Self {
         let mut state = self.clone();
         state.members.retain(|member, _| *member == node);
-        let lost = self.members.values().filter(|member| member.id != node);
-        state.removed.extend(lost.map(|lost| {
+        for lost in self.members.values().filter(|member| member.id != node) {
             let removal = pb::Removal {
                 node: lost.id,
-                since_ms: rest.at_ms,
+                since_ms: input.at_ms,
                 by: format!("node-{node}"),
                 reason: format!("it was lost, and node {node} went on alone"),
                 forced: true,
                 host_name: lost.host_name.clone(),
             };
-            (lost.id, removal)
-        }));
+            state.removed.insert(lost.id, removal);
+        }
+
         state.authority = node;
         state.partitions =
-            rest.partitions.keys().map(|partition| (*partition, vec![node])).collect();
+            input.partitions.keys().map(|partition| (*partition, vec![node])).collect();
         state.drains.clear();
         state.removals.clear();
         state.away.clear();
-        let used = state.next_node.max(rest.newest_node + 1);
-        state.next_node = (used + NUMBERS_SKIPPED).min(limits::NODE_ID_MAX + 1).max(used);
-        state.revision = state.revision.max(rest.revision) + 1;
-        let partitions = rest.partitions.iter().map(|(partition, terms)| {
+
+        let first_unused = state.next_node.max(input.newest_node + 1);
+        let after_gap = limits::NODE_ID_MAX.saturating_add(1).min(first_unused + NUMBERS_SKIPPED);
+        state.next_node = after_gap.max(first_unused);
+        state.revision = state.revision.max(input.revision) + 1;
+
+        let partitions = input.partitions.iter().map(|(partition, terms)| {
             // The log may have begun after an earlier recovery.
             lineage::to_proto(*partition, &self.lineage(*partition).then(terms))
         });
@@ -79,8 +82,8 @@ mod tests {
         assert!(state.had(1, at(9, 999)), "it was never lost");
         let terms = vec![at(3, 50), at(4, 60), at(1004, 70)];
         let partitions = BTreeMap::from([(1, Lineage::new(terms)), (2, Lineage::default())]);
-        let rest = Rest { partitions, revision: 900, newest_node: 5, at_ms: 7 };
-        let alone = state.alone(2, &rest);
+        let input = RecoveryInput { partitions, revision: 900, newest_node: 5, at_ms: 7 };
+        let alone = state.alone(2, &input);
         assert_eq!(alone.members.keys().copied().collect::<Vec<_>>(), [2]);
         assert!(alone.is_present(2) && !alone.drained(2));
         assert!([1, 3, 4, 5, 50].iter().all(|lost| alone.has_left(*lost)), "{alone:?}");
@@ -101,8 +104,8 @@ mod tests {
         assert!(!alone.had(2, at(1, 1)) && !alone.had(3, at(1, 1)), "it had no copy");
         // Later, the log is trimmed, and another majority is lost.
         let trimmed = Lineage::new(vec![at(1004, 90)]);
-        let rest = Rest { partitions: BTreeMap::from([(1, trimmed)]), ..rest };
-        let again = alone.alone(2, &rest);
+        let input = RecoveryInput { partitions: BTreeMap::from([(1, trimmed)]), ..input };
+        let again = alone.alone(2, &input);
         assert!(again.had(1, at(4, 69)) && again.had(1, at(1004, 95)) && !again.had(1, at(4, 70)));
         assert!(
             alone.had(PartitionId::try_from(alone.next_node).unwrap(), at(1, 1)),

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use ppsw_base::levels::BACKUP_LEVEL;
 use ppsw_proto::control as pb;
 use ppsw_spool::group::Reply;
-use prost::Message;
 
-use super::{Locks, State, certificates, dkim};
+use super::{Locks, Refusal, State, certificates, dkim, value_reply};
 
 impl State {
     /// Returns the parts with secrets, which are still encrypted for this cluster.
@@ -20,27 +19,31 @@ impl State {
             https_domains: self
                 .https_domains
                 .values()
-                .map(|it| pb::HttpsDomain::clone(it))
+                .map(|domain| pb::HttpsDomain::clone(domain))
                 .collect(),
         }
     }
 
-    pub(super) fn record_backup(&mut self, record: pb::RecordBackup) -> Result<(), String> {
+    pub(super) fn record_backup(&mut self, record: pb::RecordBackup) -> Result<(), Refusal> {
         self.require_level(BACKUP_LEVEL)?;
         self.backup_ms = record.at_ms;
         Ok(())
     }
 
+    /// Replaces the secrets and locks by those of a backup, and activates its files if it has any.
     pub(super) fn restore(&mut self, restore: pb::Restore) -> Reply {
-        if let Err(why) = self.require_level(BACKUP_LEVEL) {
-            return Reply::Refused(why);
+        if let Err(refusal) = self.require_level(BACKUP_LEVEL) {
+            return refusal.into();
         }
-        if let (Some(activate), Some(relist)) = (restore.activate, restore.relist) {
+
+        if let Some(activate) = restore.activate
+            && let Some(relist) = restore.relist
+        {
             if let Some(done) = self.versions.find_done(&activate.id) {
-                return Reply::Value(done.encode_to_vec().into());
+                return value_reply(&done);
             }
-            if let Err(why) = self.check_relist(Some(&relist), &[]) {
-                return Reply::Refused(why);
+            if let Err(refusal) = self.check_relist(Some(&relist), &[]) {
+                return refusal.into();
             }
             if let refused @ Reply::Refused(_) = self.activate(activate) {
                 return refused;
@@ -48,24 +51,34 @@ impl State {
             Arc::make_mut(&mut self.versions).relist(&relist);
             Arc::make_mut(&mut self.journal).clear();
         }
-        let secrets = restore.secrets.unwrap_or_default();
+
+        self.restore_secrets(restore.secrets.unwrap_or_default());
+        self.locks = Locks::new(restore.locks);
+        value_reply(&pb::Activated {
+            generation: self.versions.generation,
+            version: self.versions.active,
+        })
+    }
+
+    fn restore_secrets(&mut self, mut secrets: pb::StoredSecrets) {
         self.dkim_keys = dkim::from_proto(secrets.dkim_keys);
         // Without a secret, the backup has nothing that depends on one.
         if !secrets.path_secrets.is_empty() {
             self.path_secrets = Arc::new(secrets.path_secrets);
         }
         self.restore_grants(secrets.grants);
+
         // Fetches that are running now must not count for the restored settings.
-        let setting = self.revision + 1;
-        let domain =
-            |it: pb::HttpsDomain| (it.domain.clone(), Arc::new(pb::HttpsDomain { setting, ..it }));
-        self.https_domains = secrets.https_domains.into_iter().map(domain).collect();
-        let certificate =
-            |it: pb::ServerCertificate| pb::ServerCertificate { serial: setting, ..it };
-        self.certificates =
-            certificates::from_proto(secrets.certificates.into_iter().map(certificate).collect());
-        self.locks = Locks::new(restore.locks);
-        let (generation, version) = (self.versions.generation, self.versions.active);
-        Reply::Value(pb::Activated { generation, version }.encode_to_vec().into())
+        let new_revision = self.revision + 1;
+        self.https_domains.clear();
+        for mut domain in secrets.https_domains {
+            domain.setting = new_revision;
+            self.https_domains.insert(domain.domain.clone(), Arc::new(domain));
+        }
+
+        for certificate in &mut secrets.certificates {
+            certificate.serial = new_revision;
+        }
+        self.certificates = certificates::from_proto(secrets.certificates);
     }
 }

@@ -1,4 +1,4 @@
-//! Hashes of blobs.
+//! Hashes of blobs. A blob is the content of a policy or table file, stored under its hash.
 
 use std::{fmt, str::FromStr};
 

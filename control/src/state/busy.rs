@@ -6,31 +6,34 @@ use ppsw_proto::control as pb;
 
 use super::overview::Reports;
 
-/// Senders of each kind that are shown.
+/// How many senders of each kind are shown.
 const SHOWN_MAX: usize = 10;
 
 /// Returns the busiest senders of the cluster.
 pub(crate) fn busy_senders(reports: &Reports) -> pb::BusySenders {
     let busy: Vec<&pb::BusySenders> = reports.values().filter_map(|r| r.busy.as_ref()).collect();
-    let all = |of: fn(&pb::BusySenders) -> &Vec<pb::BusySender>| {
-        let mut sums = BTreeMap::<&str, u64>::new();
-        for sender in busy.iter().flat_map(|busy| of(busy)) {
-            *sums.entry(&sender.name).or_default() += sender.recipients;
-        }
-        let mut sums: Vec<_> = sums
-            .into_iter()
-            .map(|(name, recipients)| pb::BusySender { name: name.to_owned(), recipients })
-            .collect();
-        // Stable: equal ones stay in the order of their names.
-        sums.sort_by_key(|sender| std::cmp::Reverse(sender.recipients));
-        sums.truncate(SHOWN_MAX);
-        sums
-    };
     pb::BusySenders {
-        users: all(|busy| &busy.users),
-        senders: all(|busy| &busy.senders),
-        clients: all(|busy| &busy.clients),
+        users: busiest(busy.iter().flat_map(|node| &node.users)),
+        senders: busiest(busy.iter().flat_map(|node| &node.senders)),
+        clients: busiest(busy.iter().flat_map(|node| &node.clients)),
     }
+}
+
+/// Adds up the recipients of each name, and returns the names with the most.
+fn busiest<'a>(senders: impl Iterator<Item = &'a pb::BusySender>) -> Vec<pb::BusySender> {
+    let mut sums = BTreeMap::<&str, u64>::new();
+    for sender in senders {
+        *sums.entry(&sender.name).or_default() += sender.recipients;
+    }
+
+    let mut ranking: Vec<_> = sums
+        .into_iter()
+        .map(|(name, recipients)| pb::BusySender { name: name.to_owned(), recipients })
+        .collect();
+    // The sort is stable, so senders with equal counts stay in the order of their names.
+    ranking.sort_by_key(|sender| std::cmp::Reverse(sender.recipients));
+    ranking.truncate(SHOWN_MAX);
+    ranking
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! TLS certificates that all nodes show to mail clients, and when those from ACME are renewed.
+//! TLS certificates that all nodes present to mail clients, and when those from ACME are renewed.
+//!
+//! Each entry has an `active` certificate, which is in use, and may have a `next` one, which waits
+//! until it can be used, for example until its TLSA records are published.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,12 +10,12 @@ use ppsw_proto::control as pb;
 use ppsw_spool::group::Reply;
 use prost::Message as _;
 
-use super::{State, check_text};
+use super::{Refusal, State, check_text, value_reply};
 
 /// All certificates must fit into the one entry that restores a backup.
 const CERTIFICATES_MAX: usize = 32;
 
-/// Size of a certificate with its successor, keys and settings.
+/// The largest size of a certificate together with its successor, keys and settings.
 const CERTIFICATE_BYTES_MAX: usize = 64 << 10;
 
 /// The certificates by their first name.
@@ -34,28 +37,36 @@ pub fn names(certificate: &pb::ServerCertificate) -> impl Iterator<Item = &Strin
 pub fn order_ms(certificate: &pb::ServerCertificate) -> Option<u64> {
     let acme = certificate.acme.as_ref()?;
     let active = certificate.active.as_ref().filter(|_| acme.issued);
-    let due = certificate.next.as_ref().or(active).map_or(0, |newest| renewal_ms(acme, newest));
-    let due = held_over(certificate).map_or(due, |active| due.min(renewal_ms(acme, active)));
+    let newest = certificate.next.as_ref().or(active);
+    let mut due = newest.map_or(0, |newest| renewal_ms(acme, newest));
+    if let Some(active) = awaiting_key_rollover(certificate) {
+        due = due.min(renewal_ms(acme, active));
+    }
     Some(due.max(acme.retry_ms))
 }
 
-/// Returns the active certificate if it is due for a renewal with its own key, because the new key cannot be used yet.
+/// Returns the active certificate if it is due for a renewal with its own key, because the new key
+/// cannot be used yet.
 #[must_use]
 pub fn due_with_old_key(
     certificate: &pb::ServerCertificate,
     now_ms: u64,
 ) -> Option<&pb::IssuedCertificate> {
     let acme = certificate.acme.as_ref()?;
-    held_over(certificate).filter(|active| renewal_ms(acme, active) <= now_ms)
+    awaiting_key_rollover(certificate).filter(|active| renewal_ms(acme, active) <= now_ms)
 }
 
-/// Returns the active certificate if its successor has another key, and waits for TLSA records with no end in sight.
-fn held_over(certificate: &pb::ServerCertificate) -> Option<&pb::IssuedCertificate> {
-    let (active, next) = certificate.active.as_ref().zip(certificate.next.as_ref())?;
+/// Returns the active certificate if its successor has another key, and still waits for TLSA
+/// records, so that no time for the switch has been set.
+fn awaiting_key_rollover(certificate: &pb::ServerCertificate) -> Option<&pb::IssuedCertificate> {
+    let active = certificate.active.as_ref()?;
+    let next = certificate.next.as_ref()?;
     let is_blocked = !certificate.waits_for.is_empty() && certificate.use_from_ms == 0;
-    (is_blocked && active.key_sha256 != next.key_sha256).then_some(active)
+    if is_blocked && active.key_sha256 != next.key_sha256 { Some(active) } else { None }
 }
 
+/// Returns when a certificate is due for renewal: at the configured time before it expires, or else
+/// with a third of its lifetime left. The CA may suggest an earlier time.
 fn renewal_ms(acme: &pb::AcmeRenewal, issued: &pb::IssuedCertificate) -> u64 {
     let lifetime = issued.expires_ms.saturating_sub(issued.valid_from_ms);
     let wanted = acme.settings.as_ref().map_or(0, |settings| settings.renew_before_ms);
@@ -71,26 +82,31 @@ fn renewal_ms(acme: &pb::AcmeRenewal, issued: &pb::IssuedCertificate) -> u64 {
 /// Says what the next certificate waits for, and how to end the wait if `--force` can.
 #[must_use]
 pub fn waiting(certificate: &pb::ServerCertificate, now_ms: u64) -> String {
-    let is_valid =
-        |next: &pb::IssuedCertificate| (next.valid_from_ms..next.expires_ms).contains(&now_ms);
-    let can_force = certificate.acme.is_none() && certificate.next.as_ref().is_some_and(is_valid);
+    let is_next_valid = certificate
+        .next
+        .as_ref()
+        .is_some_and(|next| (next.valid_from_ms..next.expires_ms).contains(&now_ms));
+    let can_force = certificate.acme.is_none() && is_next_valid;
     let hint = if can_force { " (`ppswctl certificates set --force` does not wait)" } else { "" };
     format!("waits for {}{hint}", certificate.waits_for)
 }
 
-/// Describes a certificate for `ppswctl status`. One that the cluster renews needs attention only if it has a problem.
+/// Whether at most a tenth of a certificate's lifetime is left.
+fn is_overdue(issued: &pb::IssuedCertificate, now_ms: u64) -> bool {
+    let lifetime = issued.expires_ms.saturating_sub(issued.valid_from_ms);
+    now_ms >= issued.expires_ms - lifetime / 10
+}
+
+/// Describes a certificate for `ppswctl status`. One that the cluster renews needs attention only
+/// if it has a problem.
 fn info(certificate: &pb::ServerCertificate, now_ms: u64) -> pb::CertificateInfo {
     let pb::ServerCertificate { name, active, waits_for, acme, .. } = certificate;
     let error = acme.as_ref().map_or("", |acme| acme.error.as_str());
-    let is_overdue = |active: &pb::IssuedCertificate| {
-        let lifetime = active.expires_ms.saturating_sub(active.valid_from_ms);
-        now_ms >= active.expires_ms - lifetime / 10
-    };
     let problem = if !error.is_empty() {
         format!("the order of a certificate for {name} has failed: {error}")
     } else if !waits_for.is_empty() {
         format!("the new certificate of {name} {}", waiting(certificate, now_ms))
-    } else if acme.is_some() && active.as_ref().is_some_and(is_overdue) {
+    } else if acme.is_some() && active.as_ref().is_some_and(|active| is_overdue(active, now_ms)) {
         format!("the certificate of {name} has not been renewed in time")
     } else {
         String::new()
@@ -108,11 +124,13 @@ impl State {
         self.certificates.values().map(|certificate| info(certificate, now_ms)).collect()
     }
 
+    /// Stores or removes a certificate, unless it has changed since the sender read it.
     pub(super) fn put_certificate(&mut self, put: pb::PutCertificate) -> Reply {
         let pb::PutCertificate { name, replaces, certificate } = put;
-        if let Err(why) = self.require_level(CERTIFICATE_LEVEL) {
-            return Reply::Refused(why);
+        if let Err(refusal) = self.require_level(CERTIFICATE_LEVEL) {
+            return refusal.into();
         }
+
         let present = self.certificates.get(&name);
         let serial = present.map_or(0, |present| present.serial);
         let new =
@@ -122,43 +140,41 @@ impl State {
             return Reply::Done;
         }
         if replaces != serial {
-            return Reply::Value(
-                pb::PutCertificateResult { outdated: true }.encode_to_vec().into(),
-            );
+            return value_reply(&pb::PutCertificateResult { outdated: true });
         }
+
         let Some(new) = new else {
             Arc::make_mut(&mut self.certificates).remove(&name);
             return Reply::Done;
         };
-        if let Err(why) = self.check_certificate(&new) {
-            return Reply::Refused(why);
+        if let Err(refusal) = self.check_certificate(&new) {
+            return refusal.into();
         }
         let new = pb::ServerCertificate { serial: self.revision + 1, ..new };
         Arc::make_mut(&mut self.certificates).insert(name, new);
         Reply::Done
     }
 
-    fn check_certificate(&self, new: &pb::ServerCertificate) -> Result<(), String> {
+    fn check_certificate(&self, new: &pb::ServerCertificate) -> Result<(), Refusal> {
         check_text("a name", &new.name)?;
         let bytes = new.encoded_len();
         if bytes > CERTIFICATE_BYTES_MAX {
-            return Err(format!(
-                "expected at most {CERTIFICATE_BYTES_MAX} bytes of certificates and keys for {}, found {bytes}",
-                new.name
-            ));
+            return Err(Refusal::CertificateTooLarge {
+                name: new.name.clone(),
+                bytes,
+                max: CERTIFICATE_BYTES_MAX,
+            });
         }
         let others = Vec::from_iter(self.certificates.values().filter(|it| it.name != new.name));
         if others.len() >= CERTIFICATES_MAX {
-            return Err(format!(
-                "the cluster has {CERTIFICATES_MAX} certificates, and no more are allowed: give each one several names"
-            ));
+            return Err(Refusal::TooManyCertificates { max: CERTIFICATES_MAX });
         }
         for other in others {
             if let Some(taken) = names(new).find(|name| names(other).any(|it| it == *name)) {
-                return Err(format!(
-                    "{taken} belongs to the certificate of {}: name that one first to replace it, or remove it",
-                    other.name
-                ));
+                return Err(Refusal::CertificateNameTaken {
+                    name: taken.clone(),
+                    owner: other.name.clone(),
+                });
             }
         }
         Ok(())
@@ -172,9 +188,13 @@ mod tests {
 
     fn issued(names: &[&str]) -> pb::ServerCertificate {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
-        let active =
-            pb::IssuedCertificate { names, valid_from_ms: 100, expires_ms: 190, ..<_>::default() };
-        pb::ServerCertificate { active: Some(active), ..<_>::default() }
+        let active = pb::IssuedCertificate {
+            names,
+            valid_from_ms: 100,
+            expires_ms: 190,
+            ..Default::default()
+        };
+        pb::ServerCertificate { active: Some(active), ..Default::default() }
     }
 
     fn put(state: &mut State, name: &str, replaces: u64, names: &[&str]) -> Reply {
@@ -205,10 +225,10 @@ mod tests {
             valid_from_ms: 150,
             expires_ms: 240,
             key_sha256: vec![1_u8].into(),
-            ..<_>::default()
+            ..Default::default()
         };
         let mut certificate = pb::ServerCertificate {
-            acme: Some(pb::AcmeRenewal { issued: true, ..<_>::default() }),
+            acme: Some(pb::AcmeRenewal { issued: true, ..Default::default() }),
             next: Some(next),
             waits_for: "the record".to_owned(),
             ..issued(&["a"])
@@ -229,7 +249,7 @@ mod tests {
     #[test]
     fn ca_can_bring_a_renewal_forward_but_not_postpone_it() {
         let mut certificate = issued(&["a"]);
-        certificate.acme = Some(pb::AcmeRenewal { issued: true, ..<_>::default() });
+        certificate.acme = Some(pb::AcmeRenewal { issued: true, ..Default::default() });
         for (suggested, expected) in [(120, 120), (500, 160)] {
             certificate.active.as_mut().unwrap().suggested_renewal_ms = suggested;
             assert_eq!(order_ms(&certificate), Some(expected));
@@ -239,8 +259,9 @@ mod tests {
     #[test]
     fn renewal_is_due_in_time_and_reported_when_it_is_late() {
         let with = |is_issued, renew_before_ms, retry_ms| {
-            let settings = Some(pb::AcmeSettings { renew_before_ms, ..<_>::default() });
-            let acme = pb::AcmeRenewal { settings, issued: is_issued, retry_ms, ..<_>::default() };
+            let settings = Some(pb::AcmeSettings { renew_before_ms, ..Default::default() });
+            let acme =
+                pb::AcmeRenewal { settings, issued: is_issued, retry_ms, ..Default::default() };
             pb::ServerCertificate { acme: Some(acme), ..issued(&["a"]) }
         };
         assert_eq!(order_ms(&issued(&["a"])), None);

@@ -1,11 +1,11 @@
 //! Judges the wall clock of a node by those of the other members.
 
-/// Clocks that differ by more milliseconds than this disagree. Nothing in the cluster needs a closer match.
-pub(crate) const FAR_MS: u64 = 60_000;
+/// Clocks that differ by more than this disagree. Nothing in the cluster needs a closer match.
+pub(crate) const SKEW_MAX_MS: u64 = 60_000;
 
 /// The verdict of a comparison on this node's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum ClockVerdict {
     /// A majority of the members has about the same time.
     Confirmed,
     /// A majority agrees on another time.
@@ -18,31 +18,44 @@ pub(crate) enum Verdict {
 /// The result of one comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Comparison {
-    /// `None`: too few have answered to decide, but nobody disagrees.
-    pub(crate) verdict: Option<Verdict>,
+    /// This is `None` if nobody disagrees, but too few members have answered to decide.
+    pub(crate) verdict: Option<ClockVerdict>,
     /// How far this node's clock is ahead of the median.
     pub(crate) offset_ms: i64,
 }
 
-/// `ahead` says how far this node's clock is ahead of each other member that has answered.
+/// Compares the clocks of a cluster that has `members` nodes. `ahead` holds the milliseconds by
+/// which this node's clock is ahead of each other member that has answered.
 pub(crate) fn compare(ahead: &[i64], members: usize) -> Comparison {
-    let mut all: Vec<i64> = ahead.iter().copied().chain([0]).collect();
-    all.sort_unstable();
-    let near = |time: i64| all.iter().filter(|other| other.abs_diff(time) <= FAR_MS).count();
-    let has_majority = |time: i64| 2 * near(time) > members;
-    let verdict = if has_majority(0) {
-        Some(Verdict::Confirmed)
-    } else if ahead.iter().copied().any(has_majority) {
-        Some(Verdict::Wrong)
+    // This node takes part with an offset of 0.
+    let mut offsets: Vec<i64> = ahead.iter().copied().chain([0]).collect();
+    offsets.sort_unstable();
+
+    let majority = members / 2 + 1;
+    let agreeing = count_near(&offsets, 0);
+    let verdict = if agreeing >= majority {
+        Some(ClockVerdict::Confirmed)
+    } else if ahead.iter().any(|offset| count_near(&offsets, *offset) >= majority) {
+        Some(ClockVerdict::Wrong)
+    } else if agreeing < offsets.len() {
+        Some(ClockVerdict::InDoubt)
     } else {
-        (near(0) < all.len()).then_some(Verdict::InDoubt)
+        None
     };
-    Comparison { verdict, offset_ms: all[(all.len() - 1) / 2].midpoint(all[all.len() / 2]) }
+
+    let lower_median = offsets[(offsets.len() - 1) / 2];
+    let upper_median = offsets[offsets.len() / 2];
+    Comparison { verdict, offset_ms: lower_median.midpoint(upper_median) }
+}
+
+/// Counts the clocks that agree with the one at `offset`.
+fn count_near(offsets: &[i64], offset: i64) -> usize {
+    offsets.iter().filter(|other| other.abs_diff(offset) <= SKEW_MAX_MS).count()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Verdict::*, *};
+    use super::{ClockVerdict::*, *};
 
     #[test]
     fn only_a_majority_decides() {

@@ -1,7 +1,7 @@
 //! Credentials of operators, and replacements of the CA.
 //!
-//! A revocation applies to a name and a time: all certificates of this name that were made before are refused. So it also
-//! ends certificates that the control group has never seen.
+//! A revocation consists of a name and a time, and refuses all certificates of this name that were
+//! made until then. So it also ends certificates that the control group has never seen.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,31 +10,36 @@ use std::{
 
 use ppsw_proto::control as pb;
 
-use super::{State, check_text, no_node};
+use super::{Refusal, State, check_text};
 use crate::limits;
 
-/// Credentials that are remembered until they expire.
+/// The most credentials that the state can hold. Each stays at least until it expires.
 const CREDENTIALS_MAX: usize = 1_000;
 
-/// Names and roles of the credentials that `ppswd init` makes. They are listed before anybody has used them.
-const OF_INIT: [(&str, &str); 2] = [("admin", "admin"), ("viewer", "viewer")];
+/// Names and roles of the credentials from `ppswd init`, which are listed even before their use.
+const INITIAL_CREDENTIALS: [(&str, &str); 2] = [("admin", "admin"), ("viewer", "viewer")];
 
 /// Creator of credentials that were made on a node, without the control group.
 pub(crate) const MADE_ON_A_NODE: &str = "ppswd";
 
-/// A credential for less than this time is meant to end, so nobody is warned of it.
-const SHORT_MS: u64 = 90 * 24 * 3600 * 1000;
+/// A credential with a shorter lifetime is meant to be temporary, so its expiry causes no warning.
+const SHORT_LIVED_MS: u64 = 90 * 24 * 3600 * 1000;
 
 /// Returns the key of a credential in [`State::credentials`].
 pub(super) fn key(credential: &pb::Credential) -> (String, u64) {
     (credential.name.clone(), credential.created_ms)
 }
 
+fn has_expired(credential: &pb::Credential, now_ms: u64) -> bool {
+    credential.expires_ms > 0 && credential.expires_ms <= now_ms
+}
+
 impl State {
     /// Returns when certificates of a name were last revoked. Those made until then are refused.
     #[must_use]
     pub fn revoked_at(&self, name: &str) -> Option<u64> {
-        let (first, last) = ((name.to_owned(), 0), (name.to_owned(), u64::MAX));
+        let first = (name.to_owned(), 0);
+        let last = (name.to_owned(), u64::MAX);
         let revoked = self.credentials.range(first..=last).map(|(_, known)| known.revoked_ms);
         revoked.max().filter(|at| *at > 0)
     }
@@ -56,7 +61,7 @@ impl State {
     #[must_use]
     pub fn list_credentials(&self, now_ms: u64) -> Vec<pb::Credential> {
         let original = self.authorities.first().filter(|ca| ca.link.is_empty());
-        let made_by_init = OF_INIT.iter().filter(|(name, _)| {
+        let made_by_init = INITIAL_CREDENTIALS.iter().filter(|(name, _)| {
             let known = self.credentials.keys().any(|(known, _)| known == name);
             !known && (self.authorities.is_empty() || original.is_some())
         });
@@ -67,18 +72,19 @@ impl State {
             authority: original.map(|ca| ca.name.clone()).unwrap_or_default(),
             ..pb::Credential::default()
         });
-        let all = made_by_init.chain(self.credentials.values().cloned());
-        let mut all: Vec<_> = all
-            .map(|known| pb::Credential { state: self.word(&known, now_ms).to_owned(), ..known })
-            .collect();
+
+        let mut all: Vec<_> = made_by_init.chain(self.credentials.values().cloned()).collect();
+        for credential in &mut all {
+            credential.state = self.credential_state(credential, now_ms).to_owned();
+        }
         all.sort_by_key(key);
         all
     }
 
-    fn word(&self, credential: &pb::Credential, now_ms: u64) -> &'static str {
+    fn credential_state(&self, credential: &pb::Credential, now_ms: u64) -> &'static str {
         if credential.revoked_ms > 0 {
             "revoked"
-        } else if credential.expires_ms > 0 && credential.expires_ms <= now_ms {
+        } else if has_expired(credential, now_ms) {
             "expired"
         } else if !self.trusts(&credential.authority) {
             "retired"
@@ -87,18 +93,18 @@ impl State {
         }
     }
 
-    /// Returns when credentials expire. Of several with one name, only the newest counts, because it replaces the others.
+    /// Returns when credentials expire. Only the newest of a name counts, as it replaces the rest.
     #[must_use]
     pub fn expiring_credentials(&self) -> Vec<pb::CertificateInfo> {
-        let used = |known: &&pb::Credential| known.revoked_ms == 0 && self.trusts(&known.authority);
         let newest: BTreeMap<&str, &pb::Credential> = self
             .credentials
             .values()
-            .filter(used)
+            .filter(|known| known.revoked_ms == 0 && self.trusts(&known.authority))
             .map(|known| (known.name.as_str(), known))
             .collect();
         let lasting = newest.into_values().filter(|known| {
-            known.expires_ms > 0 && known.expires_ms.saturating_sub(known.created_ms) >= SHORT_MS
+            known.expires_ms > 0
+                && known.expires_ms.saturating_sub(known.created_ms) >= SHORT_LIVED_MS
         });
         lasting
             .map(|known| pb::CertificateInfo {
@@ -115,51 +121,48 @@ impl State {
         &self,
         now_ms: u64,
         ends: impl Fn(&pb::Credential) -> bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), Refusal> {
         let mut admins = self.list_credentials(now_ms);
         admins.retain(|known| known.role == "admin" && known.state == "valid");
-        let Some(last) = admins.last().filter(|_| admins.iter().all(ends)) else { return Ok(()) };
-        Err(format!(
-            "this would end {}, the last valid admin credential: create another one first (`ppswctl credentials create NAME \
-             --role admin`), or use --force. After that, only root on a node can make one (`ppswd credentials`)",
-            last.name
-        ))
+        match admins.last() {
+            Some(last) if admins.iter().all(ends) => Err(Refusal::LastAdmin(last.name.clone())),
+            _ => Ok(()),
+        }
     }
 
-    /// Refuses to retire a CA if no administrator would be left. The state machine cannot do that, because older nodes
-    /// would apply a command that newer ones refuse.
-    pub(crate) fn check_retirement(&self, retire: &pb::RetireAuthority) -> Result<(), String> {
-        let (Some(new), false) = (self.authorities.last(), retire.force) else { return Ok(()) };
+    /// Refuses to retire a CA if no administrator would be left. The state machine cannot check
+    /// this, because older nodes would apply a command that newer ones refuse.
+    pub(crate) fn check_retirement(&self, retire: &pb::RetireAuthority) -> Result<(), Refusal> {
+        if retire.force {
+            return Ok(());
+        }
+        let Some(new) = self.authorities.last() else { return Ok(()) };
         let remains = self.check_admin_remains(retire.at_ms, |known| known.authority != new.name);
-        remains.map_err(|why| match self.clone().retire_authority(retire) {
-            Ok(()) => why,
-            Err(other) => format!("{other}. Besides, {why}"),
-        })
+        let Err(last_admin) = remains else { return Ok(()) };
+
+        // A trial on a copy shows whether there is a second reason to report.
+        match self.clone().retire_authority(retire) {
+            Ok(()) => Err(last_admin),
+            Err(other) => Err(Refusal::Both(Box::new(other), Box::new(last_admin))),
+        }
     }
 
-    pub(super) fn add_credential(&mut self, add: pb::AddCredential) -> Result<(), String> {
+    pub(super) fn add_credential(&mut self, add: pb::AddCredential) -> Result<(), Refusal> {
         let Some(credential) = add.credential else {
-            return Err("a command to add a credential without a credential".to_owned());
+            return Err(Refusal::Malformed("a command to add a credential without a credential"));
         };
         for text in [&credential.name, &credential.role, &credential.by, &credential.authority] {
             check_text("name", text)?;
         }
         if self.revoked_at(&credential.name).is_some_and(|at| credential.created_ms <= at) {
-            return Err(format!("the credential {} was revoked", credential.name));
+            return Err(Refusal::CredentialRevoked(credential.name));
         }
+
         let key = key(&credential);
         if self.credentials.len() >= CREDENTIALS_MAX && !self.credentials.contains_key(&key) {
-            let trusted: BTreeSet<String> =
-                self.authorities.iter().map(|ca| ca.name.clone()).collect();
-            let refused_anyway = |known: &pb::Credential| {
-                known.expires_ms > 0 && known.expires_ms <= add.at_ms
-                    || !trusted.is_empty() && !trusted.contains(&known.authority)
-            };
-            Arc::make_mut(&mut self.credentials).retain(|_, known| !refused_anyway(known));
+            self.forget_unusable_credentials(add.at_ms);
             if self.credentials.len() >= CREDENTIALS_MAX {
-                return Err(format!(
-                    "{CREDENTIALS_MAX} credentials have not expired yet, which is the maximum: use an existing one"
-                ));
+                return Err(Refusal::TooManyCredentials { max: CREDENTIALS_MAX });
             }
         }
         let credential = pb::Credential { state: String::new(), ..credential };
@@ -167,26 +170,30 @@ impl State {
         Ok(())
     }
 
+    /// Forgets the credentials that have expired or whose CA is retired. They are refused anyway.
+    fn forget_unusable_credentials(&mut self, now_ms: u64) {
+        let trusted: BTreeSet<String> = self.authorities.iter().map(|ca| ca.name.clone()).collect();
+        Arc::make_mut(&mut self.credentials).retain(|_, credential| {
+            let is_trusted = trusted.is_empty() || trusted.contains(&credential.authority);
+            is_trusted && !has_expired(credential, now_ms)
+        });
+    }
+
     pub(super) fn revoke_credential(
         &mut self,
         revoke: &pb::RevokeCredential,
-    ) -> Result<(), String> {
+    ) -> Result<(), Refusal> {
         let pb::RevokeCredential { name, by, at_ms, force } = revoke;
         check_text("name", by)?;
         let mut revoked = self.list_credentials(*at_ms);
         revoked.retain(|known| known.name == *name);
         if revoked.is_empty() && !force {
-            return Err(format!(
-                "there is no credential {name:?} that was made or used here: `ppswctl credentials list` shows all. To revoke one \
-                 that root made on a node and that was never used, add --force"
-            ));
+            return Err(Refusal::UnknownCredential(name.clone()));
         }
         if revoked.is_empty() {
             check_text("name", name)?;
             if self.credentials.len() >= CREDENTIALS_MAX {
-                return Err(format!(
-                    "{CREDENTIALS_MAX} credentials are known, which is the maximum"
-                ));
+                return Err(Refusal::NoRoomForRevocation { max: CREDENTIALS_MAX });
             }
             let by = MADE_ON_A_NODE.to_owned();
             let unused = pb::Credential { name: name.clone(), by, ..pb::Credential::default() };
@@ -195,6 +202,7 @@ impl State {
         if !force {
             self.check_admin_remains(*at_ms, |known| known.name == *name)?;
         }
+
         let credentials = Arc::make_mut(&mut self.credentials);
         for mut known in revoked {
             known.revoked_ms = known.created_ms.max(*at_ms);
@@ -205,33 +213,30 @@ impl State {
         Ok(())
     }
 
+    /// Begins to replace the CA. Both CAs are trusted until the old one is retired.
     pub(super) fn replace_authority(
         &mut self,
         replace: pb::ReplaceAuthority,
-    ) -> Result<(), String> {
-        let (Some(old), Some(new)) = (replace.old, replace.new) else {
-            return Err("a command to replace the CA without two CAs".to_owned());
+    ) -> Result<(), Refusal> {
+        let Some((old, new)) = replace.old.zip(replace.new) else {
+            return Err(Refusal::Malformed("a command to replace the CA without two CAs"));
         };
+
         let last = self.authorities.last();
         if last.is_some_and(|last| last.name == new.name) {
             // The command was repeated after a lost answer.
             return Ok(());
         }
         if self.authorities.len() > 1 {
-            return Err(
-                "the CA is already being replaced: `ppswctl ca retire` completes that, or says what is missing"
-                    .to_owned(),
-            );
+            return Err(Refusal::CaBeingReplaced);
         }
         if last.is_some_and(|last| last.name != old.name) {
-            return Err(
-                "this node does not have the current CA yet: try again in a minute".to_owned()
-            );
+            return Err(Refusal::CaOutdated);
         }
         for ca in [&old, &new] {
             check_text("name", &ca.name)?;
             if ca.certificate.len() + ca.link.len() > limits::CA_PEM_BYTES_MAX {
-                return Err("the certificate of a CA is too long".to_owned());
+                return Err(Refusal::CaTooLong);
             }
         }
         let old = last.cloned().unwrap_or(old);
@@ -240,9 +245,10 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn adopt_authority(&mut self, adopt: &pb::AdoptAuthority) -> Result<(), String> {
+    /// Records that a node has a certificate of the new CA.
+    pub(super) fn adopt_authority(&mut self, adopt: &pb::AdoptAuthority) -> Result<(), Refusal> {
         if !self.members.contains_key(&adopt.node) {
-            return Err(no_node(adopt.node));
+            return Err(Refusal::UnknownNode(adopt.node));
         }
         if self.authorities.last().is_some_and(|ca| ca.name == adopt.authority) {
             self.adopted.insert(adopt.node);
@@ -250,14 +256,16 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn retire_authority(&mut self, retire: &pb::RetireAuthority) -> Result<(), String> {
+    /// Stops trusting the old CA, once no node and no credential depends on it.
+    pub(super) fn retire_authority(&mut self, retire: &pb::RetireAuthority) -> Result<(), Refusal> {
         let [old, new] = self.authorities.as_slice() else {
             // The command was repeated after a lost answer.
             return Ok(());
         };
         if old.name != retire.authority {
-            return Err("the CA was replaced again meanwhile".to_owned());
+            return Err(Refusal::CaReplacedAgain);
         }
+
         let missing: Vec<String> = self
             .members
             .keys()
@@ -265,11 +273,9 @@ impl State {
             .map(ToString::to_string)
             .collect();
         if !missing.is_empty() {
-            let nodes = missing.join(", ");
-            return Err(format!(
-                "node {nodes} has no certificate of the new CA yet, and could not come back without it: start it and try again in a few seconds, or remove it (`ppswctl node remove N --force`)"
-            ));
+            return Err(Refusal::CaNotAdopted { nodes: missing.join(", ") });
         }
+
         let (of_new, of_old): (Vec<_>, Vec<_>) = self
             .list_credentials(retire.at_ms)
             .into_iter()
@@ -280,12 +286,9 @@ impl State {
         ending.retain(|name| !replaced.contains(name));
         ending.dedup();
         if !ending.is_empty() && !retire.force {
-            return Err(format!(
-                "these credentials would stop working with the old CA: {}. Create new ones with the same names for those in use \
-                 (`ppswctl credentials create`), and use --force to invalidate the others",
-                ending.join(", ")
-            ));
+            return Err(Refusal::CredentialsNeedOldCa { names: ending.join(", ") });
         }
+
         // Every node has the new CA's key, or none on purpose.
         let new = pb::Authority { sealed_key: Default::default(), ..new.clone() };
         self.authorities = Arc::new(vec![new]);
@@ -313,7 +316,7 @@ mod tests {
             name: name.to_owned(),
             role: role.to_owned(),
             created_ms,
-            expires_ms: 2 * SHORT_MS,
+            expires_ms: 2 * SHORT_LIVED_MS,
             authority: authority.to_owned(),
             ..pb::Credential::default()
         };
@@ -346,7 +349,7 @@ mod tests {
         let (revoked, valid) = (("anna", "revoked"), ("anna", "valid"));
         let expected = [("admin", "valid"), revoked, valid, ("viewer", "valid")];
         assert_eq!(states(&state, 30), named(&expected));
-        assert_eq!(states(&state, 2 * SHORT_MS)[2].1, "expired");
+        assert_eq!(states(&state, 2 * SHORT_LIVED_MS)[2].1, "expired");
         // What nobody has used yet can be revoked, too.
         apply(&mut state, revoke("viewer", 40, false)).unwrap();
         let unknown = apply(&mut state, revoke("bert", 40, false)).unwrap_err();
@@ -375,7 +378,7 @@ mod tests {
         let mut state = cluster(1);
         apply(&mut state, add("anna", "admin", 10, "")).unwrap();
         apply(&mut state, add("anna", "admin", 20, "")).unwrap();
-        apply(&mut state, add("short", "admin", SHORT_MS + 1, "")).unwrap();
+        apply(&mut state, add("short", "admin", SHORT_LIVED_MS + 1, "")).unwrap();
         apply(&mut state, add("gone", "viewer", 10, "")).unwrap();
         apply(&mut state, revoke("gone", 30, false)).unwrap();
         let names: Vec<String> =
@@ -392,7 +395,7 @@ mod tests {
         assert!(apply(&mut state, add("one", "viewer", 1, "")).unwrap_err().contains("maximum"));
         apply(&mut state, add("c1", "viewer", 1, "")).unwrap();
         // Expired ones make room.
-        apply(&mut state, add("one", "viewer", 2 * SHORT_MS, "")).unwrap();
+        apply(&mut state, add("one", "viewer", 2 * SHORT_LIVED_MS, "")).unwrap();
         assert_eq!(state.credentials.len(), 1);
     }
 
@@ -421,7 +424,9 @@ mod tests {
         let mut state = cluster(1);
         let check = |state: &State, force| {
             let authority = "one".to_owned();
-            state.check_retirement(&pb::RetireAuthority { authority, at_ms: 50, force })
+            state
+                .check_retirement(&pb::RetireAuthority { authority, at_ms: 50, force })
+                .map_err(String::from)
         };
         apply(&mut state, add("admin", "admin", 10, "one")).unwrap();
         apply(&mut state, replace("one", "two")).unwrap();

@@ -1,20 +1,23 @@
 //! Keys that sign mail (DKIM), and the commands for them.
 //!
-//! A key waits until the DNS has its record. Then it signs, and replaces the key that signed before. That one stays in the
-//! list while mail with its signature may still be on the way.
+//! A key waits until the DNS has its record. Then it signs, and the key that signed before is
+//! retired. That one stays in the list while mail with its signature may still be on the way.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use ppsw_mail::canonical;
 use ppsw_proto::control as pb;
 
-use super::{State, check_text};
+use super::{Refusal, State, check_text};
 
-/// Keys of all domains together. A university has a few hundred domains.
+/// The most keys that all domains can have together. A university has a few hundred domains.
 const KEYS_MAX: usize = 1_000;
 
-/// How long the record of a retired key must stay in the DNS: other servers try for up to five days to deliver mail that
-/// it has signed.
+const SELECTOR_BYTES_MAX: usize = 100;
+const LABEL_BYTES_MAX: usize = 63;
+
+/// How long the record of a retired key must stay in the DNS. Other servers try for up to five days
+/// to deliver mail that it has signed.
 pub const RETIRED_KEY_MS: u64 = 7 * 24 * 3_600 * 1_000;
 
 /// All keys, by domain and selector.
@@ -35,23 +38,51 @@ pub const fn signs(key: &pb::DkimKey) -> bool {
 }
 
 /// Whether the record of a key may be removed from the DNS, so that the key is forgotten.
-const fn is_over(key: &pb::DkimKey, now_ms: u64) -> bool {
+const fn has_expired(key: &pb::DkimKey, now_ms: u64) -> bool {
     key.retired_ms > 0 && key.retired_ms.saturating_add(RETIRED_KEY_MS) <= now_ms
 }
 
 /// Whether this can be a selector: one or more labels of a domain name (RFC 6376 §3.1).
 #[must_use]
 pub fn is_selector(text: &str) -> bool {
-    let is_label = |label: &str| {
-        let inner =
-            label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_');
-        inner
-            && !label.is_empty()
-            && label.len() <= 63
-            && !label.starts_with('-')
-            && !label.ends_with('-')
-    };
-    text.len() <= 100 && text.split('.').all(is_label)
+    text.len() <= SELECTOR_BYTES_MAX && text.split('.').all(is_label)
+}
+
+fn is_label(label: &str) -> bool {
+    label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
+        && !label.is_empty()
+        && label.len() <= LABEL_BYTES_MAX
+        && !label.starts_with('-')
+        && !label.ends_with('-')
+}
+
+/// Checks that `key` can be added to `keys`. For each algorithm, a domain has at most one key that
+/// signs and one that waits. `rotate` says that the new key is meant to replace one that signs.
+fn check_new_key(keys: &DkimKeys, key: &pb::DkimKey, rotate: bool) -> Result<(), Refusal> {
+    check_text("name", &key.by)?;
+    if canonical(&key.domain) != key.domain || !is_selector(&key.selector) {
+        return Err(Refusal::Malformed("the key is not valid: update ppswctl"));
+    }
+
+    let domain = key.domain.clone();
+    let mut current = keys.values().filter(|known| {
+        known.domain == key.domain && known.algorithm == key.algorithm && known.retired_ms == 0
+    });
+    if let Some(waiting) = current.clone().find(|known| known.signing_ms == 0) {
+        return Err(Refusal::DkimKeyPending { domain, selector: waiting.selector.clone() });
+    }
+    match current.find(|known| signs(known)) {
+        Some(signing) if !rotate => {
+            return Err(Refusal::DkimKeyExists { domain, selector: signing.selector.clone() });
+        }
+        None if rotate => return Err(Refusal::NoDkimKey { domain }),
+        _ => {}
+    }
+
+    if keys.contains_key(&name(key)) {
+        return Err(Refusal::SelectorTaken { domain, selector: key.selector.clone() });
+    }
+    Ok(())
 }
 
 impl State {
@@ -59,70 +90,38 @@ impl State {
     #[must_use]
     pub fn list_dkim_keys(&self, now_ms: u64) -> Vec<pb::DkimKey> {
         let mut keys: Vec<_> =
-            self.dkim_keys.values().filter(|key| !is_over(key, now_ms)).cloned().collect();
+            self.dkim_keys.values().filter(|key| !has_expired(key, now_ms)).cloned().collect();
         keys.sort_by(|a, b| (&a.domain, a.created_ms).cmp(&(&b.domain, b.created_ms)));
         keys
     }
 
-    pub(super) fn add_dkim_keys(&mut self, add: pb::AddDkimKeys) -> Result<(), String> {
+    pub(super) fn add_dkim_keys(&mut self, add: pb::AddDkimKeys) -> Result<(), Refusal> {
         let Some(now_ms) = add.keys.first().map(|key| key.created_ms) else {
-            return Err("a command to add keys without a key".to_owned());
+            return Err(Refusal::Malformed("a command to add keys without a key"));
         };
         let mut keys = DkimKeys::clone(&self.dkim_keys);
-        keys.retain(|_, known| !is_over(known, now_ms));
+        keys.retain(|_, known| !has_expired(known, now_ms));
         for key in add.keys {
-            check_text("name", &key.by)?;
-            if canonical(&key.domain) != key.domain || !is_selector(&key.selector) {
-                return Err("the key is not valid: update ppswctl".to_owned());
-            }
-            let (domain, selector) = (&key.domain, &key.selector);
-            let same = |known: &&pb::DkimKey| {
-                known.domain == *domain && known.algorithm == key.algorithm && known.retired_ms == 0
-            };
-            let waiting = keys.values().filter(same).find(|known| known.signing_ms == 0);
-            let signing = keys.values().filter(same).find(|known| signs(known));
-            if let Some(waiting) = waiting {
-                return Err(format!(
-                    "the key {} of {domain} waits for its DNS record: publish it, or remove the key first",
-                    waiting.selector
-                ));
-            }
-            match signing {
-                Some(signing) if !add.rotate => {
-                    return Err(format!(
-                        "{domain} has the key {}: use `ppswctl dkim rotate` to replace it",
-                        signing.selector
-                    ));
-                }
-                None if add.rotate => {
-                    return Err(format!("{domain} has no key: use `ppswctl dkim add`"));
-                }
-                _ => {}
-            }
-            if keys.contains_key(&name(&key)) {
-                return Err(format!("{domain} has a key {selector}: choose another --selector"));
-            }
+            check_new_key(&keys, &key, add.rotate)?;
             keys.insert(name(&key), key);
         }
         if keys.len() > KEYS_MAX {
-            return Err(format!("expected at most {KEYS_MAX} keys: remove some"));
+            return Err(Refusal::TooManyDkimKeys { max: KEYS_MAX });
         }
         self.dkim_keys = Arc::new(keys);
         Ok(())
     }
 
-    /// The key signs from now on, and replaces others. It is no error if it does so already, or was removed.
-    pub(super) fn start_dkim_key(&mut self, start: pb::StartDkimKey) -> Result<(), String> {
+    /// Lets a waiting key sign, and retires its predecessor. Does nothing if the key has been
+    /// started before, or was removed.
+    pub(super) fn start_dkim_key(&mut self, start: pb::StartDkimKey) -> Result<(), Refusal> {
         let pb::StartDkimKey { domain, selector, at_ms } = start;
         let id = (domain, selector);
-        let Some(algorithm) = self
-            .dkim_keys
-            .get(&id)
-            .filter(|key| key.signing_ms == 0)
-            .map(|key| key.algorithm.clone())
-        else {
-            return Ok(());
+        let algorithm = match self.dkim_keys.get(&id) {
+            Some(key) if key.signing_ms == 0 => key.algorithm.clone(),
+            _ => return Ok(()),
         };
+
         for (name, key) in Arc::make_mut(&mut self.dkim_keys) {
             if *name == id {
                 key.signing_ms = at_ms;
@@ -133,12 +132,12 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn remove_dkim_keys(&mut self, remove: &pb::RemoveDkimKeys) -> Result<(), String> {
-        let removed = |key: &pb::DkimKey| {
-            key.domain == remove.domain
-                && (remove.selector.is_empty() || key.selector == remove.selector)
-        };
-        Arc::make_mut(&mut self.dkim_keys).retain(|_, key| !removed(key));
+    /// Removes one key of a domain, or all of them if the selector is empty.
+    pub(super) fn remove_dkim_keys(&mut self, remove: &pb::RemoveDkimKeys) -> Result<(), Refusal> {
+        Arc::make_mut(&mut self.dkim_keys).retain(|_, key| {
+            let is_selected = remove.selector.is_empty() || key.selector == remove.selector;
+            key.domain != remove.domain || !is_selected
+        });
         Ok(())
     }
 }

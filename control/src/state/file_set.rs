@@ -22,7 +22,7 @@ pub fn is_table_path(path: &str) -> bool {
     level_of(path).is_some() && is_path(path)
 }
 
-/// Returns the feature level from which on the table at this path can be changed. `None`: it is no table.
+/// Returns the feature level that is needed to change a table, or `None` if the path is no table.
 pub(crate) fn level_of(path: &str) -> Option<u32> {
     let parts: Vec<&str> = path.split('/').collect();
     match *parts.as_slice() {
@@ -49,25 +49,25 @@ pub(crate) fn is_history(path: &str) -> bool {
     owner_of(path).is_some() && path.ends_with("/history")
 }
 
-/// Whether only the cluster writes a table, so that a difference from the pushed version is no news to an operator.
+/// Whether only the cluster writes a table. Operators need not hear that such a table differs from
+/// the pushed version.
 #[must_use]
 pub fn is_bookkeeping(path: &str) -> bool {
-    let is_ours = |name: &&str| path.ends_with(*name);
-    let names = ["/history", "/bounces", "/tokens", "/records", "/origin"];
-    owner_of(path).is_some() && names.iter().any(is_ours)
+    let suffixes = ["/history", "/bounces", "/tokens", "/records", "/origin"];
+    owner_of(path).is_some() && suffixes.iter().any(|suffix| path.ends_with(suffix))
 }
 
-/// Whether a path is allowed in a version. Each part consists of `a-z 0-9 . _ -` and does not begin with a dot.
+/// Whether a path is allowed in a version. Each part must consist of `a-z 0-9 . _ -`, and must not
+/// begin with a dot.
 #[must_use]
 pub fn is_path(path: &str) -> bool {
-    let good = |part: &str| {
-        !part.is_empty()
-            && !part.starts_with('.')
-            && part.bytes().all(|b| {
-                b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'.' | b'_' | b'-')
-            })
-    };
-    path.len() <= limits::PATH_BYTES_MAX && path.split('/').all(good)
+    path.len() <= limits::PATH_BYTES_MAX && path.split('/').all(is_path_part)
+}
+
+fn is_path_part(part: &str) -> bool {
+    !part.is_empty()
+        && !part.starts_with('.')
+        && part.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'-'))
 }
 
 #[cfg(test)]

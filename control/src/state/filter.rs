@@ -1,4 +1,4 @@
-//! Filters for queued messages.
+//! Filters with which operators and standing rules select queued messages and their recipients.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -23,9 +23,9 @@ pub use cause::Cause;
 use client::Client;
 pub use pattern::Pattern;
 pub(crate) use pattern::comparable;
-pub(crate) use remembered::{Found, Remembered};
+pub(crate) use remembered::{Selection, Selections};
 
-/// Length of a wrong condition that is quoted in an error.
+/// How much of an invalid condition is quoted in an error.
 const SHOWN_BYTES: usize = 80;
 
 /// A parsed filter. Missing conditions match everything.
@@ -44,7 +44,7 @@ pub(crate) struct Filter {
     after: Option<UnixMs>,
     ids: BTreeSet<MessageId>,
     /// Only these recipients can match.
-    within: Option<Arc<Found>>,
+    within: Option<Arc<Selection>>,
     /// Mail of these users counts as held.
     locks: Locks,
     now: UnixMs,
@@ -56,6 +56,23 @@ enum StateCondition {
     Recipient(RecipientState),
 }
 
+impl StateCondition {
+    /// Parses the value of `--state`. An empty text means that there is no condition.
+    fn parse(text: &str) -> Result<Option<Self>, Status> {
+        let condition = match text {
+            "" => return Ok(None),
+            "queued" => Self::Message(MessageState::Queued),
+            "held" => Self::Message(MessageState::Held),
+            "new" => Self::Recipient(RecipientState::New),
+            "deferred" => Self::Recipient(RecipientState::Deferred),
+            "delivered" => Self::Recipient(RecipientState::Delivered),
+            "failed" => Self::Recipient(RecipientState::Failed),
+            other => return Err(Status::invalid_argument(unknown_state(other))),
+        };
+        Ok(Some(condition))
+    }
+}
+
 impl Filter {
     /// Parses the conditions of an operator.
     ///
@@ -65,46 +82,27 @@ impl Filter {
         Self::known(read(filter)?, now)
     }
 
-    /// Takes conditions that were parsed before, without changing them, so that stored rules keep their meaning.
+    /// Takes conditions that were parsed before as they are, so stored rules keep their meaning.
     ///
     /// # Errors
     /// If this version does not know the state or the format of the ids.
     pub(crate) fn known(filter: pb::QueueFilter, now: UnixMs) -> Result<Self, Status> {
-        let pattern = |text: Option<String>| {
-            text.filter(|text| !text.is_empty()).map(|text| Pattern::new(&text))
-        };
-        let age =
-            |ms: Option<u64>| ms.filter(|ms| *ms > 0).map(|ms| UnixMs(now.0.saturating_sub(ms)));
-        let state = match filter.state.as_deref().unwrap_or_default() {
-            "" => None,
-            "queued" => Some(StateCondition::Message(MessageState::Queued)),
-            "held" => Some(StateCondition::Message(MessageState::Held)),
-            "new" => Some(StateCondition::Recipient(RecipientState::New)),
-            "deferred" => Some(StateCondition::Recipient(RecipientState::Deferred)),
-            "delivered" => Some(StateCondition::Recipient(RecipientState::Delivered)),
-            "failed" => Some(StateCondition::Recipient(RecipientState::Failed)),
-            other => return Err(Status::invalid_argument(unknown_state(other))),
-        };
+        let state = StateCondition::parse(filter.state.as_deref().unwrap_or_default())?;
         let cause = filter.cause.as_deref().map(str::parse).transpose();
         let cause = cause.map_err(|why| Status::invalid_argument(format!("--cause: {why}")))?;
         let until = filter.received_until_ms.map(UnixMs);
-        let ids = filter.ids.iter().map(|text| {
-            text.parse().map_err(|_| {
-                Status::invalid_argument(format!(
-                    "expected a message id like 1vN3kq-000001-02, not `{text}`"
-                ))
-            })
-        });
+        let ids = filter.ids.iter().map(|text| parse_id(text));
+
         Ok(Self {
-            sender: pattern(filter.sender),
-            recipient: pattern(filter.recipient),
-            domain: pattern(filter.domain),
-            user: pattern(filter.user),
+            sender: stored_pattern(filter.sender),
+            recipient: stored_pattern(filter.recipient),
+            domain: stored_pattern(filter.domain),
+            user: stored_pattern(filter.user),
             client: filter.client.filter(|text| !text.is_empty()).map(|text| Client::new(&text)),
             state,
             cause,
-            before: age(filter.older_than_ms).into_iter().chain(until).min(),
-            after: age(filter.younger_than_ms),
+            before: time_ago(now, filter.older_than_ms).into_iter().chain(until).min(),
+            after: time_ago(now, filter.younger_than_ms),
             ids: ids.collect::<Result<_, Status>>()?,
             within: None,
             locks: Locks::default(),
@@ -118,12 +116,14 @@ impl Filter {
         Self { locks, ..self }
     }
 
+    /// Limits the filter to the recipients that an operator has confirmed.
     #[must_use]
-    pub(crate) fn within(self, within: Option<Arc<Found>>) -> Self {
+    pub(crate) fn within(self, within: Option<Arc<Selection>>) -> Self {
         Self { within, ..self }
     }
 
-    /// Whether the filter can find what it means in a partition. Another leader may have made the list of recipients.
+    /// Whether the filter can be applied to a partition. A selection covers only the partitions
+    /// that this node led when it was made.
     pub(crate) fn can_search(&self, partition: PartitionId) -> bool {
         self.within.as_ref().is_none_or(|found| found.partitions.contains(&partition))
     }
@@ -142,7 +142,8 @@ impl Filter {
         self.sender.is_some()
     }
 
-    /// Returns the open recipients of a class that match, with their causes and numbers. See [`Self::is_about_classes`].
+    /// Returns the open recipients of a class that match, with their causes and counts. This is
+    /// only correct if [`Self::is_about_classes`].
     pub(crate) fn recipients_in<'a>(
         &'a self,
         class: &'a Class,
@@ -161,7 +162,7 @@ impl Filter {
             let matches = has_state
                 && self.domain.as_ref().is_none_or(|p| p.matches(&recipients.domain))
                 && self.cause.is_none_or(|wanted| wanted == cause);
-            matches.then_some((recipients, cause, *count))
+            if matches { Some((recipients, cause, *count)) } else { None }
         })
     }
 
@@ -174,29 +175,40 @@ impl Filter {
         has_user && self.sender.as_ref().is_none_or(|p| p.matches(sender))
     }
 
-    /// Returns the ids to which the filter is limited. Empty: any message may match.
+    /// Returns the ids to which the filter is limited. If there are none, any message may match.
     pub(crate) fn ids(&self) -> Vec<MessageId> {
         self.ids.iter().copied().collect()
     }
 
     pub(crate) fn matches(&self, message: &QueuedMessage) -> bool {
         let envelope = &message.envelope;
-        (self.ids.is_empty() || self.ids.contains(&message.id))
+        let has_id = self.ids.is_empty() || self.ids.contains(&message.id);
+        has_id
             && self.matches_sender(&envelope.sender, &envelope.origin.authenticated)
             && self.client.as_ref().is_none_or(|client| client.matches(&envelope.origin))
             && self.before.is_none_or(|at| envelope.received <= at)
             && self.after.is_none_or(|at| envelope.received >= at)
-            && self.state.as_ref().is_none_or(|wanted| match wanted {
-                StateCondition::Message(state) => self.state_of(message) == *state,
-                StateCondition::Recipient(state) => {
-                    message.recipients.iter().any(|r| r.state == *state)
-                }
-            })
-            && (self.recipient.is_none()
-                && self.domain.is_none()
-                && self.cause.is_none()
-                && self.within.is_none()
-                || message.recipients.iter().any(|r| self.matches_recipient(message, r)))
+            && self.matches_state(message)
+            && self.matches_any_recipient(message)
+    }
+
+    fn matches_state(&self, message: &QueuedMessage) -> bool {
+        match &self.state {
+            None => true,
+            Some(StateCondition::Message(state)) => self.state_of(message) == *state,
+            Some(StateCondition::Recipient(state)) => {
+                message.recipients.iter().any(|recipient| recipient.state == *state)
+            }
+        }
+    }
+
+    fn matches_any_recipient(&self, message: &QueuedMessage) -> bool {
+        let has_no_condition = self.recipient.is_none()
+            && self.domain.is_none()
+            && self.cause.is_none()
+            && self.within.is_none();
+        has_no_condition
+            || message.recipients.iter().any(|recipient| self.matches_recipient(message, recipient))
     }
 
     fn state_of(&self, message: &QueuedMessage) -> MessageState {
@@ -206,22 +218,23 @@ impl Filter {
         }
     }
 
-    /// Returns the matching recipients of a message that are not finished. `None` if there are none.
+    /// Returns the numbers of a message's unfinished recipients that match, if there are any.
     pub(crate) fn open_recipients(&self, message: &QueuedMessage) -> Option<Vec<u32>> {
         if !self.matches(message) {
             return None;
         }
-        let is_meant = |attempt: &Attempt| {
-            let state = match &self.state {
-                Some(StateCondition::Recipient(state)) => attempt.state == *state,
+
+        let mut numbers = Vec::new();
+        for (number, recipient) in (0_u32..).zip(&message.recipients) {
+            let has_state = match &self.state {
+                Some(StateCondition::Recipient(state)) => recipient.state == *state,
                 _ => true,
             };
-            attempt.is_open() && state && self.matches_recipient(message, attempt)
-        };
-        let numbered = (0_u32..).zip(&message.recipients);
-        let meant: Vec<u32> =
-            numbered.filter(|(_, attempt)| is_meant(attempt)).map(|(number, _)| number).collect();
-        (!meant.is_empty()).then_some(meant)
+            if recipient.is_open() && has_state && self.matches_recipient(message, recipient) {
+                numbers.push(number);
+            }
+        }
+        if numbers.is_empty() { None } else { Some(numbers) }
     }
 
     /// Returns why an open recipient waits.
@@ -241,56 +254,88 @@ impl Filter {
     }
 }
 
+fn stored_pattern(text: Option<String>) -> Option<Pattern> {
+    text.filter(|text| !text.is_empty()).map(|text| Pattern::new(&text))
+}
+
+/// Turns an age into a time of reception. An age of 0 means that there is no condition.
+fn time_ago(now: UnixMs, age_ms: Option<u64>) -> Option<UnixMs> {
+    let age_ms = age_ms.filter(|ms| *ms > 0)?;
+    Some(UnixMs(now.0.saturating_sub(age_ms)))
+}
+
+fn parse_id(text: &str) -> Result<MessageId, Status> {
+    text.parse().map_err(|_| {
+        Status::invalid_argument(format!(
+            "expected a message id like 1vN3kq-000001-02, not `{text}`"
+        ))
+    })
+}
+
 /// Parses the conditions of an operator into a form that nodes of all versions understand.
 ///
 /// # Errors
 /// If a condition is empty or cannot match anything.
 pub(crate) fn read(filter: Option<pb::QueueFilter>) -> Result<pb::QueueFilter, Status> {
     let filter = filter.unwrap_or_default();
-    let sender = given("sender", filter.sender, Pattern::sender)?;
-    let recipient = given("recipient", filter.recipient, Pattern::recipient)?;
-    let domain = given("domain", filter.domain, Pattern::domain)?;
-    let user = given("user", filter.user, Pattern::user_or_nobody)?;
-    let client = given("client", filter.client, Pattern::client)?;
-    let wrong = |text: String| Err(Status::invalid_argument(text));
+    let sender = parse_option("sender", filter.sender, Pattern::sender)?;
+    let recipient = parse_option("recipient", filter.recipient, Pattern::recipient)?;
+    let domain = parse_option("domain", filter.domain, Pattern::domain)?;
+    let user = parse_option("user", filter.user, Pattern::user_or_nobody)?;
+    let client = parse_option("client", filter.client, Pattern::client)?;
+
     if filter.state.as_deref() == Some("") {
-        return wrong(unknown_state(""));
+        return Err(Status::invalid_argument(unknown_state("")));
     }
-    if let (Some(one), Some(all)) = (&recipient, &domain)
-        && !one.text().contains('*')
-        && !all.matches(AddrSpec::new(one.text()).domain())
+    if let Some(recipient) = &recipient
+        && let Some(domain) = &domain
     {
-        let (one, all) = (one.text(), all.text());
-        return wrong(format!(
-            "--recipient {one} is not in --domain {all}, and both are about one recipient: leave one of them out"
-        ));
+        check_in_domain(recipient.text(), domain)?;
     }
-    match (filter.older_than_ms.unwrap_or(0), filter.younger_than_ms) {
-        (_, Some(0)) => {
-            return wrong("no message is younger than now: expected --age -5m".to_owned());
-        }
-        (older, Some(younger)) if older >= younger => {
-            return wrong(format!(
-                "no message is older than {older} ms and younger than {younger} ms: expected it the other way round"
-            ));
-        }
-        _ => {}
+    if let Some(younger) = filter.younger_than_ms {
+        check_ages(filter.older_than_ms.unwrap_or(0), younger)?;
     }
-    let text = |pattern: Option<Pattern>| pattern.map(|pattern| pattern.text().to_owned());
+
     Ok(pb::QueueFilter {
-        sender: text(sender),
-        recipient: text(recipient),
-        domain: text(domain),
-        user: text(user),
-        client: text(client),
+        sender: sender.map(Pattern::into_text),
+        recipient: recipient.map(Pattern::into_text),
+        domain: domain.map(Pattern::into_text),
+        user: user.map(Pattern::into_text),
+        client: client.map(Pattern::into_text),
         // 0 matches every message.
         older_than_ms: filter.older_than_ms.filter(|ms| *ms > 0),
         ..filter
     })
 }
 
-/// Checks that every node knows all conditions of a filter. An older one would ignore those of newer versions, and do
-/// something to more messages than are meant.
+/// Refuses a recipient that contradicts the condition for the domain.
+fn check_in_domain(recipient: &str, domain: &Pattern) -> Result<(), Status> {
+    if recipient.contains('*') || domain.matches(AddrSpec::new(recipient).domain()) {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "--recipient {recipient} is not in --domain {}, and both are about one recipient: leave \
+         one of them out",
+        domain.text()
+    )))
+}
+
+/// Refuses an empty range of ages, which are in milliseconds.
+fn check_ages(older: u64, younger: u64) -> Result<(), Status> {
+    if younger == 0 {
+        return Err(Status::invalid_argument("no message is younger than now: expected --age -5m"));
+    }
+    if older >= younger {
+        return Err(Status::invalid_argument(format!(
+            "no message is older than {older} ms and younger than {younger} ms: expected it the \
+             other way round"
+        )));
+    }
+    Ok(())
+}
+
+/// Checks that every node knows all conditions of a filter. An older node would ignore newer
+/// conditions, and act on more messages than are meant.
 ///
 /// # Errors
 /// The step that the operator must take first.
@@ -305,17 +350,20 @@ pub fn understood(filter: &pb::QueueFilter, settings: &pb::Settings) -> Result<(
     if newer { require_level(settings, QUEUE_FILTER_LEVEL) } else { Ok(()) }
 }
 
-fn given(
+/// Parses the value of a command-line option, if it is given. An error names the option.
+fn parse_option(
     option: &str,
     text: Option<String>,
     read: fn(&str) -> Result<Pattern, String>,
 ) -> Result<Option<Pattern>, Status> {
     let Some(text) = text else { return Ok(None) };
-    let wrong = |why| {
-        let shown = &text[..text.floor_char_boundary(SHOWN_BYTES)];
-        Status::invalid_argument(format!("--{option} `{shown}`: {why}"))
-    };
-    read(&text).map(Some).map_err(wrong)
+    match read(&text) {
+        Ok(pattern) => Ok(Some(pattern)),
+        Err(why) => {
+            let shown = &text[..text.floor_char_boundary(SHOWN_BYTES)];
+            Err(Status::invalid_argument(format!("--{option} `{shown}`: {why}")))
+        }
+    }
 }
 
 fn unknown_state(state: &str) -> String {

@@ -1,5 +1,7 @@
-//! Refresh tokens of OAuth grants. A provider may replace the token at each use, and may revoke the grant if it sees an
-//! old one again (RFC 9700 §4.14.2). Therefore one node at a time claims the token, and stores its successor.
+//! Refresh tokens of OAuth grants.
+//!
+//! A provider may replace the token at each use, and may revoke the grant if it sees an old one
+//! again (RFC 9700 §4.14.2). So one node at a time claims the token, and stores its successor.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -8,12 +10,12 @@ use ppsw_proto::control as pb;
 use ppsw_spool::group::Reply;
 use prost::Message as _;
 
-use super::{State, check_text};
+use super::{Refusal, State, check_text};
 
-/// A claim ends by itself after this time, in case its node has stopped. A request to a provider takes less.
+/// A claim lapses after this time, in case its node has stopped. A request takes less time.
 pub(crate) const CLAIM_MS: u64 = 45_000;
 
-/// Grants that are remembered. A further one displaces the one that has been unused for the longest time.
+/// The most grants that are stored. A further one displaces the least recently used.
 const GRANTS_MAX: usize = 100;
 
 /// Longest encrypted refresh token. Microsoft's have about 2 KiB.
@@ -22,29 +24,36 @@ const SEALED_BYTES_MAX: usize = 16 << 10;
 pub(crate) type Grants = BTreeMap<String, pb::OauthGrant>;
 
 impl State {
-    /// Returns the grant, so that the node never sees an outdated token. If another node has the claim, the grant says so.
+    /// Tries to claim a grant for a node. The reply is the current grant, so that the node never
+    /// uses an outdated token, and sees in `claimed_by` whether another node has the claim.
     pub(super) fn claim_grant(&mut self, claim: pb::ClaimGrant) -> Reply {
         let pb::ClaimGrant { id, node, at_ms } = claim;
         let grant = match self.grant(id) {
             Ok(grant) => grant,
-            Err(why) => return Reply::Refused(why),
+            Err(refusal) => return refusal.into(),
         };
+
+        let is_available = grant.claimed_by == 0 || grant.claimed_by == node;
         // The difference counts in both directions, so that a wrong clock cannot make a claim last.
-        if [0, node].contains(&grant.claimed_by) || at_ms.abs_diff(grant.claimed_ms) >= CLAIM_MS {
-            (grant.claimed_by, grant.claimed_ms) = (node, at_ms);
+        let has_lapsed = at_ms.abs_diff(grant.claimed_ms) >= CLAIM_MS;
+        if is_available || has_lapsed {
+            grant.claimed_by = node;
+            grant.claimed_ms = at_ms;
         }
         Reply::Value(grant.encode_to_vec().into())
     }
 
-    pub(super) fn release_grant(&mut self, release: pb::ReleaseGrant) -> Result<(), String> {
+    /// Ends a node's claim, and stores the new refresh token if the provider has issued one.
+    pub(super) fn release_grant(&mut self, release: pb::ReleaseGrant) -> Result<(), Refusal> {
         let pb::ReleaseGrant { id, node, at_ms, sealed, replaces } = release;
         if sealed.len() > SEALED_BYTES_MAX {
-            return Err(format!("expected a refresh token of at most {SEALED_BYTES_MAX} bytes"));
+            return Err(Refusal::TooLong { field: "a refresh token", max: SEALED_BYTES_MAX });
         }
         let grant = self.grant(id)?;
         // A command that is late or repeated must not replace a newer token.
         if !sealed.is_empty() && replaces >= grant.serial {
-            (grant.sealed, grant.replaced_ms) = (sealed, at_ms);
+            grant.sealed = sealed;
+            grant.replaced_ms = at_ms;
             grant.serial = replaces.saturating_add(1);
         }
         if grant.claimed_by == node {
@@ -59,8 +68,8 @@ impl State {
         replaced.map(|grant| pb::OauthGrant { claimed_by: 0, ..grant.clone() }).collect()
     }
 
-    /// Adds the tokens of a backup. Those that this cluster has received later stay, because the provider may no longer
-    /// accept their predecessors.
+    /// Adds the tokens of a backup. Those that this cluster has received later stay, because the
+    /// provider may no longer accept their predecessors.
     pub(super) fn restore_grants(&mut self, saved: Vec<pb::OauthGrant>) {
         for saved in saved {
             if let Ok(grant) = self.grant(saved.id.clone())
@@ -72,7 +81,7 @@ impl State {
     }
 
     /// Returns a grant, and adds it if it is new.
-    fn grant(&mut self, id: String) -> Result<&mut pb::OauthGrant, String> {
+    fn grant(&mut self, id: String) -> Result<&mut pb::OauthGrant, Refusal> {
         self.require_level(GRANT_LEVEL)?;
         check_text("the id of a grant", &id)?;
         let grants = Arc::make_mut(&mut self.grants);

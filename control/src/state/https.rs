@@ -4,14 +4,16 @@ use std::sync::Arc;
 
 use ppsw_proto::control::{self as pb, record_fetch::Result as Fetched, record_letter::About};
 
-use super::{State, check_text};
+use super::{Refusal, State, check_text};
 use crate::limits;
 
-/// Domains with fetched aliases. Each needs some kilobytes of the state, which nodes send to each other.
+/// The most domains with fetched aliases. Each needs some kilobytes of the state, which nodes send
+/// to each other.
 const DOMAINS_MAX: usize = 1000;
 
 impl State {
-    pub(super) fn set_https_domain(&mut self, set: pb::SetHttpsDomain) -> Result<(), String> {
+    /// Adds a domain or replaces its settings. What is known about its current aliases is kept.
+    pub(super) fn set_https_domain(&mut self, set: pb::SetHttpsDomain) -> Result<(), Refusal> {
         let pb::SetHttpsDomain { domain, url, user, sealed_password, ca_pem, by, at_ms } = set;
         check_text("name", &by)?;
         check_text("domain", &domain)?;
@@ -21,23 +23,24 @@ impl State {
             && ca_pem.len() <= limits::CA_PEM_BYTES_MAX
             && sealed_password.len() <= 2 * limits::PASSWORD_BYTES_MAX;
         if !bounded {
-            return Err("the URL, password or CA file is too long".to_owned());
+            return Err(Refusal::FetchSettingsTooLong);
         }
+
         let before = self.https_domains.get(&domain);
         if before.is_none() && self.https_domains.len() >= DOMAINS_MAX {
-            return Err(format!(
-                "{} domains are fetched already, which is the maximum",
-                DOMAINS_MAX
-            ));
+            return Err(Refusal::TooManyFetchedDomains { max: DOMAINS_MAX });
         }
-        let kept = before.map(|before| pb::HttpsDomain {
-            live: before.live.clone().map(without_validators),
-            succeeded_ms: before.succeeded_ms,
-            changed_ms: before.changed_ms,
-            reported_ms: before.reported_ms,
-            ..pb::HttpsDomain::default()
-        });
-        let fresh = || pb::HttpsDomain { reported_ms: at_ms, ..pb::HttpsDomain::default() };
+
+        let history = match before {
+            Some(before) => pb::HttpsDomain {
+                live: before.live.clone().map(without_validators),
+                succeeded_ms: before.succeeded_ms,
+                changed_ms: before.changed_ms,
+                reported_ms: before.reported_ms,
+                ..pb::HttpsDomain::default()
+            },
+            None => pb::HttpsDomain { reported_ms: at_ms, ..pb::HttpsDomain::default() },
+        };
         let entry = pb::HttpsDomain {
             domain: domain.clone(),
             url,
@@ -50,7 +53,7 @@ impl State {
             setting: self.revision + 1,
             // The first fetch is due at once.
             next_due_ms: at_ms,
-            ..kept.unwrap_or_else(fresh)
+            ..history
         };
         self.https_domains.insert(domain, Arc::new(entry));
         Ok(())
@@ -59,18 +62,20 @@ impl State {
     pub(super) fn unset_https_domain(
         &mut self,
         unset: &pb::UnsetHttpsDomain,
-    ) -> Result<(), String> {
-        self.https_domains.remove(&unset.domain).map(|_| ()).ok_or_else(|| {
-            format!("{} is not fetched: `ppswctl domains list` shows which are", unset.domain)
-        })
+    ) -> Result<(), Refusal> {
+        if self.https_domains.remove(&unset.domain).is_none() {
+            return Err(Refusal::NotFetched(unset.domain.clone()));
+        }
+        Ok(())
     }
 
-    pub(super) fn record_fetch(&mut self, record: pb::RecordFetch) -> Result<(), String> {
+    pub(super) fn record_fetch(&mut self, record: pb::RecordFetch) -> Result<(), Refusal> {
         let pb::RecordFetch { domain, setting, began_ms, next_due_ms, result } = record;
         let entry = self.domain_with_setting(&domain, setting)?;
         if began_ms < entry.fetched_ms {
-            return Err(format!("{domain} was fetched again meanwhile"));
+            return Err(Refusal::FetchSuperseded(domain));
         }
+
         entry.fetched_ms = began_ms;
         entry.next_due_ms = next_due_ms;
         match result {
@@ -91,7 +96,9 @@ impl State {
                 return Ok(());
             }
             None => {
-                return Err("a fetch with a result of an unknown kind: update ppswd".to_owned());
+                return Err(Refusal::Malformed(
+                    "a fetch with a result of an unknown kind: update ppswd",
+                ));
             }
         }
         entry.succeeded_ms = began_ms;
@@ -101,7 +108,8 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn record_letter(&mut self, record: pb::RecordLetter) -> Result<(), String> {
+    /// Records that the managers of a domain were sent a notification.
+    pub(super) fn record_letter(&mut self, record: pb::RecordLetter) -> Result<(), Refusal> {
         let pb::RecordLetter { domain, setting, at_ms, about } = record;
         let entry = self.domain_with_setting(&domain, setting)?;
         match about {
@@ -111,41 +119,40 @@ impl State {
             }
             Some(About::Report(_)) => entry.reported_ms = at_ms,
             None => {
-                return Err(
-                    "a notification of an unknown kind: update ppswd on all nodes".to_owned()
-                );
+                return Err(Refusal::Malformed(
+                    "a notification of an unknown kind: update ppswd on all nodes",
+                ));
             }
         }
         Ok(())
     }
 
-    /// Refuses changes to the aliases of fetched domains, unless they come from a fetch. Also refuses the result of a
-    /// late fetch if the domain is no longer fetched.
-    pub(crate) fn check_fetched(&self, path: &str, source: pb::Source) -> Result<(), String> {
-        let fetch = source == pb::Source::Https;
+    /// Refuses changes to the aliases of fetched domains, unless they come from a fetch. Also
+    /// refuses the result of a late fetch if the domain is no longer fetched.
+    pub(crate) fn check_fetched(&self, path: &str, source: pb::Source) -> Result<(), Refusal> {
         let domain = path.strip_prefix("domains/").and_then(|path| path.strip_suffix("/aliases"));
-        match domain.map(|domain| (domain, self.https_domains.get(domain))) {
-            Some((domain, Some(https))) if !fetch => Err(format!(
-                "the aliases of {domain} are fetched from {} and cannot be set otherwise: change them there, or begin with \
-                 `ppswctl domains unset {domain}`",
-                https.url
-            )),
-            Some((domain, None)) if fetch => Err(format!("{domain} is no longer fetched")),
+        let Some(domain) = domain else { return Ok(()) };
+
+        let is_fetch = source == pb::Source::Https;
+        match self.https_domains.get(domain) {
+            Some(https) if !is_fetch => Err(Refusal::AliasesAreFetched {
+                domain: domain.to_owned(),
+                url: https.url.clone(),
+            }),
+            None if is_fetch => Err(Refusal::NoLongerFetched(domain.to_owned())),
             _ => Ok(()),
         }
     }
 
-    /// Returns a domain if its settings have not changed since.
+    /// Returns a domain if its settings are still those that were made at the revision `setting`.
     fn domain_with_setting(
         &mut self,
         domain: &str,
         setting: u64,
-    ) -> Result<&mut pb::HttpsDomain, String> {
+    ) -> Result<&mut pb::HttpsDomain, Refusal> {
         let entry = self.https_domains.get_mut(domain).filter(|entry| entry.setting == setting);
         // Other copies of the state keep the old value.
-        entry
-            .map(Arc::make_mut)
-            .ok_or_else(|| format!("the settings of {domain} have changed meanwhile"))
+        entry.map(Arc::make_mut).ok_or_else(|| Refusal::FetchSettingsChanged(domain.to_owned()))
     }
 }
 
@@ -156,6 +163,7 @@ fn without_validators(mut live: pb::LiveFile) -> pb::LiveFile {
     live
 }
 
+/// Shortens the texts that come from the web server, so that the state stays small.
 fn bounded(mut live: pb::LiveFile) -> pb::LiveFile {
     let mut left = limits::PROBLEM_BYTES_MAX;
     live.remarks.retain(|remark| {
@@ -168,13 +176,7 @@ fn bounded(mut live: pb::LiveFile) -> pb::LiveFile {
 }
 
 fn truncate(text: &mut String, bytes: usize) {
-    if text.len() > bytes {
-        let mut end = bytes;
-        while !text.is_char_boundary(end) {
-            end -= 1;
-        }
-        text.truncate(end);
-    }
+    text.truncate(text.floor_char_boundary(bytes));
 }
 
 #[cfg(test)]
@@ -298,7 +300,13 @@ mod tests {
         let (edit, https) = (pb::Source::Edit, pb::Source::Https);
         let aliases = "domains/d.example/aliases";
         assert!(state.check_fetched(aliases, edit).is_ok());
-        assert!(state.check_fetched(aliases, https).unwrap_err().contains("no longer fetched"));
+        assert!(
+            state
+                .check_fetched(aliases, https)
+                .unwrap_err()
+                .to_string()
+                .contains("no longer fetched")
+        );
         apply(&mut state, set("https://x.example/", 1_000)).unwrap();
         let why = apply(&mut state, Change::ChangePaths(change(edit, aliases))).unwrap_err();
         assert!(why.contains("https://x.example/") && why.contains("domains unset"), "{why}");

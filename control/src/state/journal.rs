@@ -1,5 +1,10 @@
-//! The journal of edits: changed lines of the tables of domains and lists, which apply on top of their files. The
-//! state cannot hold the tables themselves, so the leader folds the journal into the files before it grows large.
+//! The journal of edits, which are changed lines in the tables of domains and lists.
+//!
+//! Edits apply on top of the tables' files. The state has to stay small, so the leader *folds* the
+//! journal into new files before it grows large.
+//!
+//! The *listing* is a blob that names the current file of each changed table. A command that
+//! replaces files carries a `Relist`, which swaps the listing for a new one.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -8,7 +13,10 @@ use ppsw_proto::control as pb;
 use ppsw_spool::group::Reply;
 use prost::Message;
 
-use super::{BlobHash, State, VERSION, is_table_path, owner_of, versions::checked_credit};
+use super::{
+    BlobHash, Refusal, State, VERSION, is_table_path, owner_of, value_reply,
+    versions::checked_credit,
+};
 use crate::limits;
 
 /// The edits that are not in the files yet.
@@ -26,8 +34,11 @@ pub(crate) struct Journal {
 
 impl Journal {
     pub(super) fn to_proto(&self) -> Option<pb::Journal> {
+        if self.last == 0 {
+            return None;
+        }
         let edits = self.edits.iter().map(|edit| pb::Edit::clone(edit)).collect();
-        (self.last > 0).then_some(pb::Journal { last: self.last, folded: self.folded, edits })
+        Some(pb::Journal { last: self.last, folded: self.folded, edits })
     }
 
     pub(super) fn from_proto(journal: pb::Journal) -> Self {
@@ -61,7 +72,7 @@ impl Journal {
         self.tables_since(0).filter(move |table| table.path == path)
     }
 
-    /// Whether an edit after `seen` has changed one of the same entries. Folded edits are not known.
+    /// Whether an edit after `seen` has changed one of the same entries. It ignores folded edits.
     pub(crate) fn conflicts(&self, seen: u64, table: &pb::TableEdit) -> bool {
         let keys: HashSet<&String> = table.keys.iter().collect();
         let later = self.tables_since(seen).filter(|other| other.path == table.path);
@@ -100,41 +111,48 @@ impl State {
     }
 
     /// Checks that an edit is well-formed, and that its tables may be edited.
-    pub(crate) fn check_edit(&self, edit: &pb::Edit) -> Result<(), String> {
+    pub(crate) fn check_edit(&self, edit: &pb::Edit) -> Result<(), Refusal> {
         checked_credit(&edit.id, edit.credit.clone())?;
         for pb::TableEdit { path, .. } in &edit.tables {
             if !is_table_path(path) || owner_of(path).is_none() {
-                return Err(format!("expected a table of a domain or list, found {path}"));
+                return Err(Refusal::NotEditable(path.clone()));
             }
             self.check_fetched(path, pb::Source::Edit)?;
         }
         Ok(())
     }
 
+    /// Appends an edit, and replies with its number. The number is 0 if the edit was not stored,
+    /// because the tables have changed since it was prepared or because it does not fit.
     pub(super) fn edit_tables(&mut self, command: pb::EditTables) -> Reply {
-        let answer = |number| Reply::Value(pb::Edited { number }.encode_to_vec().into());
         let mut edit = command.edit.unwrap_or_default();
         if let Some(done) = self.journal.since(command.seen).find(|done| done.id == edit.id) {
-            return answer(done.number);
+            return value_reply(&pb::Edited { number: done.number });
         }
-        if let Err(why) = self.require_level(JOURNAL_LEVEL).and_then(|()| self.check_edit(&edit)) {
-            return Reply::Refused(why);
+        if let Err(refusal) = self.require_level(JOURNAL_LEVEL) {
+            return refusal.into();
         }
+        if let Err(refusal) = self.check_edit(&edit) {
+            return refusal.into();
+        }
+
         let is_overtaken = command.generation != self.versions.generation
             || command.seen < self.journal.folded
             || edit.tables.iter().any(|table| self.journal.conflicts(command.seen, table));
         edit.number = self.journal.last + 1;
         if is_overtaken || !self.journal.has_room(&edit) {
-            return answer(0);
+            return value_reply(&pb::Edited { number: 0 });
         }
+
         let journal = Arc::make_mut(&mut self.journal);
         journal.last = edit.number;
         journal.bytes += edit.encoded_len();
         journal.edits.push(Arc::new(edit));
-        answer(journal.last)
+        value_reply(&pb::Edited { number: journal.last })
     }
 
-    pub(super) fn fold_edits(&mut self, fold: pb::FoldEdits) -> Result<(), String> {
+    /// Switches to files that contain the older edits, and drops those from the journal.
+    pub(super) fn fold_edits(&mut self, fold: pb::FoldEdits) -> Result<(), Refusal> {
         let relist = fold.relist.unwrap_or_default();
         self.versions.check_generation(fold.generation)?;
         self.check_relist(Some(&relist), &[])?;
@@ -155,25 +173,28 @@ impl State {
         }
     }
 
-    /// Checks that a new listing was made from the current one, and that no edit of the `replaced` tables has come
-    /// in between.
+    /// Checks that a new listing was made from the current one, and that no edit of the `replaced`
+    /// tables has come in between.
     pub(super) fn check_relist(
         &self,
         relist: Option<&pb::Relist>,
         replaced: &[String],
-    ) -> Result<(), String> {
-        let (listing, journal) = (self.versions.listing, &self.journal);
+    ) -> Result<(), Refusal> {
+        let listing = self.versions.listing;
+        let journal = &self.journal;
         let is_current = match relist {
             None => listing.is_none() && journal.last == 0,
             Some(relist) => {
                 self.require_level(JOURNAL_LEVEL)?;
-                BlobHash::from_bytes(&relist.after).ok_or("a listing without its hash")?;
+                if BlobHash::from_bytes(&relist.after).is_none() {
+                    return Err(Refusal::Malformed("a listing without its hash"));
+                }
                 BlobHash::from_bytes(&relist.before) == listing
                     && (journal.folded..=journal.last).contains(&relist.seen)
                     && !journal.tables_since(relist.seen).any(|it| replaced.contains(&it.path))
             }
         };
-        if is_current { Ok(()) } else { Err("the tables were edited meanwhile: try again".into()) }
+        if is_current { Ok(()) } else { Err(Refusal::ConcurrentEdit) }
     }
 }
 

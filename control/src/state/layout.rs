@@ -23,6 +23,24 @@ pub struct Layout<'a> {
     away: BTreeSet<NodeId>,
 }
 
+/// A node's place in the order of candidates for a partition. The fields are compared in order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    is_in_other_site: bool,
+    /// The position in the ring of its site.
+    position: usize,
+    is_before_home: bool,
+    node: NodeId,
+}
+
+/// What speaks against adding a voter to a group. The fields are compared in order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct VoterCost {
+    gives_witnesses_majority: bool,
+    voters_in_same_site: usize,
+    is_witness: bool,
+}
+
 impl<'a> Layout<'a> {
     #[must_use]
     pub fn new(members: impl Iterator<Item = &'a pb::Member>, present: BTreeSet<NodeId>) -> Self {
@@ -43,8 +61,9 @@ impl<'a> Layout<'a> {
     /// Returns the layout in which all members of a status are present.
     #[must_use]
     pub fn of_status(status: &'a pb::StatusReply) -> Self {
-        let members = || status.nodes.iter().filter_map(|node| node.member.as_ref());
-        Self::new(members(), members().map(|member| member.id).collect())
+        let members = status.nodes.iter().filter_map(|node| node.member.as_ref());
+        let present = members.clone().map(|member| member.id).collect();
+        Self::new(members, present)
     }
 
     /// Returns the layout after a node has begun to leave.
@@ -77,32 +96,42 @@ impl<'a> Layout<'a> {
         self.members.get(&node).is_some_and(|member| member.witness)
     }
 
-    /// Whether a group works while only the nodes in `up` do: it needs a majority, and a voter that can lead.
+    /// Whether the nodes in `up` include a majority of the voters, and a voter that can lead.
     #[must_use]
     pub(super) fn works(&self, voters: &[NodeId], up: &BTreeSet<NodeId>) -> bool {
-        let can_lead = |node: &NodeId| up.contains(node) && !self.is_witness(*node);
-        has_majority(voters, up) && voters.iter().any(can_lead)
+        has_majority(voters, up)
+            && voters.iter().any(|node| up.contains(node) && !self.is_witness(*node))
     }
 
-    /// Returns the wanted voters of a partition, beginning with its home node if that is present. Without sites, the
-    /// others are the next present nodes by number, in a ring.
+    /// Returns the wanted voters of a partition, beginning with its home node if that is present.
+    /// Without sites, the others are the next present nodes by number, in a ring.
     ///
-    /// The second node of a site uses the second node of each other site, and so on. This spreads the replicas evenly,
-    /// and a node that is away moves only its own. If one site must have more voters than the others, it is that of
-    /// the home node, which then accepts mail without them.
+    /// The second node of a site uses the second node of each other site, and so on. This spreads
+    /// the replicas evenly, and a node that is away moves only its own. If one site must have more
+    /// voters than the others, it is that of the home node, which then accepts mail without them.
     #[must_use]
     pub fn partition_voters(&self, home: NodeId, count: usize) -> Vec<NodeId> {
-        let own = self.site(home);
-        let rank = self.sites.get(own).map_or(0, |nodes| nodes.partition_point(|n| *n < home));
+        let home_site = self.site(home);
+        let rank =
+            self.sites.get(home_site).map_or(0, |nodes| nodes.partition_point(|node| *node < home));
+
         let mut candidates = Vec::new();
         for (site, nodes) in self.sites() {
             let (before, from) = nodes.split_at(rank % nodes.len());
             let ring = from.iter().chain(before).filter(|node| self.present.contains(node));
-            let order = |(turn, node): (usize, &NodeId)| (site != own, turn, *node < home, *node);
-            candidates.extend(ring.enumerate().map(order));
+            for (position, &node) in ring.enumerate() {
+                candidates.push(Candidate {
+                    is_in_other_site: site != home_site,
+                    position,
+                    is_before_home: node < home,
+                    node,
+                });
+            }
         }
         candidates.sort_unstable();
-        let others = candidates.into_iter().map(|(.., node)| node).filter(|node| *node != home);
+
+        let others =
+            candidates.into_iter().map(|candidate| candidate.node).filter(|node| *node != home);
         let first = self.present.get(&home).copied();
         let present = self.spread(first.into_iter().collect(), others.collect(), count);
         self.fill(present, count)
@@ -116,31 +145,40 @@ impl<'a> Layout<'a> {
         self.fill(present, count)
     }
 
-    /// Returns the number of voters of the control group, which does not depend on who is away. The group has fewer
-    /// than it could if it then survives the loss of more sites.
+    /// Returns the number of voters of the control group, which does not depend on who is away. A
+    /// smaller group is chosen if that survives the loss of more sites.
     fn control_size(&self) -> usize {
-        let all = || self.present.union(&self.away).copied();
-        let voters = self.spread(Vec::new(), all().collect(), limits::CONTROL_VOTERS_MAX);
-        let survived = |count: &usize| {
-            let survives = |site: &&&str| {
-                let up = all().filter(|node| self.site(*node) != **site);
-                self.works(&voters[..*count], &up.collect())
-            };
-            self.sites.keys().filter(survives).count()
-        };
-        // Of equal ones, this returns the last.
-        let best = (CONTROL_VOTERS_MIN..=voters.len()).max_by_key(survived);
+        let all: Vec<NodeId> = self.present.union(&self.away).copied().collect();
+        let voters = self.spread(Vec::new(), all, limits::CONTROL_VOTERS_MAX);
+
+        // Among equally good sizes, `max_by_key` returns the last, which is the largest.
+        let sizes = CONTROL_VOTERS_MIN..=voters.len();
+        let best = sizes.max_by_key(|size| self.dispensable_sites(&voters[..*size]));
         best.unwrap_or(voters.len())
     }
 
-    /// Leaves the votes that no present node can take with nodes that are away. If one of them returns after another
-    /// node has failed, the group has a majority again.
+    /// Counts the sites whose loss a group with these voters would survive.
+    fn dispensable_sites(&self, voters: &[NodeId]) -> usize {
+        let mut count = 0;
+        for site in self.sites.keys() {
+            let all = self.present.union(&self.away).copied();
+            let survivors = all.filter(|node| self.site(*node) != *site).collect();
+            if self.works(voters, &survivors) {
+                count += 1;
+            }
+        }
+        count
+    }
+
+    /// Gives the votes that no present node can take to nodes that are away. If one of them returns
+    /// after another node has failed, the group has a majority again.
     fn fill(&self, present: Vec<NodeId>, count: usize) -> Vec<NodeId> {
         self.spread(present, self.away.iter().copied().collect(), count)
     }
 
-    /// Adds candidates until there are `count` voters, each from a site that has the fewest so far. Earlier candidates
-    /// are preferred, and so are those that can lead. Witnesses get a majority only if there are no other candidates.
+    /// Adds candidates until there are `count` voters, each from a site that has the fewest so far.
+    /// Earlier candidates are preferred, and so are those that can lead. Witnesses get a majority
+    /// only if there are no other candidates.
     fn spread(
         &self,
         mut voters: Vec<NodeId>,
@@ -148,18 +186,26 @@ impl<'a> Layout<'a> {
         count: usize,
     ) -> Vec<NodeId> {
         while voters.len() < count {
-            let witnesses = voters.iter().filter(|node| self.is_witness(**node)).count();
-            let cost = |node: NodeId| {
-                let (site, is_witness) = (self.site(node), self.is_witness(node));
-                let beside = voters.iter().filter(|voter| self.site(**voter) == site).count();
-                (is_witness && 2 * (witnesses + 1) > count, beside, is_witness)
-            };
-            let Some(best) = (0..candidates.len()).min_by_key(|at| cost(candidates[*at])) else {
-                break;
-            };
+            let cheapest = candidates
+                .iter()
+                .enumerate()
+                .min_by_key(|(_, node)| self.cost(**node, &voters, count));
+            let Some((best, _)) = cheapest else { break };
             voters.push(candidates.remove(best));
         }
         voters
+    }
+
+    /// Rates `node` as the next of the `voters` of a group that will have `count` of them.
+    fn cost(&self, node: NodeId, voters: &[NodeId], count: usize) -> VoterCost {
+        let site = self.site(node);
+        let is_witness = self.is_witness(node);
+        let witnesses = voters.iter().filter(|voter| self.is_witness(**voter)).count();
+        VoterCost {
+            gives_witnesses_majority: is_witness && 2 * (witnesses + 1) > count,
+            voters_in_same_site: voters.iter().filter(|voter| self.site(**voter) == site).count(),
+            is_witness,
+        }
     }
 }
 

@@ -1,5 +1,7 @@
-//! The entries that a partition had when it went on with one replica, after a recovery or a rebuild. Other disks may
-//! have mail that this replica lacked.
+//! Records which log entries survived when a partition was recovered or rebuilt from one replica.
+//!
+//! Other disks may hold mail that this replica lacked. The *lineage* of a partition lists the first
+//! entry of each Raft term, which is enough to tell whether an entry on such a disk has survived.
 
 use std::{iter, sync::Arc};
 
@@ -7,16 +9,20 @@ use ppsw_base::{NodeId, PartitionId};
 use ppsw_proto::control as pb;
 use ppsw_spool::group::{Lineage, Position};
 
-use super::State;
+use super::{Refusal, State};
 
 impl State {
-    /// Whether this cluster has, or had, everything that a log of its own name contains up to an entry. False only for
-    /// what the replica lacked with which a partition went on.
+    /// Whether this cluster has, or once had, a partition's log up to `entry`. This is false only
+    /// for entries that were lost in a recovery or a rebuild.
     pub(crate) fn had(&self, partition: PartitionId, entry: Position) -> bool {
-        let is_older = |recovery: &Arc<pb::Recovery>| NodeId::from(partition) < recovery.next_node;
-        if !self.rebuilt.contains_key(&partition) && !self.recovery.as_ref().is_some_and(is_older) {
+        let was_recovered = self
+            .recovery
+            .as_ref()
+            .is_some_and(|recovery| NodeId::from(partition) < recovery.next_node);
+        if !was_recovered && !self.rebuilt.contains_key(&partition) {
             return true;
         }
+
         let lineage = self.lineage(partition);
         let came_later = lineage.terms().last().is_some_and(|last| last.term <= entry.term);
         came_later || lineage.admits(entry)
@@ -30,10 +36,10 @@ impl State {
         known.map(from_proto).unwrap_or_default()
     }
 
-    pub(super) fn record_rebuild(&mut self, rebuilt: &pb::Lineage) -> Result<(), String> {
+    pub(super) fn record_rebuild(&mut self, rebuilt: &pb::Lineage) -> Result<(), Refusal> {
         let partition = rebuilt.partition;
         if !self.partitions.contains_key(&partition) {
-            return Err(format!("partition {partition} has been retired"));
+            return Err(Refusal::PartitionRetired(partition));
         }
         // The replica may have forgotten an earlier rebuild.
         let all = self.lineage(partition).then(&from_proto(rebuilt));

@@ -9,10 +9,10 @@ use ppsw_base::UnixMs;
 use ppsw_mail::{canonical_user, login_key};
 use ppsw_proto::control as pb;
 
-use super::{State, check_text};
+use super::{Refusal, State, check_text};
 use crate::limits;
 
-/// Users that are locked at the same time. After a wave of stolen passwords there are hundreds.
+/// The most users that can be locked at once. After a wave of stolen passwords there are hundreds.
 const LOCKS_MAX: usize = 1_000;
 
 /// Locked users by their canonical names. Clones share them.
@@ -21,7 +21,7 @@ pub struct Locks(Arc<BTreeMap<String, pb::UserLock>>);
 
 impl PartialEq for Locks {
     fn eq(&self, other: &Self) -> bool {
-        // Nearly always the same map: each session and each delivery compares them.
+        // Each session and each delivery compares the locks, and they are nearly always one map.
         Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
     }
 }
@@ -38,14 +38,26 @@ impl Locks {
         if self.0.is_empty() || user.is_empty() {
             return None;
         }
-        let named = |name: &str| self.0.get(name).filter(|lock| stands(lock, now));
-        named(&canonical_user(user)).or_else(|| {
-            // The lock may have another spelling too. The keys must stay those that older nodes use.
-            let key = login_key(user);
-            let mut others = self.0.keys().filter(|name| !name.is_ascii());
-            named(&key)
-                .or_else(|| others.find_map(|name| named(name).filter(|_| login_key(name) == key)))
-        })
+        if let Some(lock) = self.get(&canonical_user(user), now) {
+            return Some(lock);
+        }
+
+        let key = login_key(user);
+        if let Some(lock) = self.get(&key, now) {
+            return Some(lock);
+        }
+
+        // The name in the lock may be spelled differently too. This needs a search, because the
+        // keys of the map must stay those that older nodes use.
+        self.0
+            .keys()
+            .filter(|name| !name.is_ascii())
+            .find_map(|name| self.get(name, now).filter(|_| login_key(name) == key))
+    }
+
+    /// Returns the lock that is stored under exactly this name, unless it has ended.
+    fn get(&self, name: &str, now: UnixMs) -> Option<&pb::UserLock> {
+        self.0.get(name).filter(|lock| is_in_force(lock, now))
     }
 
     /// Like [`Self::of`], but also tries the other names of the same person.
@@ -63,7 +75,7 @@ impl Locks {
 
     /// Returns the locks that have not ended.
     pub fn all(&self, now: UnixMs) -> impl Iterator<Item = &pb::UserLock> {
-        self.0.values().filter(move |lock| stands(lock, now))
+        self.0.values().filter(move |lock| is_in_force(lock, now))
     }
 
     /// Returns all locks, for a checkpoint.
@@ -74,7 +86,7 @@ impl Locks {
     /// Returns the canonical names of the locked users.
     #[must_use]
     pub fn users(&self, now: UnixMs) -> BTreeSet<String> {
-        let standing = self.0.iter().filter(|(_, lock)| stands(lock, now));
+        let standing = self.0.iter().filter(|(_, lock)| is_in_force(lock, now));
         standing.map(|(user, _)| user.clone()).collect()
     }
 }
@@ -85,27 +97,26 @@ pub fn lock_text(lock: &pb::UserLock) -> String {
     format!("user {} is locked by {}: {}", lock.user, lock.by, lock.reason)
 }
 
-fn stands(lock: &pb::UserLock, now: UnixMs) -> bool {
+fn is_in_force(lock: &pb::UserLock, now: UnixMs) -> bool {
     lock.until_ms == 0 || now.0 < lock.until_ms
 }
 
 impl State {
-    pub(super) fn lock_user(&mut self, command: pb::LockUser) -> Result<(), String> {
+    pub(super) fn lock_user(&mut self, command: pb::LockUser) -> Result<(), Refusal> {
         let lock = command.lock.unwrap_or_default();
         check_text("user name", &lock.user)?;
         check_text("name", &lock.by)?;
         if lock.user.is_empty() || lock.reason.len() > limits::REASON_BYTES_MAX {
-            return Err("the lock is not valid: update ppswctl".to_owned());
+            return Err(Refusal::Malformed("the lock is not valid: update ppswctl"));
         }
+
         let locks = Arc::make_mut(&mut self.locks.0);
-        locks.retain(|_, known| stands(known, UnixMs(lock.since_ms)));
+        locks.retain(|_, known| is_in_force(known, UnixMs(lock.since_ms)));
         let user = canonical_user(&lock.user);
         if locks.len() >= LOCKS_MAX && !locks.contains_key(&user) {
-            return Err(format!(
-                "{LOCKS_MAX} users are locked, which is the maximum: change passwords in users/passwd instead, and unlock \
-                 some"
-            ));
+            return Err(Refusal::TooManyLocks { max: LOCKS_MAX });
         }
+
         let now_ms = lock.since_ms;
         locks.insert(user.clone(), lock);
         self.end_all_logins(user, now_ms);
@@ -113,7 +124,7 @@ impl State {
     }
 
     /// Ends a lock. It is no error if there is none, because commands may be repeated.
-    pub(super) fn unlock_user(&mut self, command: &pb::UnlockUser) -> Result<(), String> {
+    pub(super) fn unlock_user(&mut self, command: &pb::UnlockUser) -> Result<(), Refusal> {
         Arc::make_mut(&mut self.locks.0).remove(&canonical_user(&command.user));
         Ok(())
     }

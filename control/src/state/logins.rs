@@ -1,4 +1,5 @@
-//! Logins at the web pages that have ended early. A login is a signed cookie, so only its end has to be replicated.
+//! Logins at the web pages that have ended early. A login is a signed cookie, so only its end has
+//! to be replicated.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -6,16 +7,16 @@ use ppsw_base::levels::JOURNAL_LEVEL;
 use ppsw_mail::canonical_user;
 use ppsw_proto::control as pb;
 
-use super::{State, check_text};
+use super::{Refusal, State, check_text};
 use crate::limits;
 
-/// Users who have signed out within the lifetime of a login. Each needs about 100 bytes of the state.
+/// The most users who can sign out within the lifetime of a login. Each needs about 100 bytes.
 const USERS_MAX: usize = 10_000;
 
 /// When a user signs out more often than this, all of their logins end.
 const LOGINS_MAX: usize = 8;
 
-/// Longest name of a login, which is random.
+/// The greatest length of the random id of a login.
 const LOGIN_BYTES_MAX: usize = 40;
 
 /// Ended logins by the canonical names of their users. Clones share them.
@@ -31,7 +32,7 @@ impl EndedLogins {
         self.0.values().cloned().collect()
     }
 
-    /// Whether a login has ended that began at this revision of the state.
+    /// Whether a login has been ended. `revision` is that of the state when the login began.
     #[must_use]
     pub fn contains(&self, user: &str, login: &str, revision: u64) -> bool {
         self.0.get(&canonical_user(user)).is_some_and(|ended| {
@@ -51,17 +52,19 @@ impl EndedLogins {
 }
 
 impl State {
-    pub(super) fn end_login(&mut self, end: pb::EndLogin) -> Result<(), String> {
+    pub(super) fn end_login(&mut self, end: pb::EndLogin) -> Result<(), Refusal> {
         self.require_level(JOURNAL_LEVEL)?;
         check_text("user name", &end.user)?;
         if end.login.len() > LOGIN_BYTES_MAX {
-            return Err(format!("expected a login of at most {LOGIN_BYTES_MAX} bytes"));
+            return Err(Refusal::TooLong { field: "a login", max: LOGIN_BYTES_MAX });
         }
+
         let user = canonical_user(&end.user);
         let others = self.ended_logins.0.values().filter(|other| other.user != user);
         if others.filter(|other| end.now_ms < other.until_ms).count() >= USERS_MAX {
-            return Err(format!("{USERS_MAX} users have signed out today, which is the maximum"));
+            return Err(Refusal::TooManySignOuts { max: USERS_MAX });
         }
+
         let ended = self.ended_logins.entry(user.clone(), end.now_ms);
         if !ended.logins.contains(&end.login) {
             ended.logins.push(end.login);
@@ -72,7 +75,8 @@ impl State {
         Ok(())
     }
 
-    /// Ends the logins that began before the current command. Revisions do not depend on the clocks of nodes.
+    /// Ends the logins that began before the current command. This goes by revisions, because they
+    /// do not depend on the clocks of nodes.
     pub(super) fn end_all_logins(&mut self, user: String, now_ms: u64) {
         // All replicas have to store the same state, and older programs know no logins.
         if self.require_level(JOURNAL_LEVEL).is_err() {
@@ -80,7 +84,8 @@ impl State {
         }
         let revision = self.revision + 1;
         let ended = self.ended_logins.entry(user, now_ms);
-        (ended.revision, ended.logins) = (revision, Vec::new());
+        ended.revision = revision;
+        ended.logins = Vec::new();
     }
 }
 

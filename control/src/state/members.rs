@@ -5,12 +5,12 @@ use std::{collections::BTreeSet, time::Duration};
 use ppsw_base::{NodeId, PartitionId};
 use ppsw_proto::control as pb;
 use ppsw_spool::group::Reply;
-use prost::Message;
 
-use super::{Layout, State, check_text, no_node};
+use super::{Layout, Refusal, State, check_text, value_reply};
 use crate::limits;
 
-/// Numbers of voters that an operator may choose. An even number survives no more losses than the odd one below it.
+/// The numbers of voters that an operator may choose. An even number survives no more losses than
+/// the odd one below it.
 const VOTERS_ALLOWED: [u32; 2] = [3, 5];
 
 /// With a shorter time, every restart of a node would move replicas.
@@ -70,8 +70,8 @@ impl State {
         self.removals.get(&node).is_some_and(|removal| removal.forced)
     }
 
-    /// Whether the home node of a partition is leaving or gone. The partition then accepts no mail, and is retired
-    /// when it is empty.
+    /// Whether the home node of a partition is leaving or gone. The partition then accepts no mail,
+    /// and is retired when it is empty.
     #[must_use]
     pub fn is_orphan(&self, partition: PartitionId) -> bool {
         let home = NodeId::from(partition);
@@ -108,12 +108,17 @@ impl State {
         }
     }
 
-    pub(super) fn announce(&mut self, announce: pb::Announce) -> Result<(), String> {
+    /// Stores the addresses and properties that a running node reports about itself.
+    pub(super) fn announce(&mut self, announce: pb::Announce) -> Result<(), Refusal> {
         check_text("address", &announce.control)?;
         check_text("address", &announce.http)?;
         check_text("name", &announce.host_name)?;
-        announce.location.iter().try_for_each(|location| check_text("site", &location.site))?;
-        let member = self.members.get_mut(&announce.node).ok_or_else(|| no_node(announce.node))?;
+        if let Some(location) = &announce.location {
+            check_text("site", &location.site)?;
+        }
+
+        let member =
+            self.members.get_mut(&announce.node).ok_or(Refusal::UnknownNode(announce.node))?;
         member.control = announce.control;
         member.http = announce.http;
         member.signs = announce.signs;
@@ -122,32 +127,32 @@ impl State {
             member.host_name = announce.host_name;
         }
         if let Some(pb::Location { site, witness }) = announce.location {
-            (member.site, member.witness) = (site, witness);
+            member.site = site;
+            member.witness = witness;
         }
         Ok(())
     }
 
-    pub(super) fn start_removal(&mut self, removal: pb::StartRemoval) -> Result<(), String> {
+    pub(super) fn start_removal(&mut self, removal: pb::StartRemoval) -> Result<(), Refusal> {
         let node = removal.node;
-        let member = self.members.get(&node).ok_or_else(|| no_node(node))?;
+        let member = self.members.get(&node).ok_or(Refusal::UnknownNode(node))?;
         if self.removals.contains_key(&node) {
             return Ok(());
         }
         check_text("name", &removal.by)?;
         check_text("reason", &removal.reason)?;
         if self.staying().all(|other| other == node) {
-            return Err(format!(
-                "node {node} is the last one: stop it, if you want to shut the cluster down"
-            ));
+            return Err(Refusal::LastNode(node));
         }
-        let (started, host_name) = (member.started, member.host_name.clone());
+
+        let started = member.started;
         let entry = pb::Removal {
             node,
             since_ms: removal.at_ms,
             by: removal.by,
             reason: removal.reason,
             forced: removal.forced,
-            host_name,
+            host_name: member.host_name.clone(),
         };
         self.removals.insert(node, entry);
         if !started {
@@ -157,30 +162,30 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn finish_removal(&mut self, finish: &pb::FinishRemoval) -> Result<(), String> {
+    pub(super) fn finish_removal(&mut self, finish: &pb::FinishRemoval) -> Result<(), Refusal> {
         if !self.removals.contains_key(&finish.node) {
-            return Err(no_node(finish.node));
+            return Err(Refusal::UnknownNode(finish.node));
         }
         let placed = self.partitions.iter().find(|(_, voters)| voters.contains(&finish.node));
         if let Some((partition, _)) = placed {
-            return Err(format!("partition {partition} is still placed on node {}", finish.node));
+            return Err(Refusal::StillPlaced { partition: *partition, node: finish.node });
         }
         self.leave(finish.node, finish.at_ms);
         Ok(())
     }
 
-    pub(super) fn retire_partition(&mut self, retire: &pb::RetirePartition) -> Result<(), String> {
+    pub(super) fn retire_partition(&mut self, retire: &pb::RetirePartition) -> Result<(), Refusal> {
         let partition = retire.partition;
         if !self.is_orphan(partition) {
-            return Err(format!("partition {partition} has a home node and cannot be retired"));
+            return Err(Refusal::PartitionHasHome(partition));
         }
         self.partitions.remove(&partition);
         Ok(())
     }
 
-    pub(super) fn set_away(&mut self, change: &pb::SetAway) -> Result<(), String> {
+    pub(super) fn set_away(&mut self, change: &pb::SetAway) -> Result<(), Refusal> {
         if !self.members.contains_key(&change.node) {
-            return Err(no_node(change.node));
+            return Err(Refusal::UnknownNode(change.node));
         }
         if change.away {
             let away = pb::Away { node: change.node, since_ms: change.at_ms };
@@ -191,18 +196,21 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn configure(&mut self, change: &pb::Configure) -> Result<(), String> {
+    /// Changes the cluster's settings. A value of 0 leaves a setting as it is, and the feature
+    /// level never goes down.
+    pub(super) fn configure(&mut self, change: &pb::Configure) -> Result<(), Refusal> {
         let replace_after = Duration::from_millis(change.replace_after_ms);
         if change.voters != 0 && !VOTERS_ALLOWED.contains(&change.voters) {
-            return Err(format!(
-                "expected {:?} voters, not {}: fewer would not survive the loss of a disk",
-                VOTERS_ALLOWED, change.voters
-            ));
+            return Err(Refusal::InvalidVoterCount {
+                allowed: VOTERS_ALLOWED,
+                given: change.voters,
+            });
         }
         let range = REPLACE_AFTER_MIN..=REPLACE_AFTER_MAX;
         if change.replace_after_ms != 0 && !range.contains(&replace_after) {
-            return Err(format!("expected a time of {range:?}, not {replace_after:?}"));
+            return Err(Refusal::TimeOutOfRange { allowed: range, given: replace_after });
         }
+
         if change.voters != 0 {
             self.settings.voters = change.voters;
         }
@@ -215,12 +223,13 @@ impl State {
 
     /// Gives a new number to a member that has lost its log, and removes the old one.
     pub(super) fn readmit(&mut self, readmit: pb::Readmit) -> Reply {
-        self.readmitted(readmit).map_or_else(Reply::Refused, |node| {
-            Reply::Value(pb::Admitted { node }.encode_to_vec().into())
-        })
+        match self.renumber(readmit) {
+            Ok(node) => value_reply(&pb::Admitted { node }),
+            Err(refusal) => refusal.into(),
+        }
     }
 
-    fn readmitted(&mut self, readmit: pb::Readmit) -> Result<NodeId, String> {
+    fn renumber(&mut self, readmit: pb::Readmit) -> Result<NodeId, Refusal> {
         let known = self.members.values().find(|m| m.key_hash == readmit.key_hash).map(|m| m.id);
         let new = match known {
             Some(new) => new,
@@ -230,13 +239,13 @@ impl State {
                 key_hash: readmit.key_hash,
                 ..pb::Member::default()
             })?,
-            None => return Err(no_node(readmit.old)),
+            None => return Err(Refusal::UnknownNode(readmit.old)),
         };
         if self.members.contains_key(&readmit.old) {
             self.start_removal(pb::StartRemoval {
                 node: readmit.old,
                 by: format!("node-{new}"),
-                // Part of the state: all versions have to write the same text.
+                // This text is part of the state, so all versions have to write the same one.
                 reason: format!("its log was lost; it came back as node {new}"),
                 at_ms: readmit.now_ms,
                 forced: true,

@@ -1,5 +1,8 @@
-//! The state of the control group: members, placement of partitions, drains, tokens, standing rules, locked users,
-//! keys and versions. The result of a command depends only on the state and the command, so that all replicas agree.
+//! The replicated state of the control group, which is the Raft group that manages the cluster.
+//!
+//! It holds the members, the placement of partitions, drains, tokens, standing rules, locked users,
+//! keys and versions. The result of a command depends only on the state and the command, so that
+//! all replicas agree.
 
 pub(crate) mod alone;
 mod backup;
@@ -24,6 +27,7 @@ pub(crate) mod operate;
 pub(crate) mod overview;
 mod path_secrets;
 pub mod placement;
+mod refusal;
 pub(crate) mod rules;
 pub(crate) mod safety;
 mod standing;
@@ -53,6 +57,7 @@ pub use locks::{Locks, lock_text};
 pub use logins::EndedLogins;
 pub use machine::ControlMachine;
 pub use operate::{Verb, Wanted};
+pub(crate) use refusal::Refusal;
 pub use rules::{ActiveRules, Order, Suspension};
 pub use survival::{SiteLoss, Survival, UnsafeStop};
 pub use unknown::{no_leader, node_names, unknown_partitions};
@@ -60,8 +65,11 @@ pub use versions::Versions;
 
 use crate::{limits, token};
 
-/// Join tokens that are valid at the same time.
+/// The most join tokens that can be valid at the same time.
 const TOKENS_MAX: usize = 1000;
+
+/// The length of a token's hash, which is a SHA-256.
+const TOKEN_HASH_BYTES: usize = 32;
 
 /// Number of the control group. Partitions have the number of their home node.
 pub(crate) const CONTROL_GROUP: u32 = 0;
@@ -69,7 +77,7 @@ pub(crate) const CONTROL_GROUP: u32 = 0;
 /// Format of commands and checkpoints.
 const VERSION: u32 = 1;
 
-/// The state of the control group.
+/// The state of the control group. Each command copies it, so the large parts are behind an `Arc`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
     /// Id of the cluster, in hexadecimal. Empty before the first command.
@@ -80,45 +88,46 @@ pub struct State {
     /// The wanted voters of each partition.
     pub partitions: BTreeMap<PartitionId, Vec<NodeId>>,
     pub drains: BTreeMap<NodeId, pb::Drain>,
-    /// By id, see [`token::id`].
+    /// Join tokens by their [`token::id`].
     pub tokens: BTreeMap<String, pb::Token>,
     pub settings: pb::Settings,
     /// Nodes that are being removed.
     pub removals: BTreeMap<NodeId, pb::Removal>,
     /// Former members.
     pub removed: BTreeMap<NodeId, pb::Removal>,
-    /// Members that have been silent for so long that other nodes take their votes, where there are any.
+    /// Members that have been silent for so long that other nodes take their votes if they can.
     pub away: BTreeMap<NodeId, pb::Away>,
     /// Managed domains whose aliases are fetched.
     pub https_domains: BTreeMap<String, Arc<pb::HttpsDomain>>,
-    /// Versions of policy and tables. Shared between states, because each command copies the state.
+    /// Versions of policy and tables.
     pub versions: Arc<Versions>,
-    /// Edits of tables that are not in their files yet. Shared between states.
+    /// Edits of tables that are not in their files yet.
     pub(crate) journal: Arc<journal::Journal>,
-    /// Standing rules by number. Shared between states.
+    /// Standing rules by number.
     pub standing: Arc<BTreeMap<u64, pb::StandingRule>>,
+    /// The highest number that a standing rule has had.
     last_standing: u64,
-    /// The entries that this cluster had when one node went on alone. `None`: it never lost a majority for good.
+    /// The log entries that survived the last `ppswd recover`, if there has been one.
     recovery: Option<Arc<pb::Recovery>>,
     /// The entries that each partition had when it was rebuilt after the last recovery.
     rebuilt: Arc<BTreeMap<PartitionId, pb::Lineage>>,
-    /// Credentials of operators by name and time of creation. Shared between states.
+    /// Credentials of operators by name and time of creation.
     pub credentials: Arc<BTreeMap<(String, u64), pb::Credential>>,
-    /// The trusted CAs; the last one signs. Empty until the first one is replaced. Shared between states.
+    /// The trusted CAs, of which the last one signs. Empty until the first CA is replaced.
     pub authorities: Arc<Vec<pb::Authority>>,
     /// Members that have a certificate of the CA that signs.
     pub adopted: BTreeSet<NodeId>,
     pub locks: Locks,
     pub ended_logins: EndedLogins,
-    /// Keys that sign mail. Shared between states.
+    /// Keys that sign mail.
     pub dkim_keys: Arc<dkim::DkimKeys>,
-    /// Secrets that mark return paths, the oldest first. Shared between states.
+    /// Secrets that mark return paths, the oldest first.
     pub path_secrets: Arc<Vec<pb::PathSecret>>,
-    /// OAuth grants with their refresh tokens, by id. Shared between states.
+    /// OAuth grants with their refresh tokens, by id.
     pub(crate) grants: Arc<grants::Grants>,
-    /// TLS certificates that all nodes show. Shared between states.
+    /// TLS certificates that all nodes present to clients.
     pub certificates: Arc<certificates::ServerCertificates>,
-    /// When the last backup was stored. 0: never.
+    /// When the last backup was stored, or 0 if there has been none.
     pub backup_ms: u64,
     /// Number of changes. The state with the higher revision is newer.
     pub revision: u64,
@@ -147,18 +156,20 @@ pub const fn command(change: Change) -> pb::Command {
     pb::Command { version: VERSION, change: Some(change) }
 }
 
-/// Checks that every member supports the features of a level. `ppswctl` checks it too, because an old node would ignore
-/// what it does not know.
+/// Checks that every member supports the features of a level. `ppswctl` checks it too, because an
+/// old node would ignore the parts of a request that it does not know.
 ///
 /// # Errors
 /// The step that the operator must take first.
 pub fn require_level(settings: &pb::Settings, level: u32) -> Result<(), String> {
-    if settings.feature_level >= level {
-        return Ok(());
+    check_level(settings, level).map_err(String::from)
+}
+
+fn check_level(settings: &pb::Settings, level: u32) -> Result<(), Refusal> {
+    if settings.feature_level < level {
+        return Err(Refusal::FeatureLevelTooLow);
     }
-    Err("expected a newer ppswd on every node: update the nodes whose `version` is older in `ppswctl --json status`, \
-         start or remove those that are down, and try again in a few seconds"
-        .to_owned())
+    Ok(())
 }
 
 impl State {
@@ -178,8 +189,8 @@ impl State {
     ///
     /// # Errors
     /// The step that the operator must take first.
-    pub(crate) fn require_level(&self, level: u32) -> Result<(), String> {
-        require_level(&self.settings, level)
+    pub(crate) fn require_level(&self, level: u32) -> Result<(), Refusal> {
+        check_level(&self.settings, level)
     }
 
     /// Returns the configured name of a present or former member. Empty if it is not known.
@@ -197,18 +208,18 @@ impl State {
         self.tokens.get(&token::id(hash)).filter(|t| t.hash == hash && now_ms < t.expires_ms)
     }
 
-    /// Returns the reason if an entry was written by a newer version that this program does not understand.
+    /// Returns the reason if this program is too old to understand an entry.
     #[must_use]
     pub fn outdated_for(payload: &Bytes) -> Option<String> {
         let command = pb::Command::decode(payload.clone()).ok()?;
-        let newer = command.version > VERSION || command.change.is_none();
-        newer.then(|| {
-            format!(
-                "a control command of format {} or of an unknown kind, this program reads up to {VERSION}: use a \
-                 newer ppswd",
-                command.version
-            )
-        })
+        if command.version <= VERSION && command.change.is_some() {
+            return None;
+        }
+        Some(format!(
+            "a control command of format {} or of an unknown kind, this program reads up to \
+             {VERSION}: use a newer ppswd",
+            command.version
+        ))
     }
 
     /// Applies an entry of the log.
@@ -274,11 +285,14 @@ impl State {
             Some(Change::PutCertificate(put)) => return self.put_certificate(put),
             Some(Change::ClaimGrant(claim)) => return self.claim_grant(claim),
             Some(Change::ReleaseGrant(release)) => self.release_grant(release),
-            None => {
-                Err("a control command of an unknown kind: update ppswd on all nodes".to_owned())
-            }
+            None => Err(Refusal::Malformed(
+                "a control command of an unknown kind: update ppswd on all nodes",
+            )),
         };
-        applied.map_or_else(Reply::Refused, |()| Reply::Done)
+        match applied {
+            Ok(()) => Reply::Done,
+            Err(refusal) => refusal.into(),
+        }
     }
 
     /// Encodes the state for a checkpoint.
@@ -369,12 +383,13 @@ impl State {
         })
     }
 
-    fn found(&mut self, found: pb::Found) -> Result<(), String> {
+    /// Founds the cluster with its first member.
+    fn found(&mut self, found: pb::Found) -> Result<(), Refusal> {
         let Some(first) = found.first else {
-            return Err("a founding command without a member".to_owned());
+            return Err(Refusal::Malformed("a founding command without a member"));
         };
         if self.known() {
-            return Err(format!("the cluster {} exists already", self.cluster));
+            return Err(Refusal::ClusterExists(self.cluster.clone()));
         }
         self.cluster = found.cluster;
         self.authority = first.id;
@@ -385,8 +400,8 @@ impl State {
         Ok(())
     }
 
+    /// Admits a machine that has a valid token. If it asks again, it gets the same number.
     fn admit(&mut self, admit: pb::Admit) -> Reply {
-        let answer = |node| Reply::Value(pb::Admitted { node }.encode_to_vec().into());
         if self.token(&admit.token_hash, admit.now_ms).is_none() {
             return Reply::Refused(
                 "the token is unknown, revoked or expired: get a new one with `ppswctl token create`"
@@ -395,7 +410,7 @@ impl State {
         }
         if let Some(member) = self.members.values_mut().find(|m| m.key_hash == admit.key_hash) {
             member.control = admit.control;
-            return answer(member.id);
+            return value_reply(&pb::Admitted { node: member.id });
         }
         let member = pb::Member {
             control: admit.control,
@@ -403,40 +418,43 @@ impl State {
             key_hash: admit.key_hash,
             ..pb::Member::default()
         };
-        self.new_member(member).map_or_else(Reply::Refused, answer)
+        match self.new_member(member) {
+            Ok(node) => value_reply(&pb::Admitted { node }),
+            Err(refusal) => refusal.into(),
+        }
     }
 
     /// Adds a member with the next free number.
-    fn new_member(&mut self, member: pb::Member) -> Result<NodeId, String> {
+    fn new_member(&mut self, member: pb::Member) -> Result<NodeId, Refusal> {
         check_text("address", &member.control)?;
         let id = self.next_node;
         if id > limits::NODE_ID_MAX {
-            return Err(format!("all {} node numbers have been used", limits::NODE_ID_MAX));
+            return Err(Refusal::NodeNumbersExhausted);
         }
         self.next_node += 1;
         self.members.insert(id, pb::Member { id, name: format!("node-{id}"), ..member });
         Ok(id)
     }
 
-    fn place(&mut self, place: pb::Place) -> Result<(), String> {
+    fn place(&mut self, place: pb::Place) -> Result<(), Refusal> {
         if let Some(stranger) = place.voters.iter().find(|node| !self.members.contains_key(node)) {
-            return Err(no_node(*stranger));
+            return Err(Refusal::UnknownNode(*stranger));
         }
         let home = NodeId::from(place.partition);
-        let needed = self.is_present(home) && !place.voters.contains(&home);
-        if needed || place.voters.is_empty() {
-            return Err(format!("partition {home} needs a replica on its home node {home}"));
+        let omits_home = self.is_present(home) && !place.voters.contains(&home);
+        if omits_home || place.voters.is_empty() {
+            return Err(Refusal::NoHomeReplica(home));
         }
         if !self.members.contains_key(&home) && !self.partitions.contains_key(&place.partition) {
-            return Err(format!("partition {home} has been retired"));
+            return Err(Refusal::PartitionRetired(place.partition));
         }
         self.partitions.insert(place.partition, place.voters);
         Ok(())
     }
 
-    fn start_drain(&mut self, drain: pb::StartDrain) -> Result<(), String> {
+    fn start_drain(&mut self, drain: pb::StartDrain) -> Result<(), Refusal> {
         if !self.members.contains_key(&drain.node) {
-            return Err(no_node(drain.node));
+            return Err(Refusal::UnknownNode(drain.node));
         }
         if self.drained(drain.node) {
             return Ok(());
@@ -444,10 +462,7 @@ impl State {
         if let Some(other) = self.drains.keys().next()
             && !drain.force
         {
-            return Err(format!(
-                "node {other} is already drained, and only one node at a time is safe: \
-                 `ppswctl undrain {other}` first, or use --force"
-            ));
+            return Err(Refusal::AnotherNodeDrained(*other));
         }
         check_text("name", &drain.by)?;
         let entry = pb::Drain { node: drain.node, since_ms: drain.at_ms, by: drain.by };
@@ -455,33 +470,30 @@ impl State {
         Ok(())
     }
 
-    fn end_drain(&mut self, end: &pb::EndDrain) -> Result<(), String> {
+    fn end_drain(&mut self, end: &pb::EndDrain) -> Result<(), Refusal> {
         if !self.members.contains_key(&end.node) {
-            return Err(no_node(end.node));
+            return Err(Refusal::UnknownNode(end.node));
         }
         if self.removals.contains_key(&end.node) {
-            return Err(format!("node {} is being removed, which cannot be undone", end.node));
+            return Err(Refusal::BeingRemoved(end.node));
         }
         self.drains.remove(&end.node);
         Ok(())
     }
 
-    fn create_token(&mut self, create: pb::CreateToken) -> Result<(), String> {
+    fn create_token(&mut self, create: pb::CreateToken) -> Result<(), Refusal> {
         check_text("name", &create.by)?;
         self.tokens.retain(|_, token| create.created_ms < token.expires_ms);
         if self.tokens.len() >= TOKENS_MAX {
-            return Err(format!(
-                "{} tokens are valid at this time and no more are allowed: revoke some",
-                TOKENS_MAX
-            ));
+            return Err(Refusal::TooManyTokens { max: TOKENS_MAX });
         }
         let id = token::id(&create.hash);
         if self.tokens.get(&id).is_some_and(|token| token.hash == create.hash) {
             // The command was repeated after a lost answer.
             return Ok(());
         }
-        if create.hash.len() != 32 || self.tokens.contains_key(&id) {
-            return Err("this token cannot be used; make another".to_owned());
+        if create.hash.len() != TOKEN_HASH_BYTES || self.tokens.contains_key(&id) {
+            return Err(Refusal::UnusableToken);
         }
         let token = pb::Token {
             hash: create.hash,
@@ -493,23 +505,23 @@ impl State {
         Ok(())
     }
 
-    fn revoke_token(&mut self, revoke: &pb::RevokeToken) -> Result<(), String> {
-        self.tokens.remove(&revoke.id).map(|_| ()).ok_or_else(|| {
-            format!("there is no token {}: `ppswctl token list` shows all", revoke.id)
-        })
+    fn revoke_token(&mut self, revoke: &pb::RevokeToken) -> Result<(), Refusal> {
+        if self.tokens.remove(&revoke.id).is_none() {
+            return Err(Refusal::UnknownToken(revoke.id.clone()));
+        }
+        Ok(())
     }
 }
 
-fn no_node(node: NodeId) -> String {
-    format!("there is no node {node}: `ppswctl node list` shows all")
+/// Returns the reply of a command that has a result.
+fn value_reply(result: &impl Message) -> Reply {
+    Reply::Value(result.encode_to_vec().into())
 }
 
-fn check_text(what: &str, text: &str) -> Result<(), String> {
+/// Checks that a text is short and printable. The error calls it `field`.
+fn check_text(field: &'static str, text: &str) -> Result<(), Refusal> {
     if text.len() > limits::NAME_BYTES_MAX || text.chars().any(char::is_control) {
-        return Err(format!(
-            "expected {what} of at most {} bytes without control characters",
-            limits::NAME_BYTES_MAX
-        ));
+        return Err(Refusal::InvalidText { field, max: limits::NAME_BYTES_MAX });
     }
     Ok(())
 }

@@ -6,11 +6,14 @@ use tonic::Status;
 
 use crate::limits;
 
-/// Longest address of a redirection: a local part of 64 bytes, `@`, and a domain of 255 (RFC 5321 section 4.5.3.1).
+/// A local part of 64 bytes, `@`, and a domain of 255 bytes (RFC 5321 section 4.5.3.1).
 const ADDRESS_BYTES_MAX: usize = 320;
 
 /// Longest explanation that the author of a rejected post sees.
 const EXPLANATION_CHARS_MAX: usize = 2_000;
+
+/// How much of an invalid address is quoted in an error.
+const QUOTED_CHARS_MAX: usize = 80;
 
 /// A verb of `ppswctl queue`, and who wants it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,7 +21,7 @@ pub struct Wanted {
     pub verb: Verb,
     /// Name in the operator's certificate.
     pub by: String,
-    /// May be empty.
+    /// The reason for the audit trail. It is optional for verbs that apply to whole messages.
     pub reason: String,
 }
 
@@ -31,7 +34,7 @@ pub enum Verb {
     Hold,
     /// Releases a held message and makes it due now.
     Release,
-    /// The same, unless an operator holds the message.
+    /// Like [`Self::Release`], but leaves a message alone if an operator has held it.
     ReleaseQuarantined,
     /// Sends recipients a copy of a message that is held as spam. It stays held for the others.
     ReleaseCopy,
@@ -143,14 +146,7 @@ impl Verb {
 
 /// An empty filter needs an explicit `--all`.
 fn check_choice(filter: Option<&pb::QueueFilter>, all: bool) -> Result<(), Status> {
-    // 0 matches every message.
-    let older = |ms: Option<u64>| ms.filter(|ms| *ms > 0);
-    let is_none = |filter: &pb::QueueFilter| {
-        let older_than_ms = older(filter.older_than_ms);
-        pb::QueueFilter { older_than_ms, received_until_ms: None, ..filter.clone() }
-            == pb::QueueFilter::default()
-    };
-    if filter.is_none_or(is_none) && !all {
+    if filter.is_none_or(has_no_conditions) && !all {
         return Err(Status::invalid_argument(
             "expected ids or conditions; for every message in the queue, --all",
         ));
@@ -158,21 +154,28 @@ fn check_choice(filter: Option<&pb::QueueFilter>, all: bool) -> Result<(), Statu
     Ok(())
 }
 
+fn has_no_conditions(filter: &pb::QueueFilter) -> bool {
+    // Every message is older than 0 ms.
+    let older_than_ms = filter.older_than_ms.filter(|ms| *ms > 0);
+    let conditions = pb::QueueFilter { older_than_ms, received_until_ms: None, ..filter.clone() };
+    conditions == pb::QueueFilter::default()
+}
+
 /// Checks that a text can be the address of a recipient.
 fn address(text: &str) -> Result<String, Status> {
-    let parts = AddrSpec::new(text).parts().filter(|(local, domain)| {
-        !local.is_empty()
-            && !domain.is_empty()
-            && text.len() <= ADDRESS_BYTES_MAX
-            && !text.chars().any(|c| c.is_control() || c.is_whitespace() || "<>,".contains(c))
-    });
-    match parts {
-        Some(_) => Ok(text.to_owned()),
-        None => Err(Status::invalid_argument(format!(
-            "expected --to with an address like someone@example.org, not `{}`",
-            text.chars().take(80).collect::<String>()
-        ))),
+    if let Some((local, domain)) = AddrSpec::new(text).parts()
+        && !local.is_empty()
+        && !domain.is_empty()
+        && text.len() <= ADDRESS_BYTES_MAX
+        && !text.chars().any(|c| c.is_control() || c.is_whitespace() || "<>,".contains(c))
+    {
+        return Ok(text.to_owned());
     }
+
+    let quoted: String = text.chars().take(QUOTED_CHARS_MAX).collect();
+    Err(Status::invalid_argument(format!(
+        "expected --to with an address like someone@example.org, not `{quoted}`"
+    )))
 }
 
 #[cfg(test)]

@@ -23,17 +23,23 @@ pub(crate) type Reports = BTreeMap<NodeId, pb::NodeReport>;
 
 /// Whether a replica leads its group, and a majority answers it.
 fn leads(node: NodeId, group: &pb::GroupReport) -> bool {
-    let recently = |age| Duration::from_millis(age) < LEADER_SILENT_MAX;
-    // Nobody has to answer the only voter.
-    group.leads && (group.voters == [node] || group.quorum_age_ms.is_some_and(recently))
+    let has_quorum =
+        group.quorum_age_ms.is_some_and(|age| Duration::from_millis(age) < LEADER_SILENT_MAX);
+    // A single voter is a majority by itself.
+    group.leads && (group.voters == [node] || has_quorum)
 }
 
-/// Returns the partitions that no node leads, each with the node that has the most advanced replica. Older nodes do not
-/// report how advanced theirs are, and cannot list their messages.
+/// Returns the partitions that no node leads, each with the node that has the most advanced
+/// replica. Older nodes are ignored, because they can neither report that nor list the messages.
 pub(crate) fn leaderless(state: &State, reports: &Reports) -> Vec<(PartitionId, NodeId)> {
-    let is_led = |id: &PartitionId| replicas(*id, reports).any(|(_, group)| group.leads);
-    let unled = state.partitions.keys().filter(|id| !is_led(id));
-    unled.filter_map(|id| Some((*id, most_advanced(*id, reports)?.0))).collect()
+    let mut partitions = Vec::new();
+    for &id in state.partitions.keys() {
+        let has_leader = replicas(id, reports).any(|(_, group)| group.leads);
+        if !has_leader && let Some((node, _)) = most_advanced(id, reports) {
+            partitions.push((id, node));
+        }
+    }
+    partitions
 }
 
 /// Returns the replica of a group that Raft would elect.
@@ -44,20 +50,17 @@ pub(super) fn most_advanced(id: u32, reports: &Reports) -> Option<(NodeId, &pb::
 
 /// Returns the nodes and groups of a cluster.
 pub(crate) fn status(state: &State, reports: &Reports, probes: &Probes) -> pb::StatusReply {
-    let node = |member: &pb::Member| pb::NodeStatus {
-        probe: probes.get(&member.id).cloned(),
-        ..node_status(member, state, reports)
-    };
+    let nodes = state.members.values().map(|member| node_status(member, state, reports, probes));
     pb::StatusReply {
-        nodes: state.members.values().map(node).collect(),
+        nodes: nodes.collect(),
         partitions: state.partitions.keys().map(|id| group_status(*id, state, reports)).collect(),
         control: Some(group_status(CONTROL_GROUP, state, reports)),
         ..pb::StatusReply::default()
     }
 }
 
-/// Returns what each node must show to count as a voter: that it reaches the other voters of its groups, and has the
-/// entries that their leaders have applied.
+/// Returns what each node must show to count as a voter: that it reaches the other voters of its
+/// groups, and has the entries that their leaders have applied.
 pub(crate) fn probe_requests(
     state: &State,
     reports: &Reports,
@@ -67,8 +70,7 @@ pub(crate) fn probe_requests(
         able.map(|(node, _)| (*node, pb::ProbeRequest::default())).collect();
     for id in groups(state) {
         let group = group_status(id, state, reports);
-        let leader = replicas(id, reports).find(|(node, _)| *node == group.leader);
-        let applied = leader.and_then(|(_, replica)| replica.applied_index);
+        let applied = replica_on(group.leader, id, reports).and_then(|leader| leader.applied_index);
         for voter in &group.voters {
             let Some(request) = requests.get_mut(voter) else { continue };
             let others = group.voters.iter().filter(|it| *it != voter && reports.contains_key(it));
@@ -80,7 +82,7 @@ pub(crate) fn probe_requests(
     requests
 }
 
-/// Returns the status of a group as its newest leader reports it. Without a leader, the most advanced replica counts.
+/// Returns the status of a group according to its newest leader, or else its most advanced replica.
 pub(crate) fn group_status(id: u32, state: &State, reports: &Reports) -> pb::GroupStatus {
     let wanted = state.partitions.get(&id).cloned().unwrap_or_default();
     let orphaned = id != CONTROL_GROUP && state.is_orphan(id);
@@ -92,8 +94,8 @@ pub(crate) fn group_status(id: u32, state: &State, reports: &Reports) -> pb::Gro
     };
     pb::GroupStatus {
         id,
-        // A follower may still believe in an old leader, so only the leader's own report counts. Without a majority, it may
-        // not be the leader any more.
+        // A follower may still believe in an old leader, so only the leader's own report counts.
+        // Even that is in doubt unless a majority answers the leader.
         leader: if leads(node, group) { node } else { 0 },
         voters: group.voters.clone(),
         learners: group.learners.clone(),
@@ -111,103 +113,123 @@ pub(crate) fn groups(state: &State) -> impl Iterator<Item = u32> + '_ {
 }
 
 /// Returns the status of a node and the groups that it belongs to.
-fn node_status(member: &pb::Member, state: &State, reports: &Reports) -> pb::NodeStatus {
+fn node_status(
+    member: &pb::Member,
+    state: &State,
+    reports: &Reports,
+    probes: &Probes,
+) -> pb::NodeStatus {
     let report = reports.get(&member.id).cloned();
     let drain = state.drains.get(&member.id).cloned();
     let removal = state.removals.get(&member.id).cloned();
     let phase = report.as_ref().and_then(|r| r.drain.as_ref()).map(pb::DrainProgress::phase);
-    let word = match (&report, &drain) {
-        _ if removal.is_some() => "removing",
-        _ if !member.started => "joined",
-        (None, _) => "down",
-        (Some(_), None) => "up",
-        (Some(_), Some(_)) if phase == Some(Phase::Safe) => "drained",
-        (Some(_), Some(_)) => "draining",
+    let label = if removal.is_some() {
+        "removing"
+    } else if !member.started {
+        "joined"
+    } else if report.is_none() {
+        "down"
+    } else if drain.is_none() {
+        "up"
+    } else if phase == Some(Phase::Safe) {
+        "drained"
+    } else {
+        "draining"
     };
+
     pb::NodeStatus {
         member: Some(member.clone()),
-        state: word.to_owned(),
+        state: label.to_owned(),
         drain,
         report,
         removal,
         away: state.away.get(&member.id).copied(),
         groups: groups_on(member.id, state, reports),
-        probe: None,
+        probe: probes.get(&member.id).cloned(),
         obstacle: String::new(),
     }
 }
 
-/// Returns the groups with a replica on a node, as their leaders report. For a group without a leader, the report of
-/// any replica counts.
+/// Returns the groups with a replica on a node, as their leaders report. For a group without a
+/// leader, the report of any replica counts.
 pub(crate) fn groups_on(node: NodeId, state: &State, reports: &Reports) -> Vec<u32> {
-    let on = |id: &u32| {
-        let status = group_status(*id, state, reports);
-        let told = |group: &pb::GroupReport| {
-            group.voters.contains(&node) || group.learners.contains(&node)
-        };
-        if status.leader == 0 {
-            return replicas(*id, reports).any(|(_, group)| told(group))
-                || state.partitions.get(id).is_some_and(|voters| voters.contains(&node));
-        }
-        status.voters.contains(&node) || status.learners.contains(&node)
-    };
-    groups(state).filter(on).collect()
+    groups(state).filter(|id| has_replica(node, *id, state, reports)).collect()
+}
+
+fn has_replica(node: NodeId, id: u32, state: &State, reports: &Reports) -> bool {
+    let status = group_status(id, state, reports);
+    if status.leader != 0 {
+        return status.voters.contains(&node) || status.learners.contains(&node);
+    }
+
+    let is_reported = replicas(id, reports)
+        .any(|(_, group)| group.voters.contains(&node) || group.learners.contains(&node));
+    is_reported || state.partitions.get(&id).is_some_and(|voters| voters.contains(&node))
 }
 
 /// Returns the nodes that are leaving and have no replicas left.
 pub(crate) fn removable_nodes(state: &State, reports: &Reports) -> Vec<NodeId> {
     // Only the leader of a group knows its voters.
-    let led =
-        |id| group_status(id, state, reports).leader != 0 || has_never_started(id, state, reports);
-    if !groups(state).all(led) {
-        return Vec::new();
+    for id in groups(state) {
+        if group_status(id, state, reports).leader == 0 && !has_never_started(id, state, reports) {
+            return Vec::new();
+        }
     }
-    let free = |node: &NodeId| {
-        groups_on(*node, state, reports).is_empty()
-            && !state.partitions.values().any(|voters| voters.contains(node))
-    };
-    state.removals.keys().copied().filter(free).collect()
+
+    let leaving = state.removals.keys().copied();
+    leaving
+        .filter(|node| groups_on(*node, state, reports).is_empty())
+        .filter(|node| !state.partitions.values().any(|voters| voters.contains(node)))
+        .collect()
 }
 
-/// Returns the partitions without a home that can be retired: they are empty, and none of their voters accepts new
-/// mail, so that no later leader does either.
+/// Returns the partitions without a home that can be retired. They must be empty, and none of their
+/// voters may accept new mail, because any of them could be the next leader.
 pub(crate) fn removable_partitions(state: &State, reports: &Reports) -> Vec<PartitionId> {
-    let empty = |id: &PartitionId| {
-        let leader = replicas(*id, reports)
-            .filter(|(_, group)| group.leads)
-            .max_by_key(|(_, group)| group.term);
-        let Some((_, leader)) = leader else {
-            return state.has_left((*id).into()) && has_never_started(*id, state, reports);
-        };
-        let closed = |node: &NodeId| {
-            let replica = replicas(*id, reports).find(|(at, _)| at == node);
-            replica.is_some_and(|(_, group)| !group.accepts)
-        };
-        leader.idle && leader.voters.iter().all(closed)
-    };
-    state.partitions.keys().copied().filter(|id| state.is_orphan(*id) && empty(id)).collect()
+    let orphans = state.partitions.keys().copied().filter(|id| state.is_orphan(*id));
+    orphans.filter(|id| stays_empty(*id, state, reports)).collect()
 }
 
-/// Returns the highest feature level that all members support, if it is higher than the cluster's. A member that does not
-/// answer may run an older program, so then there is none, unless that member is lost for good.
+fn stays_empty(id: PartitionId, state: &State, reports: &Reports) -> bool {
+    let leaders = replicas(id, reports).filter(|(_, group)| group.leads);
+    let Some((_, leader)) = leaders.max_by_key(|(_, group)| group.term) else {
+        return state.has_left(id.into()) && has_never_started(id, state, reports);
+    };
+
+    let mut voters = leader.voters.iter().map(|node| replica_on(*node, id, reports));
+    leader.idle && voters.all(|replica| replica.is_some_and(|replica| !replica.accepts))
+}
+
+/// Returns the highest feature level that all members support, if it is higher than the cluster's.
+/// Every member that is not lost for good must answer, because it may run an older program.
 pub(crate) fn common_level(state: &State, reports: &Reports) -> Option<u32> {
     let started =
         state.members.values().filter(|member| member.started && !state.is_lost(member.id));
     let levels = started.map(|member| reports.get(&member.id).map(|report| report.feature_level));
-    let lowest = levels.collect::<Option<Vec<_>>>()?.into_iter().min()?.min(FEATURE_LEVEL);
-    (lowest > state.settings.feature_level).then_some(lowest)
+    let levels: Vec<u32> = levels.collect::<Option<_>>()?;
+    let lowest = levels.into_iter().min()?;
+    let common = lowest.min(FEATURE_LEVEL);
+    if common > state.settings.feature_level { Some(common) } else { None }
 }
 
 /// Whether a partition never had a voter, because its home node left too early.
 fn has_never_started(id: u32, state: &State, reports: &Reports) -> bool {
+    if id == CONTROL_GROUP || !state.is_orphan(id) {
+        return false;
+    }
     let mut wanted = state.partitions.get(&id).into_iter().flatten();
-    let blank = |node: &NodeId| {
-        let replica = replicas(id, reports).find(|(at, _)| at == node);
-        replica.is_some_and(|(_, group)| group.voters.is_empty() && group.term == 0)
-    };
-    id != CONTROL_GROUP && state.is_orphan(id) && wanted.all(blank)
+    wanted.all(|node| {
+        let replica = replica_on(*node, id, reports);
+        replica.is_some_and(|replica| replica.voters.is_empty() && replica.term == 0)
+    })
 }
 
+/// Returns what one node reports about its replica of a group.
+fn replica_on(node: NodeId, id: u32, reports: &Reports) -> Option<&pb::GroupReport> {
+    reports.get(&node)?.groups.iter().find(|group| group.id == id)
+}
+
+/// Returns all reported replicas of a group, each with its node.
 fn replicas(id: u32, reports: &Reports) -> impl Iterator<Item = (NodeId, &pb::GroupReport)> {
     reports.iter().flat_map(move |(node, report)| {
         report.groups.iter().filter(move |group| group.id == id).map(move |group| (*node, group))

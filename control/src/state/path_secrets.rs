@@ -1,37 +1,37 @@
-//! Secrets that mark return paths.
+//! The secrets with which return paths are signed, so that forged bounces can be recognised.
 
 use std::sync::Arc;
 
 use ppsw_proto::control as pb;
 
-use super::{State, check_text};
+use super::{Refusal, State, check_text};
 
-/// How long a replaced secret is accepted: longer than the marks that it has made.
+/// How long a secret is still accepted after its replacement. Its signatures expire before that.
 const REPLACED_MS: u64 = 30 * 24 * 3_600 * 1_000;
 
-/// Secrets that are accepted. One digit of a mark names its secret.
+/// The most secrets that are accepted at once. A signature names its secret with a single digit.
 const SECRETS_MAX: usize = 10;
 
 impl State {
     /// Adds the next secret. It replaces the last one.
-    pub(super) fn add_path_secret(&mut self, add: pb::AddPathSecret) -> Result<(), String> {
+    pub(super) fn add_path_secret(&mut self, add: pb::AddPathSecret) -> Result<(), Refusal> {
         let secret = add.secret.unwrap_or_default();
         check_text("name", &secret.by)?;
         let last = self.path_secrets.last().map_or(0, |last| last.number);
         if secret.number != last + 1 {
-            return Err(format!("another secret was added at the same time, with number {last}"));
+            return Err(Refusal::ConcurrentPathSecret(last));
         }
+
         let secrets = Arc::make_mut(&mut self.path_secrets);
-        // Each one was replaced when the next one was created.
-        let is_over = |next: &pb::PathSecret| {
-            next.created_ms.saturating_add(REPLACED_MS) <= secret.created_ms
-        };
-        let over = secrets.iter().skip(1).take_while(|next| is_over(next)).count();
-        secrets.drain(..over);
+        // Each secret was replaced at the time when its successor was created.
+        let replacement_times = secrets.iter().skip(1).map(|successor| successor.created_ms);
+        let expired = replacement_times
+            .take_while(|at_ms| at_ms.saturating_add(REPLACED_MS) <= secret.created_ms)
+            .count();
+        secrets.drain(..expired);
+
         if secrets.len() >= SECRETS_MAX {
-            return Err(format!(
-                "expected at most {SECRETS_MAX} secrets in 30 days: bounces to the older ones would be lost"
-            ));
+            return Err(Refusal::TooManyPathSecrets { max: SECRETS_MAX });
         }
         secrets.push(secret);
         Ok(())

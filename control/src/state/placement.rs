@@ -24,8 +24,8 @@ pub fn misplaced(state: &State) -> Vec<(PartitionId, Vec<NodeId>)> {
         return Vec::new();
     }
     let layout = state.layout();
-    // A partition starts with its home node, and exists until it is retired. So a node that becomes a witness keeps its
-    // partition, which others lead, and can become an ordinary node again.
+    // A partition starts with its home node, and exists until it is retired. So a node that becomes
+    // a witness keeps its partition, which others lead, and can become an ordinary node again.
     let homes = present.iter().filter(|node| !state.is_witness(**node));
     let new = homes.filter_map(|home| PartitionId::try_from(*home).ok());
     let all: BTreeSet<PartitionId> = new.chain(state.partitions.keys().copied()).collect();
@@ -35,54 +35,61 @@ pub fn misplaced(state: &State) -> Vec<(PartitionId, Vec<NodeId>)> {
         .collect()
 }
 
-/// Returns the next change that brings a group closer to its wanted voters. `up` are the nodes that answer.
+/// Returns the next change that brings a group closer to its wanted voters. `up` holds the nodes
+/// that answer. The changes come in this order:
 ///
-/// 1. First, a dead voter is removed if another node has taken its vote, or if it is leaving. This can only make a
-///    majority easier.
-/// 2. Then missing voters that answer are added, so that a group gets new replicas before it loses old ones.
-/// 3. Then other unwanted voters are removed, if the remaining ones still have a majority that answers.
-/// 4. Last, a group that is too small gets a voter that is down, if that does not make its majority larger. Two
-///    voters need each other, whereas any two of three are enough.
+/// 1. A dead voter is removed if another node has taken its vote, or if it is leaving. This can
+///    only make a majority easier.
+/// 2. Missing voters that answer are added, so that new replicas exist before old ones go.
+/// 3. Other unwanted voters are removed, if the remaining ones still have a majority that answers.
+/// 4. A group that is too small gets a voter that is down, if that does not make its majority
+///    larger. Two voters need each other, whereas any two of three are enough.
 ///
-/// The leader is never removed; it hands over first. `round` selects a different candidate each time, so that one
-/// that cannot catch up does not block the others.
+/// The leader is never removed, because it hands over first. `round` selects a different candidate
+/// each time, so that one that cannot catch up does not block the others.
 #[must_use]
 pub fn next_step(
     state: &State,
-    real: &[NodeId],
+    current: &[NodeId],
     wanted: &[NodeId],
     leader: NodeId,
     up: &BTreeSet<NodeId>,
     round: usize,
 ) -> Option<Step> {
-    let surplus = || real.iter().copied().filter(|n| !wanted.contains(n) && *n != leader);
-    let is_replaced = |node: &NodeId| real.len() > wanted.len() || state.is_leaving(*node);
-    if let Some(dead) = surplus().find(|node| !up.contains(node) && is_replaced(node)) {
-        return Some(Step::Remove(dead));
+    let surplus: Vec<NodeId> =
+        current.iter().copied().filter(|node| !wanted.contains(node) && *node != leader).collect();
+    for &node in &surplus {
+        let is_dispensable = current.len() > wanted.len() || state.is_leaving(node);
+        if !up.contains(&node) && is_dispensable {
+            return Some(Step::Remove(node));
+        }
     }
-    let missing = wanted.iter().copied().filter(|node| !real.contains(node));
+
+    let missing = wanted.iter().copied().filter(|node| !current.contains(node));
     let (answering, absent): (Vec<NodeId>, Vec<NodeId>) = missing.partition(|n| up.contains(n));
     if !answering.is_empty() {
         return answering.get(round % answering.len()).copied().map(Step::Add);
     }
-    let fits = |node: NodeId| {
-        let left: Vec<NodeId> = real.iter().copied().filter(|n| *n != node).collect();
-        has_majority(&left, up)
-    };
-    // While a wanted voter is down, the old replica is kept in its place. But a removal does not wait for a node
-    // that is away.
+
+    // While a wanted voter is down, the old replica is kept in its place. But a node that is being
+    // removed does not wait for one that is away.
     let are_away = absent.iter().all(|node| state.away.contains_key(node));
-    let may_go = |node: NodeId| absent.is_empty() || (are_away && state.is_leaving(node));
-    if let Some(node) = surplus().find(|node| may_go(*node) && fits(*node)) {
-        return Some(Step::Remove(node));
+    for node in surplus {
+        let may_go = absent.is_empty() || (are_away && state.is_leaving(node));
+        let remaining: Vec<NodeId> =
+            current.iter().copied().filter(|other| *other != node).collect();
+        if may_go && has_majority(&remaining, up) {
+            return Some(Step::Remove(node));
+        }
     }
-    let has_room = real.len() < wanted.len() && real.len().is_multiple_of(2);
-    absent.first().copied().filter(|_| has_room).map(Step::AddAbsent)
+
+    let has_room = current.len() < wanted.len() && current.len().is_multiple_of(2);
+    if has_room { absent.first().copied().map(Step::AddAbsent) } else { None }
 }
 
-/// Returns the voters with which an interrupted change should end. These are the wanted ones if possible, or else the
-/// new ones. They must include the leader. `None` if the change cannot be committed now, because the old or the new
-/// voters have no majority.
+/// Returns the voters with which an interrupted change should end. These are the wanted ones if
+/// possible, or else the new ones, and they must include the leader. Returns `None` if the old or
+/// the new voters have no majority, so that the change cannot be committed now.
 #[must_use]
 pub fn end_of_change<'a>(
     joint: &'a [Vec<NodeId>],
@@ -93,8 +100,9 @@ pub fn end_of_change<'a>(
     if !joint.iter().all(|set| has_majority(set, up)) {
         return None;
     }
-    let fit = || joint.iter().filter(|set| set.contains(&leader));
-    fit().find(|set| same_voters(set, wanted)).or_else(|| fit().next_back()).map(Vec::as_slice)
+    let mut with_leader = joint.iter().map(Vec::as_slice).filter(|set| set.contains(&leader));
+    let as_wanted = with_leader.clone().find(|set| same_voters(set, wanted));
+    as_wanted.or_else(|| with_leader.next_back())
 }
 
 /// Whether two lists have the same voters, in any order.
@@ -109,7 +117,7 @@ pub fn has_majority(voters: &[NodeId], up: &BTreeSet<NodeId>) -> bool {
     2 * voters.iter().filter(|node| up.contains(node)).count() > voters.len()
 }
 
-/// Returns the voters to which an unwanted leader can hand over: those that lack the fewest entries first.
+/// Returns the voters to which an unwanted leader can hand over, the most up-to-date first.
 #[must_use]
 pub fn successors(
     wanted: &[NodeId],

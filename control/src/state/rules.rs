@@ -1,4 +1,7 @@
 //! Standing rules and locked users, compiled for use by a node.
+//!
+//! A standing rule is an operator's instruction that stays in force for some time, so that it also
+//! applies to mail that arrives later.
 
 use std::{
     collections::BTreeMap,
@@ -33,9 +36,13 @@ struct Rule {
 
 #[derive(Debug)]
 enum RuleKind {
+    /// Applies a queue verb to the matching messages.
     Order { filter: Box<Filter>, wanted: Wanted },
+    /// Pauses deliveries to a domain or host.
     Suspend { destination: Pattern, text: String },
+    /// Refuses a share of the sessions of a personality.
     Shed { personality: String, percent: u8 },
+    /// Turns permanent failures into temporary ones.
     SoftBounce,
 }
 
@@ -63,7 +70,11 @@ impl Suspension {
     /// Describes the wait of mail that would fail because of a push.
     #[must_use]
     pub fn after_push(rule: u64, version: u64, until: UnixMs) -> Self {
-        Self { rule, text: format!("{} the push of version {version}", start(rule)), until }
+        Self {
+            rule,
+            text: format!("{} the push of version {version}", suspension_prefix(rule)),
+            until,
+        }
     }
 }
 
@@ -79,50 +90,41 @@ impl ActiveRules {
         Self { locks, ..self }
     }
 
+    fn in_force(&self, now: UnixMs) -> impl Iterator<Item = &Rule> {
+        self.rules.iter().filter(move |rule| now < rule.until)
+    }
+
     /// Returns the numbers of the rules that suspend a destination.
     #[must_use]
     pub fn suspending(&self, now: UnixMs) -> Vec<u64> {
-        let stands =
-            |rule: &&Rule| matches!(rule.kind, RuleKind::Suspend { .. }) && now < rule.until;
-        self.rules.iter().filter(stands).map(|rule| rule.id).collect()
+        self.in_force(now)
+            .filter(|rule| matches!(rule.kind, RuleKind::Suspend { .. }))
+            .map(|rule| rule.id)
+            .collect()
     }
 
     /// Returns the first rule that applies to a message.
     #[must_use]
     pub fn about(&self, message: &QueuedMessage, now: UnixMs) -> Option<Order> {
-        self.rules.iter().filter(|rule| now < rule.until).find_map(|rule| {
-            let RuleKind::Order { filter, wanted } = &rule.kind else { return None };
-            let mut recipients = filter.open_recipients(message)?;
-            if let Verb::Redirect { to } = &wanted.verb {
-                // These recipients already have the new address.
-                let to = comparable(to);
-                recipients.retain(|number| {
-                    let attempt = message.recipients.get(*number as usize);
-                    attempt.is_some_and(|a| comparable(&a.recipient.address) != to)
-                });
-            }
-            let order = Order { rule: rule.id, wanted: wanted.clone(), recipients };
-            (!order.recipients.is_empty()).then_some(order)
-        })
+        self.in_force(now).find_map(|rule| rule.order_for(message))
     }
 
     /// Returns the percentage of sessions to refuse for a personality, which is the highest of all
     /// rules.
     #[must_use]
     pub fn shed_percent(&self, personality: &str, now: UnixMs) -> u8 {
-        let stands = self.rules.iter().filter(|rule| now < rule.until);
-        let of = stands.filter_map(|rule| match &rule.kind {
+        let percentages = self.in_force(now).filter_map(|rule| match &rule.kind {
             RuleKind::Shed { personality: shed, percent } if shed == personality => Some(*percent),
             _ => None,
         });
-        of.max().unwrap_or(0)
+        percentages.max().unwrap_or(0)
     }
 
     /// Returns the end of soft bounce, if it is in force.
     #[must_use]
     pub fn soft_bounce_until(&self, now: UnixMs) -> Option<UnixMs> {
-        let stands = |rule: &&Rule| matches!(rule.kind, RuleKind::SoftBounce) && now < rule.until;
-        self.rules.iter().find(stands).map(|rule| rule.until)
+        let rule = self.in_force(now).find(|rule| matches!(rule.kind, RuleKind::SoftBounce))?;
+        Some(rule.until)
     }
 
     /// Returns the rule that suspends a domain, or one of its hosts by name or address.
@@ -133,12 +135,15 @@ impl ActiveRules {
         hosts: impl Iterator<Item = &'a str> + Clone,
         now: UnixMs,
     ) -> Option<Suspension> {
-        self.rules.iter().filter(|rule| now < rule.until).find_map(|rule| {
-            let RuleKind::Suspend { destination, text } = &rule.kind else { return None };
-            let fits = destination.matches(domain)
+        for rule in self.in_force(now) {
+            let RuleKind::Suspend { destination, text } = &rule.kind else { continue };
+            let matches = destination.matches(domain)
                 || hosts.clone().any(|host| destination.matches(host.trim_end_matches('.')));
-            fits.then(|| Suspension { rule: rule.id, text: text.clone(), until: rule.until })
-        })
+            if matches {
+                return Some(Suspension { rule: rule.id, text: text.clone(), until: rule.until });
+            }
+        }
+        None
     }
 }
 
@@ -148,26 +153,48 @@ impl Rule {
             let percent = u8::try_from(shed.percent).ok().filter(|percent| *percent <= 100)?;
             Some(RuleKind::Shed { personality: shed.personality, percent })
         });
-        let kind = match rule.order {
-            _ if shed.is_some() => shed?,
-            _ if rule.soft_bounce => RuleKind::SoftBounce,
-            Some(order) => RuleKind::Order {
+        let kind = if let Some(shed) = shed {
+            shed
+        } else if rule.soft_bounce {
+            RuleKind::SoftBounce
+        } else if let Some(order) = rule.order {
+            RuleKind::Order {
                 wanted: Wanted::new(&order).ok()?,
                 // Standing rules have no conditions for the age, so the time does not matter.
                 filter: Filter::known(order.filter.unwrap_or_default(), UnixMs(0)).ok()?.into(),
-            },
-            None if rule.destination.is_empty() => return None,
-            None => RuleKind::Suspend {
+            }
+        } else if rule.destination.is_empty() {
+            return None;
+        } else {
+            RuleKind::Suspend {
                 destination: Pattern::new(&rule.destination),
-                text: format!("{} {}: {}", start(rule.id), rule.by, rule.reason),
-            },
+                text: format!("{} {}: {}", suspension_prefix(rule.id), rule.by, rule.reason),
+            }
         };
         Some(Self { id: rule.id, until: UnixMs(rule.until_ms), kind })
     }
+
+    /// Returns what this rule demands for a message, if it applies to any open recipient.
+    fn order_for(&self, message: &QueuedMessage) -> Option<Order> {
+        let RuleKind::Order { filter, wanted } = &self.kind else { return None };
+        let mut recipients = filter.open_recipients(message)?;
+        if let Verb::Redirect { to } = &wanted.verb {
+            // Skip the recipients that already have the new address.
+            let to = comparable(to);
+            recipients.retain(|number| {
+                let attempt = message.recipients.get(*number as usize);
+                attempt.is_some_and(|attempt| comparable(&attempt.recipient.address) != to)
+            });
+        }
+
+        if recipients.is_empty() {
+            return None;
+        }
+        Some(Order { rule: self.id, wanted: wanted.clone(), recipients })
+    }
 }
 
-/// The beginning of a suspension's text.
-fn start(rule: u64) -> String {
+fn suspension_prefix(rule: u64) -> String {
     format!("suspended by rule {rule} of")
 }
 

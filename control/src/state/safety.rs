@@ -1,4 +1,4 @@
-//! Decides whether a node may be drained, removed or given a new number, and which partitions must be rebuilt.
+//! Decides whether a node may be drained, removed or renumbered, and which partitions to rebuild.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
 
 use super::{
-    CONTROL_GROUP, State, Survival, UnsafeStop, no_node,
+    CONTROL_GROUP, Refusal, State, Survival, UnsafeStop,
     overview::{Reports, group_status, most_advanced},
     placement::has_majority,
     survival::{names, voter_sets},
@@ -24,8 +24,8 @@ pub(crate) fn drain_is_safe(node: NodeId, status: &pb::StatusReply) -> Result<()
     Survival::of(status).groups_go_on(node)
 }
 
-/// Whether a node is in a site with all drained nodes, of which there are some. A whole site can be drained for
-/// maintenance, as far as [`drain_is_safe`] allows.
+/// Whether some nodes are drained, and all of them are in the same site as `node`. A whole site can
+/// be drained for maintenance, as far as [`drain_is_safe`] allows.
 pub(crate) fn joins_drained_site(node: NodeId, state: &State) -> bool {
     let layout = state.layout();
     let site = layout.site(node);
@@ -42,15 +42,16 @@ pub(crate) fn removal_is_safe(
     status: &pb::StatusReply,
 ) -> Result<(), UnsafeStop> {
     let answers = answering(status).contains(&node);
-    removal_makes_sense(node, force, answers, state).map_err(UnsafeStop::Needed)?;
+    removal_makes_sense(node, force, answers, state)?;
     if force {
-        // Its partitions can be rebuilt.
-        return have_majorities(node, status.control.iter(), status).map_err(UnsafeStop::Needed);
+        // Only the control group matters, because partitions can be rebuilt.
+        return have_majorities(node, status.control.iter(), status);
     }
+
     let survival = Survival::of(status);
     let layout = state.layout().without(node);
-    let own = || groups(status).filter(|group| group.voters.contains(&node));
-    let next = own().map(|group| {
+    let affected: Vec<_> = groups(status).filter(|group| group.voters.contains(&node)).collect();
+    let next = affected.iter().map(|group| {
         let voters = match group.id {
             CONTROL_GROUP => layout.control_voters(),
             partition => layout.partition_voters(partition.into(), state.voters()),
@@ -59,7 +60,7 @@ pub(crate) fn removal_is_safe(
     });
     survival.may_leave(node, &next.collect::<Vec<_>>())?;
     // The change itself must be committed too.
-    commit(own(), &answering(status)).map_err(UnsafeStop::Needed)
+    check_can_commit(affected.into_iter(), &answering(status))
 }
 
 /// Describes the damaged entries for which other nodes depend on a silent one, a line for each.
@@ -79,57 +80,56 @@ pub(crate) fn entries_that_depend_on(node: NodeId, status: &pb::StatusReply) -> 
     lines
 }
 
-/// The reasons against a removal that do not depend on the voters of groups.
+/// Checks the conditions for a removal that do not depend on the voters of groups.
 fn removal_makes_sense(
     node: NodeId,
     force: bool,
     answers: bool,
     state: &State,
-) -> Result<(), String> {
-    let member = state.members.get(&node).ok_or_else(|| no_node(node))?;
+) -> Result<(), UnsafeStop> {
+    let Some(member) = state.members.get(&node) else {
+        return Err(UnsafeStop::Needed(Refusal::UnknownNode(node).to_string()));
+    };
     if state.staying().all(|other| other == node) {
-        return Err(format!(
+        return Err(UnsafeStop::Needed(format!(
             "node {node} is the last one, and nobody could take its queue: to end the cluster, stop it"
-        ));
+        )));
     }
     if !member.started {
         return Ok(());
     }
     if state.staying().all(|other| other == node || state.is_witness(other)) {
-        return Err(format!(
+        return Err(UnsafeStop::Needed(format!(
             "only witnesses would be left without node {node}, and they deliver no mail: join another node first"
-        ));
+        )));
     }
-    match (answers, force) {
-        (true, true) => {
-            return Err(format!(
-                "node {node} answers, and --force is for one that never comes back: without it, the node hands over \
-                 what it has"
-            ));
-        }
-        (false, false) => {
-            return Err(format!(
-                "node {node} does not answer, so it cannot hand anything over: start it, or use --force if it never \
-                 comes back"
-            ));
-        }
-        _ => {}
+
+    if answers && force {
+        return Err(UnsafeStop::Needed(format!(
+            "node {node} answers, and --force is for one that never comes back: without it, the \
+             node hands over what it has"
+        )));
     }
-    let signs = |other: &NodeId| {
-        *other != node && (state.members[other].signs || *other == state.authority)
-    };
-    if !force && !state.staying().any(|other| signs(&other)) {
-        return Err(format!(
+    if !answers && !force {
+        return Err(UnsafeStop::Needed(format!(
+            "node {node} does not answer, so it cannot hand anything over: start it, or use \
+             --force if it never comes back"
+        )));
+    }
+
+    let mut others = state.staying().filter(|other| *other != node);
+    if !force && !others.any(|other| state.members[&other].signs || other == state.authority) {
+        return Err(UnsafeStop::Needed(format!(
             "node {node} is the only one with the CA's key, and without it no machine can join: copy \
              identity/ca-key.pem of its data directory into that of another node, and restart that one"
-        ));
+        )));
     }
     Ok(())
 }
 
-/// Whether a node that has lost its log can get a new number. If one of its groups has no majority without it, that
-/// log may be the last copy of a message.
-pub(crate) fn rejoin_is_safe(node: NodeId, status: &pb::StatusReply) -> Result<(), String> {
+/// Whether a node that has lost its log can get a new number. If one of its groups has no majority
+/// without it, that log may hold the last copy of a message.
+pub(crate) fn rejoin_is_safe(node: NodeId, status: &pb::StatusReply) -> Result<(), UnsafeStop> {
     have_majorities(node, groups(status), status)
 }
 
@@ -138,58 +138,66 @@ fn have_majorities<'a>(
     lost: NodeId,
     groups: impl Iterator<Item = &'a pb::GroupStatus>,
     status: &pb::StatusReply,
-) -> Result<(), String> {
+) -> Result<(), UnsafeStop> {
     let mut up = answering(status);
     up.remove(&lost);
-    commit(groups.filter(|group| voter_sets(group).concat().contains(&lost)), &up)
+    check_can_commit(groups.filter(|group| voter_sets(group).concat().contains(&lost)), &up)
 }
 
 /// Checks that groups can commit a change of their voters, and names the way out if one cannot.
-fn commit<'a>(
+fn check_can_commit<'a>(
     mut groups: impl Iterator<Item = &'a pb::GroupStatus>,
     up: &BTreeSet<NodeId>,
-) -> Result<(), String> {
+) -> Result<(), UnsafeStop> {
     let Some(group) = groups.find(|group| !can_commit(group, up)) else { return Ok(()) };
     let way_out = match group.id {
         CONTROL_GROUP => "run `ppswd recover` on the node with the newest data",
         _ => "run `ppswctl node remove --force` for them, which rebuilds the partition",
     };
-    Err(format!(
+    Err(UnsafeStop::Needed(format!(
         "{} has no majority: {}. Start enough of them with their own data. If that is not possible, {way_out}",
         names(&[group.id]),
         are_down(&silent_voters(group, up)),
-    ))
+    )))
 }
 
-/// Returns the partitions that have lost their majority and have a voter that is lost for good, each with the node that
-/// must continue it.
+/// Returns the partitions that have lost their majority and have a voter that is lost for good,
+/// each with the node that must continue it.
 pub(crate) fn rebuilds(
     state: &State,
     reports: &Reports,
     is_lost: impl Fn(NodeId) -> bool,
 ) -> Vec<pb::RebuiltPartition> {
     let up: BTreeSet<NodeId> = reports.keys().copied().collect();
-    let rebuild = |partition: &u32| {
-        let mut group = group_status(*partition, state, reports);
-        // A partition begins on its home node alone, which may have been lost before any other got a replica.
-        let home = NodeId::from(*partition);
+    let mut rebuilds = Vec::new();
+    for &partition in state.partitions.keys() {
+        let mut group = group_status(partition, state, reports);
+        // A partition begins on its home node, which may be lost before any other has a replica.
+        let home = NodeId::from(partition);
         if group.voters.is_empty() && is_lost(home) && can_commit(&group, &up) {
             group.voters = vec![home];
         }
         let silent = silent_voters(&group, &up);
         if group.leader != 0 || can_commit(&group, &up) || !silent.iter().any(|it| is_lost(*it)) {
-            return None;
+            continue;
         }
-        let best = most_advanced(*partition, reports).filter(|(_, it)| !it.voters.is_empty());
-        let can_lead = |node: &&NodeId| up.contains(node) && !state.is_witness(**node);
-        let any = || group.wanted.iter().chain(&up).find(can_lead).copied();
-        let node = best.map(|(node, _)| node).or_else(any)?;
-        Some(pb::RebuiltPartition { partition: *partition, node, empty: best.is_none(), silent })
-    };
-    state.partitions.keys().filter_map(rebuild).collect()
+
+        // If no replica has survived, any node that can lead continues with an empty partition.
+        let best =
+            most_advanced(partition, reports).filter(|(_, replica)| !replica.voters.is_empty());
+        let mut candidates = group.wanted.iter().chain(&up).copied();
+        let node = match best {
+            Some((node, _)) => Some(node),
+            None => candidates.find(|node| up.contains(node) && !state.is_witness(*node)),
+        };
+        if let Some(node) = node {
+            rebuilds.push(pb::RebuiltPartition { partition, node, empty: best.is_none(), silent });
+        }
+    }
+    rebuilds
 }
 
-/// Whether a group has a majority that answers. During a change of voters, both the old and the new voters need one.
+/// Whether a majority of a group answers. During a change, both old and new voters need one.
 fn can_commit(group: &pb::GroupStatus, up: &BTreeSet<NodeId>) -> bool {
     voter_sets(group).iter().all(|set| has_majority(set, up))
 }

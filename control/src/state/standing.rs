@@ -1,4 +1,4 @@
-//! Commands for standing rules.
+//! Commands that add and cancel standing rules. [`super::rules`] explains and applies the rules.
 
 use std::sync::Arc;
 
@@ -7,12 +7,12 @@ use ppsw_proto::control as pb;
 use ppsw_spool::group::Reply;
 use prost::Message;
 
-use super::{State, check_text};
+use super::{Refusal, State, check_text, value_reply};
 
-/// Standing rules at the same time. Each is compared with every message that is due for delivery.
+/// The most standing rules at once. Each is compared with every message that is due for delivery.
 const RULES_MAX: usize = 100;
 
-/// Size of one rule: a reason and a filter.
+/// The largest encoded size of a rule, including its reason and its filter.
 const RULE_BYTES_MAX: usize = 4_096;
 
 impl State {
@@ -21,14 +21,14 @@ impl State {
         let Some(rule) = add.rule else {
             return Reply::Refused("a command to add a rule without a rule".to_owned());
         };
-        let answer = |rule: &pb::StandingRule| Reply::Value(rule.encode_to_vec().into());
         // The command was repeated after a lost answer.
         if let Some(known) = self.standing.values().find(|known| known.nonce == rule.nonce) {
-            return answer(known);
+            return value_reply(known);
         }
-        if let Err(why) = check(&rule) {
-            return Reply::Refused(why);
+        if let Err(refusal) = check(&rule) {
+            return refusal.into();
         }
+
         let standing = Arc::make_mut(&mut self.standing);
         // A new period of soft bounce replaces the old one, so that it can also be shorter.
         standing.retain(|_, known| {
@@ -43,7 +43,7 @@ impl State {
         }
         self.last_standing += 1;
         let rule = pb::StandingRule { id: self.last_standing, ..rule };
-        let reply = answer(&rule);
+        let reply = value_reply(&rule);
         standing.insert(rule.id, rule);
         reply
     }
@@ -53,7 +53,7 @@ impl State {
         self.standing.values().find(|rule| rule.grace.is_some() && now.0 < rule.until_ms)
     }
 
-    /// Ends the grace period, and begins `next`. That may exceed [`RULES_MAX`] by one, because it must not fail a push.
+    /// Replaces the grace period. This may exceed [`RULES_MAX`] by one, so that no push fails.
     pub(super) fn replace_grace(&mut self, next: Option<pb::StandingRule>) {
         let standing = Arc::make_mut(&mut self.standing);
         standing.retain(|_, rule| rule.grace.is_none());
@@ -64,23 +64,23 @@ impl State {
         }
     }
 
-    pub(super) fn cancel_standing(&mut self, cancel: &pb::CancelStanding) -> Result<(), String> {
+    pub(super) fn cancel_standing(&mut self, cancel: &pb::CancelStanding) -> Result<(), Refusal> {
         Arc::make_mut(&mut self.standing).retain(|id, _| !cancel.ids.contains(id));
         Ok(())
     }
 }
 
-fn check(rule: &pb::StandingRule) -> Result<(), String> {
+fn check(rule: &pb::StandingRule) -> Result<(), Refusal> {
     check_text("name", &rule.by)?;
     check_text("destination", &rule.destination)?;
     let kinds =
         [rule.order.is_some(), !rule.destination.is_empty(), rule.shed.is_some(), rule.soft_bounce];
-    let one = kinds.into_iter().filter(|given| *given).count() == 1;
-    if rule.until_ms <= rule.since_ms || !one {
-        return Err("the rule is not valid: update ppswctl".to_owned());
+    let has_one_kind = kinds.into_iter().filter(|given| *given).count() == 1;
+    if rule.until_ms <= rule.since_ms || !has_one_kind {
+        return Err(Refusal::Malformed("the rule is not valid: update ppswctl"));
     }
     if rule.encoded_len() > RULE_BYTES_MAX {
-        return Err(format!("the rule is too long: expected at most {} bytes", RULE_BYTES_MAX));
+        return Err(Refusal::RuleTooLong { max: RULE_BYTES_MAX });
     }
     Ok(())
 }

@@ -7,8 +7,8 @@ use ppsw_proto::control as pb;
 
 use super::{CONTROL_GROUP, placement::has_majority};
 
-/// Returns a line for each partition whose queue is unknown, because no node that answers leads it with a majority.
-/// Empty if all are known.
+/// Returns a line for each partition whose queue is unknown, because no node that answers leads it
+/// with a majority.
 #[must_use]
 pub fn unknown_partitions(status: &pb::StatusReply) -> Vec<String> {
     let lines: Vec<String> =
@@ -46,14 +46,14 @@ pub fn no_leader(group: &pb::GroupStatus, status: &pb::StatusReply) -> Option<St
     })
 }
 
-/// `node 2`, `nodes 2, 3`
+/// Names nodes for a message, such as `node 2` or `nodes 2, 3`.
 #[must_use]
 pub fn node_names(nodes: &[NodeId]) -> String {
     let list = nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
     format!("{} {list}", if nodes.len() == 1 { "node" } else { "nodes" })
 }
 
-/// `node 2 is down`, `nodes 2, 3 are down`
+/// Returns a clause such as `node 2 is down` or `nodes 2, 3 are down`.
 pub(crate) fn are_down(nodes: &[NodeId]) -> String {
     format!("{} {} down", node_names(nodes), if nodes.len() == 1 { "is" } else { "are" })
 }
@@ -63,14 +63,14 @@ mod tests {
     use super::*;
 
     fn group(id: u32, leader: NodeId) -> pb::GroupStatus {
-        pb::GroupStatus { id, leader, voters: vec![1, 2, 3], ..<_>::default() }
+        pb::GroupStatus { id, leader, voters: vec![1, 2, 3], ..Default::default() }
     }
 
     fn status(up: &[NodeId], partitions: Vec<pb::GroupStatus>) -> pb::StatusReply {
         let node = |id| pb::NodeStatus {
-            member: Some(pb::Member { id, ..<_>::default() }),
+            member: Some(pb::Member { id, ..Default::default() }),
             report: up.contains(&id).then(pb::NodeReport::default),
-            ..<_>::default()
+            ..Default::default()
         };
         let nodes = (1..=3).map(node).collect();
         pb::StatusReply {
@@ -78,7 +78,7 @@ mod tests {
             nodes,
             partitions,
             control: Some(group(0, 0)),
-            ..<_>::default()
+            ..Default::default()
         }
     }
 

@@ -1,5 +1,5 @@
-//! Versions of policy and tables in the state of the control group: which one is active, the files that were changed
-//! since, and the history. Only hashes are stored here, not the files.
+//! What the control group stores about policy and tables: the active version, the files that were
+//! changed since, and the history. It stores only the hashes of files.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -8,26 +8,27 @@ use std::{
 
 use bytes::Bytes;
 use ppsw_base::levels::PAGES_LEVEL;
-use ppsw_proto::control::{self as pb, activate::Version as Which, activation::Kind};
+use ppsw_proto::control::{self as pb, activate::Version as VersionChoice, activation::Kind};
 use ppsw_spool::group::Reply;
-use prost::Message;
 
-use super::{BlobHash, State, check_text, is_table_path};
+use super::{BlobHash, Refusal, State, check_text, is_table_path, value_reply};
 use crate::limits;
 
-/// User tables that are changed outside of a version. Each needs 150 bytes of the state, which is sent as a whole.
+/// The most user tables that can differ from the version. Each needs 150 bytes of the state, which
+/// is sent as a whole.
 const CHANGED_PATHS_MAX: usize = 10_000;
 
-/// The same from [`PAGES_LEVEL`] on. With a listing, there is no limit.
+/// Replaces [`CHANGED_PATHS_MAX`] from [`PAGES_LEVEL`] on. With a listing, there is no limit.
 const CHANGED_PATHS_OF_PAGES_MAX: usize = 20_000;
 
-/// Paths of a change that the history names.
+/// How many paths of a change the history names.
 const ACTIVATION_PATHS: usize = 3;
 
-/// Versions that can be rolled back to: some weeks of daily pushes.
+/// How many versions can be rolled back to. This covers some weeks of daily pushes.
 const VERSIONS_MAX: usize = 20;
 
-/// Activations in the history. A command that is repeated after a lost answer is recognised as long as it is there.
+/// The length of the history. A command that is repeated after a lost answer is recognised as long
+/// as it is in the history.
 const HISTORY_MAX: usize = 100;
 
 /// The versions that the control group knows.
@@ -41,8 +42,8 @@ pub struct Versions {
     last: u64,
     /// Versions that can be rolled back to, by number.
     pub kept: BTreeMap<u64, pb::Version>,
-    /// User tables that were changed without a new version, by path. They apply to any active version.
-    /// Empty once there is a `listing`.
+    /// User tables that were changed without a new version, by path. They apply to any active
+    /// version. This is empty once there is a `listing`.
     pub changes: BTreeMap<String, pb::ChangedPath>,
     /// The blob that lists the changed tables from `JOURNAL_LEVEL` on.
     pub listing: Option<BlobHash>,
@@ -103,16 +104,17 @@ impl Versions {
         }
     }
 
-    fn activate(&mut self, activate: pb::Activate) -> Result<pb::Activated, String> {
+    fn activate(&mut self, activate: pb::Activate) -> Result<pb::Activated, Refusal> {
         if let Some(done) = self.find_done(&activate.id) {
             return Ok(done);
         }
         self.check_generation(activate.expected)?;
         let credit = checked_credit(&activate.id, activate.credit)?;
+
         let (kind, version) = match activate.version {
-            Some(Which::Push(content)) => {
+            Some(VersionChoice::Push(content)) => {
                 if BlobHash::from_bytes(&content.manifest).is_none() {
-                    return Err("a version without a manifest".to_owned());
+                    return Err(Refusal::Malformed("a version without a manifest"));
                 }
                 self.last += 1;
                 let version = pb::Version {
@@ -123,17 +125,18 @@ impl Versions {
                 self.kept.insert(self.last, version);
                 (Kind::Push, self.last)
             }
-            Some(Which::Rollback(version)) => {
+            Some(VersionChoice::Rollback(version)) => {
                 if version == self.active {
-                    return Err(format!("version {version} is already active"));
+                    return Err(Refusal::AlreadyActive(version));
                 }
                 if !self.kept.contains_key(&version) {
-                    return Err(not_kept(version));
+                    return Err(Refusal::UnknownVersion(version));
                 }
                 (Kind::Rollback, version)
             }
-            None => return Err("an activation without a version".to_owned()),
+            None => return Err(Refusal::Malformed("an activation without a version")),
         };
+
         self.active = version;
         self.forget_old_versions();
         Ok(self.record(pb::Activation {
@@ -149,33 +152,23 @@ impl Versions {
         &mut self,
         change: pb::ChangePaths,
         changed_max: usize,
-    ) -> Result<pb::Activated, String> {
+    ) -> Result<pb::Activated, Refusal> {
         if let Some(done) = self.find_done(&change.id) {
             return Ok(done);
         }
         if !self.any() {
-            return Err(NOTHING_YET.to_owned());
+            return Err(Refusal::NothingPushed);
         }
         self.check_generation(change.expected)?;
         let source = change.source();
         let credit = checked_credit(&change.id, change.credit)?;
         let paths = change.paths;
-        if paths.is_empty() || paths.len() > limits::CHANGE_PATHS_MAX {
-            return Err(format!("expected 1 to {} paths", limits::CHANGE_PATHS_MAX));
-        }
-        if let Some(other) = paths.iter().find(|change| !is_table_path(&change.path)) {
-            return Err(format!("{} cannot be changed without a push", other.path));
-        }
-        if paths.iter().any(|c| !c.sha256.is_empty() && BlobHash::from_bytes(&c.sha256).is_none()) {
-            return Err("a change without the hash of its content".to_owned());
-        }
+        check_paths(&paths)?;
         let new = paths.iter().filter(|c| !self.changes.contains_key(&c.path)).count();
         if change.relist.is_none() && self.changes.len() + new > changed_max {
-            return Err(format!(
-                "{} user tables are changed already, which is the limit of older nodes: update ppswd on all nodes",
-                self.changes.len()
-            ));
+            return Err(Refusal::TooManyChangedTables(self.changes.len()));
         }
+
         let activation = pb::Activation {
             kind: Kind::Change.into(),
             paths: paths.iter().take(ACTIVATION_PATHS).map(|c| c.path.clone()).collect(),
@@ -190,6 +183,8 @@ impl Versions {
             self.relist(relist);
             return Ok(self.record(activation));
         }
+
+        // Without a listing, the state names each changed table. An empty hash undoes a change.
         for change in paths {
             if change.sha256.is_empty() {
                 self.changes.remove(&change.path);
@@ -217,8 +212,8 @@ impl Versions {
     /// Whether there was no push or rollback after a generation, but only changes of single tables.
     pub(crate) fn is_same_version(&self, generation: u64) -> bool {
         let changes = self.history.iter().rev().take_while(|done| done.kind() == Kind::Change);
-        (self.generation.saturating_sub(changes.count() as u64)..=self.generation)
-            .contains(&generation)
+        let activated_at = self.generation.saturating_sub(changes.count() as u64);
+        activated_at <= generation && generation <= self.generation
     }
 
     /// Finds the result of a command that was applied before.
@@ -228,17 +223,13 @@ impl Versions {
     }
 
     /// Refuses a command that was prepared for an older generation.
-    pub(crate) fn check_generation(&self, expected: u64) -> Result<(), String> {
+    pub(crate) fn check_generation(&self, expected: u64) -> Result<(), Refusal> {
         if expected == self.generation {
             return Ok(());
         }
-        let newest =
+        let description =
             self.newest().map(|newest| format!(" ({})", describe(newest))).unwrap_or_default();
-        Err(format!(
-            "this was prepared for generation {expected}, but generation {} is active now{newest}: check what it \
-             changed, and try again",
-            self.generation
-        ))
+        Err(Refusal::StaleGeneration { expected, active: self.generation, description })
     }
 
     fn record(&mut self, activation: pb::Activation) -> pb::Activated {
@@ -281,14 +272,15 @@ impl State {
     pub(super) fn change_paths(&mut self, change: pb::ChangePaths) -> Reply {
         let paths: Vec<String> = change.paths.iter().map(|one| one.path.clone()).collect();
         let is_new = self.versions.find_done(&change.id).is_none();
-        let mut checked =
-            paths.iter().try_for_each(|path| self.check_fetched(path, change.source()));
-        if is_new {
-            checked = checked.and_then(|()| self.check_relist(change.relist.as_ref(), &paths));
+        for path in &paths {
+            if let Err(refusal) = self.check_fetched(path, change.source()) {
+                return refusal.into();
+            }
         }
-        if let Err(why) = checked {
-            return Reply::Refused(why);
+        if is_new && let Err(refusal) = self.check_relist(change.relist.as_ref(), &paths) {
+            return refusal.into();
         }
+
         let has_pages = self.require_level(PAGES_LEVEL).is_ok();
         let most = if has_pages { CHANGED_PATHS_OF_PAGES_MAX } else { CHANGED_PATHS_MAX };
         let reply = self.change_versions(|versions| versions.change(change, most));
@@ -300,22 +292,30 @@ impl State {
 
     fn change_versions(
         &mut self,
-        change: impl FnOnce(&mut Versions) -> Result<pb::Activated, String>,
+        change: impl FnOnce(&mut Versions) -> Result<pb::Activated, Refusal>,
     ) -> Reply {
         // A refused command has changed nothing.
         match change(Arc::make_mut(&mut self.versions)) {
-            Ok(done) => Reply::Value(done.encode_to_vec().into()),
-            Err(why) => Reply::Refused(why),
+            Ok(done) => value_reply(&done),
+            Err(refusal) => refusal.into(),
         }
     }
 }
 
-/// Error for changes before the first push.
-pub(crate) const NOTHING_YET: &str =
-    "no version has been pushed yet: begin with `ppswctl tables push DIR`";
-
-pub(crate) fn not_kept(version: u64) -> String {
-    format!("version {version} is not available: `ppswctl tables versions` shows all")
+/// Checks that a change names only user tables, each with a valid hash or with none.
+fn check_paths(paths: &[pb::PathChange]) -> Result<(), Refusal> {
+    if paths.is_empty() || paths.len() > limits::CHANGE_PATHS_MAX {
+        return Err(Refusal::InvalidPathCount);
+    }
+    if let Some(other) = paths.iter().find(|change| !is_table_path(&change.path)) {
+        return Err(Refusal::NeedsPush(other.path.clone()));
+    }
+    for change in paths {
+        if !change.sha256.is_empty() && BlobHash::from_bytes(&change.sha256).is_none() {
+            return Err(Refusal::Malformed("a change without the hash of its content"));
+        }
+    }
+    Ok(())
 }
 
 /// Describes an activation.
@@ -343,28 +343,29 @@ pub(crate) fn describe(activation: &pb::Activation) -> String {
     format!("{what} by {who}{at}: {}", credit.reason)
 }
 
-pub(super) fn checked_credit(id: &Bytes, credit: Option<pb::Credit>) -> Result<pb::Credit, String> {
+/// Checks the id of a command and its credit, which says who made the change and why.
+pub(super) fn checked_credit(
+    id: &Bytes,
+    credit: Option<pb::Credit>,
+) -> Result<pb::Credit, Refusal> {
     let credit = credit.unwrap_or_default();
     check_credit(&credit)?;
     if id.len() != limits::COMMAND_ID_BYTES {
-        return Err("an activation without its id".to_owned());
+        return Err(Refusal::Malformed("an activation without its id"));
     }
     Ok(credit)
 }
 
 /// Checks who changes something and why. The reason must fit into one line.
-pub(crate) fn check_credit(credit: &pb::Credit) -> Result<(), String> {
+pub(crate) fn check_credit(credit: &pb::Credit) -> Result<(), Refusal> {
     check_text("name", &credit.by)?;
     check_text("author", &credit.author)?;
     if credit.reason.len() > limits::REASON_BYTES_MAX || credit.reason.chars().any(char::is_control)
     {
-        return Err(format!(
-            "expected a reason of at most {} bytes without control characters",
-            limits::REASON_BYTES_MAX
-        ));
+        return Err(Refusal::InvalidText { field: "a reason", max: limits::REASON_BYTES_MAX });
     }
     if credit.reason.trim().is_empty() {
-        return Err("expected a --reason, for the audit trail".to_owned());
+        return Err(Refusal::NoReason);
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! The steps that pushes, rollbacks and changes have in common. The node that receives the request checks it, prepares
-//! the members, and submits the command that activates the result.
+//! The steps that pushes, rollbacks and changes have in common. The node that receives the request
+//! checks it, prepares the members, and submits the command that activates the result.
 
 use std::{sync::Arc, time::Instant};
 
@@ -24,7 +24,7 @@ pub(super) fn gave_up() -> VersionError {
     VersionError::Unable(format!("conflicted with another change {TRIES} times: try again"))
 }
 
-/// Waits until this node runs the active version, because checks compare with the running configuration.
+/// Waits until this node runs the active version, which the checks use for comparison.
 pub(super) async fn up_to_date_state(context: &Arc<Context>) -> Result<Arc<State>, VersionError> {
     let begun = context.clock.instant();
     loop {
@@ -37,7 +37,7 @@ pub(super) async fn up_to_date_state(context: &Arc<Context>) -> Result<Arc<State
         } else {
             "does not know the state of the cluster yet".to_owned()
         };
-        if context.clock.instant().saturating_duration_since(begun) > limits::ACTIVATION_TIMEOUT {
+        if context.elapsed(begun) > limits::ACTIVATION_TIMEOUT {
             return Err(VersionError::Unable(format!(
                 "node {} {why}: ask another node, or try again later",
                 context.node
@@ -47,12 +47,14 @@ pub(super) async fn up_to_date_state(context: &Arc<Context>) -> Result<Arc<State
     }
 }
 
-/// Prepares the other members, submits the command, and waits until the members run the result. `blobs` are further
-/// files that they need. `None`: another change was faster, so the caller has to start again.
+/// Prepares the other members, submits the command, and waits until the members run the result.
+/// `blobs` are further files that they need. Returns `None` if another change was faster, so that
+/// the caller has to start again.
 pub(super) async fn everywhere(
     context: &Arc<Context>,
     state: &State,
-    (file_set, blobs): (&FileSet, &[BlobHash]),
+    file_set: &FileSet,
+    blobs: &[BlobHash],
     change: Change,
 ) -> Result<Option<pb::ActivatedEverywhere>, VersionError> {
     let begun = context.clock.instant();
@@ -68,18 +70,14 @@ pub(super) async fn submit(
     begun: Instant,
     change: Change,
 ) -> Result<Option<pb::ActivatedEverywhere>, VersionError> {
-    let elapsed_ms = || {
-        let elapsed = context.clock.instant().saturating_duration_since(begun);
-        u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
-    };
-    let prepared_ms = elapsed_ms();
+    let prepared_ms = elapsed_ms(context, begun);
     let value = match context.command(change).await {
         Ok(value) => value,
         Err(CommandError::Refused(why)) => {
-            return match has_changed_since(context, state).await {
-                true => Ok(None),
-                false => Err(VersionError::refused(why)),
-            };
+            if has_changed_since(context, state).await {
+                return Ok(None);
+            }
+            return Err(VersionError::refused(why));
         }
         Err(error) => {
             return Err(VersionError::Unable(format!(
@@ -87,6 +85,7 @@ pub(super) async fn submit(
             )));
         }
     };
+
     let done = pb::Activated::decode(value).map_err(unreadable)?;
     let (running, mut behind) =
         members::wait_until_running(context, prepared.ready, done.generation).await;
@@ -98,9 +97,13 @@ pub(super) async fn submit(
         running,
         behind,
         prepared_ms,
-        took_ms: elapsed_ms(),
+        took_ms: elapsed_ms(context, begun),
         ..pb::ActivatedEverywhere::default()
     }))
+}
+
+fn elapsed_ms(context: &Context, begun: Instant) -> u64 {
+    u64::try_from(context.elapsed(begun).as_millis()).unwrap_or(u64::MAX)
 }
 
 pub(super) fn unreadable(error: prost::DecodeError) -> VersionError {
@@ -114,6 +117,7 @@ async fn has_changed_since(context: &Context, before: &State) -> bool {
     timeout(limits::STATE_TIMEOUT, moved).await.is_ok()
 }
 
+/// Compiles files on this node, and checks that all members support the features that they use.
 pub(super) async fn prepare_here(
     context: &Arc<Context>,
     file_set: &FileSet,
@@ -121,13 +125,14 @@ pub(super) async fn prepare_here(
 ) -> Result<Arc<dyn Compiled>, VersionError> {
     let begun = context.clock.instant();
     let prepared = prepare::prepare(context, file_set, None, review).await?;
-    let took = context.clock.instant().saturating_duration_since(begun);
+    let took = context.elapsed(begun);
     metrics::histogram!("ppsw_tables_prepare_seconds").record(took.as_secs_f64());
     check_level(context, &prepared.compiled).await?;
     Ok(prepared.compiled)
 }
 
-/// Refuses a configuration that some member cannot run. An older node would refuse it too, but only if it is up.
+/// Refuses a configuration that some member is too old for. That member may be down, and so cannot
+/// be relied on to refuse it.
 async fn check_level(context: &Context, compiled: &Arc<dyn Compiled>) -> Result<(), VersionError> {
     if context.state().require_level(FEATURE_LEVEL).is_ok() {
         return Ok(());
@@ -145,7 +150,7 @@ async fn check_level(context: &Context, compiled: &Arc<dyn Compiled>) -> Result<
     })
 }
 
-/// Lists those of the `replaced` tables that would shrink too much, compared with the running configuration.
+/// Lists the `replaced` tables that would shrink too much, compared with the running ones.
 pub(super) fn shrunk(
     context: &Context,
     new: &dyn Compiled,
@@ -158,6 +163,6 @@ pub(super) fn shrunk(
 }
 
 pub(super) fn unchanged(state: &State) -> Outcome {
-    let (generation, version) = (state.versions.generation, state.versions.active);
-    Outcome::Unchanged(pb::Activated { generation, version })
+    let versions = &state.versions;
+    Outcome::Unchanged(pb::Activated { generation: versions.generation, version: versions.active })
 }

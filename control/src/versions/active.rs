@@ -1,5 +1,5 @@
-//! The files `active` and `blobs/edits` in the data directory, which store the last version that ran and the journal of
-//! edits on top of it. With them, a node can serve before it has reached the control group.
+//! Stores the last version that ran in the file `active`, and the journal of edits on top of it in
+//! `blobs/edits`. With them, a node can serve before it has reached the control group.
 
 use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
@@ -25,6 +25,7 @@ const EDITS: &str = "blobs/edits";
 /// Releases up to 0.5.0 kept the journal here.
 const FORMER_EDITS: &str = "edits";
 
+/// The content of the file `active`, which is JSON.
 #[derive(Serialize, Deserialize)]
 struct Record {
     format: u32,
@@ -36,7 +37,7 @@ struct Record {
     changes: BTreeMap<String, String>,
 }
 
-/// Reads the last version that ran. A damaged file only costs time, because the control group knows the version too.
+/// Reads the last version that ran. Damage only costs time, as the control group knows it too.
 pub(crate) fn load_or_none(data: &Path) -> Option<RunningVersion> {
     load(data).unwrap_or_else(|error| {
         tracing::error!(%error, "cannot read which version ran last");
@@ -51,37 +52,52 @@ pub(crate) fn load_or_none(data: &Path) -> Option<RunningVersion> {
 pub fn active_files(data: &Path) -> io::Result<Option<BTreeMap<String, Vec<u8>>>> {
     let Some(file_set) = load(data)?.and_then(|running| running.file_set) else { return Ok(None) };
     let manifest = Manifest::decode(&blob(data, file_set.manifest)?).map_err(io::Error::other)?;
-    let hashes = manifest.with(&file_set.changes).into_iter();
-    hashes.map(|(path, hash)| Ok((path, blob(data, hash)?))).collect::<io::Result<_>>().map(Some)
+
+    let mut contents = BTreeMap::new();
+    for (path, hash) in manifest.with(&file_set.changes) {
+        contents.insert(path, blob(data, hash)?);
+    }
+    Ok(Some(contents))
 }
 
 fn blob(data: &Path, hash: BlobHash) -> io::Result<Vec<u8>> {
     files::read_bytes(&data.join("blobs").join(format!("{hash}")), limits::BLOB_BYTES_MAX)
 }
 
+/// Reads the file `active`, if there is one.
+///
 /// # Errors
 /// If the file is damaged, or was written by a newer version.
 fn load(data: &Path) -> io::Result<Option<RunningVersion>> {
     let path = data.join("active");
     let Some(text) = files::read_optional(&path)? else { return Ok(None) };
-    let bad = |what: &str| {
-        io::Error::new(io::ErrorKind::InvalidData, format!("{}: {what}", path.display()))
-    };
-    let record: Record = serde_json::from_str(&text).map_err(|error| bad(&error.to_string()))?;
+    let record: Record =
+        serde_json::from_str(&text).map_err(|error| invalid(&path, &error.to_string()))?;
     if record.format != VERSION {
         let what = format!("format {}, this program reads {VERSION}", record.format);
-        return Err(bad(&what));
+        return Err(invalid(&path, &what));
     }
-    let hash = |text: &str| text.parse().map_err(|()| bad("expected a SHA-256"));
-    let changes = record.changes.iter().map(|(path, text)| Ok((path.clone(), hash(text)?)));
-    let changes = changes.collect::<io::Result<_>>()?;
+
+    let mut changes = BTreeMap::new();
+    for (table, hash) in record.changes {
+        changes.insert(table, parse_hash(&path, &hash)?);
+    }
+    let manifest = parse_hash(&path, &record.manifest)?;
     Ok(Some(RunningVersion {
         generation: record.generation,
         version: record.version,
-        file_set: Some(Arc::new(FileSet { manifest: hash(&record.manifest)?, changes })),
+        file_set: Some(Arc::new(FileSet { manifest, changes })),
         since: UnixMs(record.since_ms),
         ..RunningVersion::default()
     }))
+}
+
+fn parse_hash(file: &Path, text: &str) -> io::Result<BlobHash> {
+    text.parse().map_err(|()| invalid(file, "expected a SHA-256"))
+}
+
+fn invalid(file: &Path, what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("{}: {what}", file.display()))
 }
 
 /// Stores the running version durably.
@@ -121,7 +137,8 @@ pub(crate) fn load_edits(data: &Path) -> io::Result<Option<State>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read?,
     };
-    State::from_proto(pb::ControlState::decode(&*encoded)?).map(Some).map_err(io::Error::other)
+    let state = pb::ControlState::decode(&*encoded)?;
+    State::from_proto(state).map(Some).map_err(io::Error::other)
 }
 
 #[cfg(test)]

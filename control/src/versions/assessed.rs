@@ -1,8 +1,9 @@
-//! Guards the activation of a whole version, whether it comes from a push, a rollback or a restore.
+//! Makes sure that a version's impact on mail is assessed before the version becomes active,
+//! whether it comes from a push, a rollback or a restore.
 
 use std::{sync::Arc, time::Instant};
 
-use ppsw_proto::control::{self as pb, activate::Version as Which, command::Change};
+use ppsw_proto::control::{self as pb, activate::Version as VersionChoice, command::Change};
 
 use super::{VersionError, activate::submit, command_id, grace, impact, members};
 use crate::{
@@ -10,7 +11,7 @@ use crate::{
     state::{BlobHash, FileSet, State},
 };
 
-/// A version that the members have prepared and checked against their mail. Every activation of a version begins with this.
+/// A version that the members have prepared and checked against their mail, ready to be activated.
 pub(super) struct Assessed {
     prepared: members::Prepared,
     impact: pb::PushImpact,
@@ -18,11 +19,13 @@ pub(super) struct Assessed {
 }
 
 impl Assessed {
-    /// `record_people` runs between the preparation and the check, which has to know who comes and goes.
+    /// Prepares the members, and asks them for the impact. `record_people` runs in between, because
+    /// the assessment has to know which users the version adds and removes.
     pub(super) async fn new(
         context: &Arc<Context>,
         state: &State,
-        (file_set, blobs): (&FileSet, &[BlobHash]),
+        file_set: &FileSet,
+        blobs: &[BlobHash],
         record_people: impl Future<Output = Result<(), VersionError>>,
     ) -> Result<Self, VersionError> {
         let begun = context.clock.instant();
@@ -32,25 +35,27 @@ impl Assessed {
         Ok(Self { prepared, impact, begun })
     }
 
-    /// Activates the version with the grace period that it needs. `command` wraps the activation.
+    /// Activates the version with the grace period that it needs. `command` turns the activation
+    /// into the command to submit. Returns `None` if another change was faster.
     pub(super) async fn activate(
         self,
         context: &Arc<Context>,
         state: &State,
-        (version, credit): (Which, &pb::Credit),
+        version: VersionChoice,
+        credit: &pb::Credit,
         command: impl FnOnce(pb::Activate) -> Change,
     ) -> Result<Option<pb::ActivatedEverywhere>, VersionError> {
         let Self { prepared, impact, begun } = self;
         let number = match version {
-            Which::Push(_) => state.versions.next(),
-            Which::Rollback(number) => number,
+            VersionChoice::Push(_) => state.versions.next(),
+            VersionChoice::Rollback(number) => number,
         };
         let command = command(pb::Activate {
             id: command_id(),
             expected: state.versions.generation,
             credit: Some(credit.clone()),
             version: Some(version),
-            // The newest state, because an operator may have ended a grace period during the preparation.
+            // Use the newest state, because an operator may have ended a grace period meanwhile.
             grace: grace::after_activation(
                 &context.state(),
                 number,
@@ -59,6 +64,7 @@ impl Assessed {
                 context.now(),
             ),
         });
+
         let done = submit(context, state, prepared, begun, command).await?;
         let grace = context.state().grace(context.now()).cloned();
         Ok(done.map(|done| pb::ActivatedEverywhere { impact: Some(impact), grace, ..done }))

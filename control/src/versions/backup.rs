@@ -1,4 +1,4 @@
-//! Reads everything but the queue from one state of the cluster, and loads it into another cluster with one command.
+//! Backs up everything but the queue from one consistent state, and restores it with one command.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -8,7 +8,7 @@ use ppsw_base::{
     Review,
     levels::{ACME_LEVEL, BACKUP_LEVEL, SHORT_RSA_LEVEL},
 };
-use ppsw_proto::control::{self as pb, activate::Version as Which, command::Change};
+use ppsw_proto::control::{self as pb, activate::Version as VersionChoice, command::Change};
 use ppsw_spool::limits::ENTRY_BYTES_MAX;
 use prost::Message;
 
@@ -23,34 +23,42 @@ use super::{
 use crate::{
     context::Context,
     limits,
-    secrets::{certificates, dkim::short_rsa_bits, vault::Purpose},
+    secrets::{
+        certificates,
+        dkim::short_rsa_bits,
+        vault::{Purpose, VaultError},
+    },
     state::{BlobHash, FileSet, State, is_table_path},
 };
 
-/// Returns the parts of an encoded backup. Protocol Buffers merge messages that follow each other, so each file is read
-/// only when the parts before it have been sent.
+/// The room that a restore command needs besides its secrets and locks. It uses some hundred bytes.
+const COMMAND_OVERHEAD_BYTES: usize = 4096;
+
+/// Streams the parts of an encoded backup. Protocol Buffers merge messages that follow each other,
+/// so each file is read only when the parts before it have been sent.
 pub(crate) async fn backup(
     context: Arc<Context>,
 ) -> Result<impl Stream<Item = Result<Bytes, VersionError>> + use<>, VersionError> {
     let state = up_to_date_state(&context).await?;
     let vault = context.vault().map_err(VersionError::refused)?;
-    let decrypt =
-        |purpose: Purpose<'_>, sealed: &[u8]| Ok(vault.decrypt(purpose, sealed)?.to_vec());
     let head = pb::BackupContent {
         version: limits::BACKUP_VERSION,
         cluster: state.cluster.clone(),
         created_ms: context.now().0,
-        secrets: Some(convert(state.stored_secrets(), decrypt)?),
+        secrets: Some(convert(state.stored_secrets(), |purpose, sealed| {
+            Ok(vault.decrypt(purpose, sealed)?.to_vec())
+        })?),
         locks: state.locks.to_proto(),
         credentials: state.credentials.values().filter(|it| it.revoked_ms == 0).cloned().collect(),
         files: Vec::new(),
     };
+
     let mut wanted = Vec::new();
     if state.versions.any() {
         let active = Arc::new(ActiveFiles::of(&context, state).await?);
         let mut changed = active.listing.0.clone();
         for (path, credit) in active.edited() {
-            changed.insert(path.to_owned(), active.describe((path, b"", 0), credit));
+            changed.insert(path.to_owned(), active.describe(path, b"", 0, credit));
         }
         let pushed = active.manifest.paths().map(|path| (path.to_owned(), None));
         let changed = changed.into_iter().map(|(path, table)| (path, Some(table)));
@@ -61,13 +69,17 @@ pub(crate) async fn backup(
     Ok(stream::iter([Ok(head.encode_to_vec().into())]).chain(files))
 }
 
+/// Returns the part of a backup for one file. With `changed`, this is the table's current content,
+/// and otherwise the pushed one.
 async fn file(
     context: Arc<Context>,
     active: Arc<ActiveFiles>,
     path: String,
     changed: Option<pb::ChangedPath>,
 ) -> Result<Bytes, VersionError> {
-    if let Some(hash) = active.manifest.get(&path).filter(|_| changed.is_none()) {
+    if changed.is_none()
+        && let Some(hash) = active.manifest.get(&path)
+    {
         return pushed_file(context, path, hash).await;
     }
     let content = active.read(&context, &path).await?.unwrap_or_default();
@@ -91,27 +103,27 @@ fn encode(file: pb::BackupFile) -> Bytes {
 /// Decrypts or encrypts each secret.
 fn convert(
     mut secrets: pb::StoredSecrets,
-    convert: impl Fn(Purpose<'_>, &[u8]) -> Result<Vec<u8>, String>,
+    convert: impl Fn(Purpose<'_>, &[u8]) -> Result<Vec<u8>, VaultError>,
 ) -> Result<pb::StoredSecrets, VersionError> {
-    let convert = |purpose: Purpose<'_>, secret: &mut Bytes| {
-        convert(purpose, secret).map(|new| *secret = new.into()).map_err(VersionError::refused)
-    };
+    let mut fields = Vec::new();
     for pb::DkimKey { domain, selector, sealed_key, .. } in &mut secrets.dkim_keys {
-        convert(Purpose::DkimKey { domain, selector }, sealed_key)?;
+        fields.push((Purpose::DkimKey { domain, selector }, sealed_key));
     }
     for secret in &mut secrets.path_secrets {
-        convert(Purpose::PathSecret(secret.number), &mut secret.sealed)?;
+        fields.push((Purpose::PathSecret(secret.number), &mut secret.sealed));
     }
     for domain in &mut secrets.https_domains {
-        convert(Purpose::Password(&domain.domain), &mut domain.sealed_password)?;
+        fields.push((Purpose::Password(&domain.domain), &mut domain.sealed_password));
     }
     for grant in &mut secrets.grants {
-        convert(Purpose::RefreshToken(&grant.id), &mut grant.sealed)?;
+        fields.push((Purpose::RefreshToken(&grant.id), &mut grant.sealed));
     }
     for certificate in &mut secrets.certificates {
-        for (purpose, key) in certificates::keys(certificate) {
-            convert(purpose, key)?;
-        }
+        fields.extend(certificates::keys(certificate));
+    }
+
+    for (purpose, field) in fields {
+        *field = convert(purpose, field).map_err(VersionError::refused)?.into();
     }
     Ok(secrets)
 }
@@ -124,23 +136,26 @@ pub(crate) async fn restore(
 ) -> Result<Outcome, VersionError> {
     let backup = request.backup.unwrap_or_default();
     if backup.version != limits::BACKUP_VERSION {
-        let (found, known) = (backup.version, limits::BACKUP_VERSION);
+        let found = backup.version;
+        let known = limits::BACKUP_VERSION;
         let why =
             format!("the backup has format {found}, this node reads {known}: use a newer ppswd");
         return Err(VersionError::refused(why));
     }
+
     let reason = format!("restored from a backup of the cluster {}", backup.cluster);
     let credit = pb::Credit { by, author: String::new(), reason, at_ms: context.now().0 };
     let vault = context.vault().map_err(VersionError::refused)?;
-    let encrypt = |purpose: Purpose<'_>, plain: &[u8]| vault.encrypt(purpose, plain);
-    let secrets = Some(convert(backup.secrets.unwrap_or_default(), encrypt)?);
-    let level = secrets.as_ref().map_or(BACKUP_LEVEL, needed_level);
-    let command = pb::Restore { secrets, locks: backup.locks, ..pb::Restore::default() };
-    // The rest of the command has a few hundred bytes.
-    if command.encoded_len() > ENTRY_BYTES_MAX - 4096 {
+    let secrets = backup.secrets.unwrap_or_default();
+    let secrets = convert(secrets, |purpose, plain| vault.encrypt(purpose, plain))?;
+    let level = needed_level(&secrets);
+    let command =
+        pb::Restore { secrets: Some(secrets), locks: backup.locks, ..pb::Restore::default() };
+    if command.encoded_len() > ENTRY_BYTES_MAX - COMMAND_OVERHEAD_BYTES {
         let why = format!("expected at most {ENTRY_BYTES_MAX} bytes of keys and fetched domains");
         return Err(VersionError::refused(why));
     }
+
     let _one_at_a_time = context.store.coordinating.lock().await;
     for _ in 0..TRIES {
         let state = up_to_date_state(context).await?;
@@ -204,17 +219,17 @@ async fn check_unused(context: &Arc<Context>, state: &Arc<State>) -> Result<(), 
     )))
 }
 
-async fn try_restore(
-    context: &Arc<Context>,
-    state: &State,
+/// Sorts the files of a backup into the pushed version and the tables that were changed since.
+fn split_files(
     saved: &[pb::BackupFile],
-    credit: &pb::Credit,
-    command: pb::Restore,
-) -> Result<Option<pb::ActivatedEverywhere>, VersionError> {
-    let (mut pushed, mut changed) = (Vec::new(), BTreeMap::new());
-    let generation = state.versions.generation + 1;
+    generation: u64,
+) -> Result<(Manifest, Listing), VersionError> {
+    let mut pushed = Vec::new();
+    let mut changed = BTreeMap::new();
     for file in saved {
-        let (path, sha256, bytes) = (file.path.clone(), file.sha256.clone(), file.bytes);
+        let path = file.path.clone();
+        let sha256 = file.sha256.clone();
+        let bytes = file.bytes;
         match file.changed.clone() {
             None => pushed.push(pb::FileRef { path, sha256, bytes }),
             Some(table) if is_table_path(&path) && BlobHash::from_bytes(&sha256).is_some() => {
@@ -226,24 +241,42 @@ async fn try_restore(
     }
     let manifest =
         Manifest::new(pushed).map_err(|lines| VersionError::Refused { lines, forcible: false })?;
-    let (encoded, mut listing) = (manifest.encode(), Listing(changed));
+    Ok((manifest, Listing(changed)))
+}
+
+/// Activates the files of a backup. Returns `None` if another change was faster.
+async fn try_restore(
+    context: &Arc<Context>,
+    state: &State,
+    saved: &[pb::BackupFile],
+    credit: &pb::Credit,
+    command: pb::Restore,
+) -> Result<Option<pb::ActivatedEverywhere>, VersionError> {
+    let (manifest, mut listing) = split_files(saved, state.versions.generation + 1)?;
+    let encoded = manifest.encode();
     let file_set = FileSet { manifest: BlobHash::of(&encoded), changes: listing.hashes() };
     files::store(context, vec![encoded]).await?;
+
     // These files have been active, so they get the checks of a rollback.
     let compiled = prepare_here(context, &file_set, Review::Stored).await?;
-    listing.0.values_mut().for_each(|table| table.entries = compiled.entries_of(&table.path));
+    for table in listing.0.values_mut() {
+        table.entries = compiled.entries_of(&table.path);
+    }
     let encoded = listing.encode();
     let listing = BlobHash::of(&encoded);
     files::store(context, vec![encoded]).await?;
+
     let entries = compiled.entries();
-    let version = (Which::Push(manifest.version(file_set.manifest, entries)), credit);
+    let version = VersionChoice::Push(manifest.version(file_set.manifest, entries));
     let relist = Some(state.relist(listing));
-    let restore =
-        |activate| Change::Restore(pb::Restore { activate: Some(activate), relist, ..command });
     // Pushed files that a changed table hides are not compiled, but a reset needs them.
     let hidden = file_set.changes.keys().filter_map(|path| manifest.get(path));
     let blobs: Vec<BlobHash> = hidden.chain([listing]).collect();
-    let assessed = Assessed::new(context, state, (&file_set, &blobs), async { Ok(()) }).await?;
-    let done = assessed.activate(context, state, version, restore).await?;
+    let assessed = Assessed::new(context, state, &file_set, &blobs, async { Ok(()) }).await?;
+    let done = assessed
+        .activate(context, state, version, credit, |activate| {
+            Change::Restore(pb::Restore { activate: Some(activate), relist, ..command })
+        })
+        .await?;
     Ok(done.map(|done| pb::ActivatedEverywhere { entries, ..done }))
 }

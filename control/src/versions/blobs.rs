@@ -1,5 +1,5 @@
-//! Blobs in the directory `blobs` of the data directory. The name of a blob is the SHA-256 of its content. Blobs
-//! never change, and incomplete ones are not visible.
+//! Stores the contents of policy and table files in `data/blobs`. The name of such a *blob* is the
+//! SHA-256 of its content. Blobs never change, and incomplete ones are not visible.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -130,7 +130,8 @@ impl Blobs {
         Chunks { blobs: self.clone(), waiting: hashes.into_iter().collect(), open: None }
     }
 
-    /// Removes blobs that are not in `keep` and were not needed for an hour. Returns the size of the others.
+    /// Removes the blobs that are not in `keep` and were not needed for an hour. Returns the size
+    /// of those that remain.
     ///
     /// # Errors
     /// If a file cannot be removed.
@@ -215,8 +216,8 @@ pub(crate) struct Chunks {
 }
 
 impl Chunks {
-    /// Returns the next chunk, or `None` at the end. Unreadable blobs are skipped or truncated, which the receiver
-    /// notices.
+    /// Returns the next chunk, or `None` at the end. Unreadable blobs are skipped or truncated,
+    /// which the receiver notices.
     pub(crate) fn next(&mut self) -> Option<pb::BlobChunk> {
         if let Some(mut file) = self.open.take() {
             let data = read_chunk(&mut file).unwrap_or_default();

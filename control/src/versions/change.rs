@@ -19,11 +19,12 @@ use super::{
 };
 use crate::{
     context::Context,
+    hooks::Compiled,
     limits,
     state::{BlobHash, is_table_path, level_of, owner_of, versions},
 };
 
-/// Changes files. If another command is faster, this tries again, unless that one changed the same files.
+/// Changes files. If another command is faster, it tries again unless the same files have changed.
 pub(crate) async fn change(
     context: &Arc<Context>,
     new: NewContents,
@@ -32,7 +33,7 @@ pub(crate) async fn change(
     change_at_once(context, new).await
 }
 
-/// Like [`change`], without waiting for the other changes of this node, of which it may be a part.
+/// Like [`change`], but does not take the `coordinating` lock, which the caller may hold already.
 pub(super) async fn change_at_once(
     context: &Arc<Context>,
     new: NewContents,
@@ -57,19 +58,21 @@ pub(super) async fn change_at_once(
     }
     let level = new.files.iter().filter_map(|file| level_of(&file.path)).max().unwrap_or(0);
     context.state().require_level(level).map_err(VersionError::refused)?;
-    files::store(context, new.files.iter().filter_map(|file| file.content.clone()).collect())
-        .await?;
+
+    let blobs = new.files.iter().filter_map(|file| file.content.clone()).collect();
+    files::store(context, blobs).await?;
+
     // All tries have the same id, so that the change is applied only once.
     let id = command_id();
     let mut seen = None;
     for _ in 0..TRIES {
         let files = ActiveFiles::of(context, up_to_date_state(context).await?).await?;
-        let mut now = BTreeMap::new();
+        let mut current = BTreeMap::new();
         for file in &new.files {
-            now.insert(file.path.clone(), files.hash(context, &file.path).await?);
+            current.insert(file.path.clone(), files.hash(context, &file.path).await?);
         }
-        checks::check_expected(&new.files, &now, seen.as_ref(), &files.listing)?;
-        seen.get_or_insert(now);
+        checks::check_expected(&new.files, &current, seen.as_ref(), &files.listing)?;
+        seen.get_or_insert(current);
         if let Some(outcome) = try_change(context, &files, &new, &credit, &id).await? {
             return Ok(outcome);
         }
@@ -77,6 +80,7 @@ pub(super) async fn change_at_once(
     Err(activate::gave_up())
 }
 
+/// Makes one try at a change. Returns `None` if another change was faster.
 async fn try_change(
     context: &Arc<Context>,
     files: &ActiveFiles,
@@ -89,48 +93,44 @@ async fn try_change(
     if contents.is_empty() {
         return Ok(Some(unchanged(state)));
     }
+
     let mut listing = Listing::clone(&files.listing);
     for (path, content) in &contents {
         state.check_fetched(path, new.source).map_err(VersionError::refused)?;
         listing.0.remove(*path);
-        listing.0.extend(content.map(|content| {
+        if let Some(content) = content {
             let table = pb::ChangedPath {
                 source: new.source.into(),
                 generation: state.versions.generation + 1,
-                ..files.describe((path, content, 0), Some(credit))
+                ..files.describe(path, content, 0, Some(credit))
             };
-            (table.path.clone(), table)
-        }));
+            listing.0.insert(table.path.clone(), table);
+        }
     }
+
     let file_set = files.file_set_with(&listing);
     let review = Review::New(contents.keys().map(|path| (*path).to_owned()).collect());
     let compiled = prepare_here(context, &file_set, review).await?;
     if !new.force {
-        let is_named = |path: &str| new.files.iter().any(|file| file.path == path);
-        let replaced = |path: &str| contents.contains_key(path) && is_named(path);
-        let lines = activate::shrunk(context, compiled.as_ref(), replaced);
+        let lines = activate::shrunk(context, compiled.as_ref(), |path| {
+            contents.contains_key(path) && new.files.iter().any(|file| file.path == path)
+        });
         if !lines.is_empty() {
             return Err(VersionError::Refused { lines, forcible: true });
         }
     }
+
     let replaced: Vec<&str> = contents.keys().copied().collect();
-    people::before_files(context, files, (&compiled, &replaced), credit, Cause::Change).await?;
-    let mut paths = Vec::new();
-    for path in contents.keys() {
-        let mut change = pb::PathChange { path: (*path).to_owned(), ..pb::PathChange::default() };
-        if let Some(table) = listing.0.get_mut(*path) {
-            table.entries = compiled.entries_of(path);
-            (change.sha256, change.bytes) = (table.sha256.clone(), table.bytes);
-            change.entries = table.entries;
-        }
-        paths.push(change);
-    }
+    people::before_files(context, files, &compiled, &replaced, credit, Cause::Change).await?;
+
+    let paths = path_changes(&replaced, &mut listing, compiled.as_ref());
     let mut blob = None;
     if state.require_level(JOURNAL_LEVEL).is_ok() {
         let encoded = files::blocking(move || listing.encode()).await?;
         blob = Some(BlobHash::of(&encoded));
         files::store(context, vec![encoded]).await?;
     }
+
     let command = Change::ChangePaths(pb::ChangePaths {
         id: id.clone(),
         expected: state.versions.generation,
@@ -140,11 +140,32 @@ async fn try_change(
         relist: blob.map(|hash| state.relist(hash)),
     });
     let entries = compiled.entries();
-    let done = activate::everywhere(context, state, (&file_set, blob.as_slice()), command).await?;
+    let done = activate::everywhere(context, state, &file_set, blob.as_slice(), command).await?;
     Ok(done.map(|done| Outcome::Activated(pb::ActivatedEverywhere { entries, ..done })))
 }
 
-/// Returns the files that really change. If a reset deletes a domain or list, all of its other tables are reset too.
+/// Describes the replaced tables for the command, and stores their entry counts in the listing.
+fn path_changes(
+    replaced: &[&str],
+    listing: &mut Listing,
+    compiled: &dyn Compiled,
+) -> Vec<pb::PathChange> {
+    let mut changes = Vec::new();
+    for &path in replaced {
+        let mut change = pb::PathChange { path: path.to_owned(), ..pb::PathChange::default() };
+        if let Some(table) = listing.0.get_mut(path) {
+            table.entries = compiled.entries_of(path);
+            change.sha256 = table.sha256.clone();
+            change.bytes = table.bytes;
+            change.entries = table.entries;
+        }
+        changes.push(change);
+    }
+    changes
+}
+
+/// Returns the files that really change. If a reset deletes a domain or list, all of its other
+/// tables are reset too.
 fn effective<'a>(
     files: &'a ActiveFiles,
     new: &'a NewContents,
@@ -152,7 +173,8 @@ fn effective<'a>(
     let mut contents = BTreeMap::new();
     let mut separate = files.separate();
     for file in &new.files {
-        let (path, content) = (file.path.as_str(), file.content.as_ref());
+        let path = file.path.as_str();
+        let content = file.content.as_ref();
         let hash = content.map(|content| BlobHash::of(content));
         if files.is_edited(path) || files.listing.get(path) != hash {
             contents.insert(path, content);
@@ -162,6 +184,7 @@ fn effective<'a>(
             None => separate.remove(path),
         };
     }
+
     let reset = new.files.iter().filter(|file| file.content.is_none());
     let mut deleted: BTreeSet<&str> = reset.filter_map(|file| owner_of(&file.path)).collect();
     deleted.retain(|owner| !ActiveFiles::exists(owner, &files.manifest, &separate));

@@ -1,4 +1,4 @@
-//! Checks before an activation.
+//! Guards against tables that shrink by mistake, and against changes that overwrite each other.
 
 use std::collections::BTreeMap;
 
@@ -41,15 +41,16 @@ pub(crate) fn shrunk(before: &[(String, u64)], after: &[(String, u64)]) -> Vec<S
     lines
 }
 
-/// Checks that the files of a change still have the expected contents. `seen` has their hashes from the first try.
+/// Checks that the files of a change still have the expected contents. `current` has their present
+/// hashes, and `seen` those from the first try.
 pub(crate) fn check_expected(
     files: &[NewContent],
-    now: &BTreeMap<String, Option<BlobHash>>,
+    current: &BTreeMap<String, Option<BlobHash>>,
     seen: Option<&BTreeMap<String, Option<BlobHash>>>,
     listing: &Listing,
 ) -> Result<(), VersionError> {
     for file in files {
-        let here = now.get(&file.path).copied().flatten();
+        let actual = current.get(&file.path).copied().flatten();
         let expected = match file.expected {
             Expected::Content(hash) => Some(hash),
             Expected::Nothing => None,
@@ -58,17 +59,21 @@ pub(crate) fn check_expected(
                 None => continue,
             },
         };
-        // Somebody else may have stored the same content, as when two fetches of a domain overlap.
-        let is_done = || here.is_some() && here == file.content.as_deref().map(BlobHash::of);
-        if here != expected && !is_done() {
-            let who = listing.0.get(&file.path).and_then(|c| c.credit.as_ref());
-            let who = who.map(|credit| format!(", by {}: {}", credit.by, credit.reason));
-            return Err(VersionError::Changed(format!(
-                "{} was changed meanwhile{}: review the change and try again",
-                file.path,
-                who.unwrap_or_default()
-            )));
+        if actual == expected {
+            continue;
         }
+        // Somebody else may have stored the same content, as when two fetches of a domain overlap.
+        if actual.is_some() && actual == file.content.as_deref().map(BlobHash::of) {
+            continue;
+        }
+
+        let credit = listing.0.get(&file.path).and_then(|table| table.credit.as_ref());
+        let who = credit.map(|credit| format!(", by {}: {}", credit.by, credit.reason));
+        return Err(VersionError::Changed(format!(
+            "{} was changed meanwhile{}: review the change and try again",
+            file.path,
+            who.unwrap_or_default()
+        )));
     }
     Ok(())
 }

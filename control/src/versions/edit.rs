@@ -1,11 +1,11 @@
-//! Edits of single lines in the tables of a domain or list. An edit is one entry of the control group's log, so its
-//! cost does not depend on the other tables of the site.
+//! Edits of single lines in the tables of a domain or list. An edit is one entry of the control
+//! group's log, so its cost does not depend on the other tables of the site.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::{OptionFuture, join_all};
-use ppsw_base::{Review, levels::JOURNAL_LEVEL, people::Cause};
+use ppsw_base::{NodeId, Review, levels::JOURNAL_LEVEL, people::Cause};
 use ppsw_proto::control::{self as pb, command::Change};
 use prost::Message;
 use tokio::{sync::Mutex, time::timeout};
@@ -20,13 +20,12 @@ use super::{
 };
 use crate::{
     context::{CommandError, Context},
-    dial::Client,
     hooks::Compiled,
     limits,
     state::{BlobHash, State, is_history},
 };
 
-/// How long an edit waits for each node to use it, so that the next page shows it whichever node answers.
+/// How long an edit waits for each node to use it, so that any node shows it on the next web page.
 const USED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often a node that waits for an edit asks for a newer state.
@@ -53,7 +52,8 @@ pub(crate) async fn edit(context: &Arc<Context>, new: NewLines) -> Result<(), Ve
     Err(activate::gave_up())
 }
 
-/// Returns false if another change was faster. A large edit waits for its `turn`.
+/// Makes one try at an edit, and returns false if another change was faster. An edit that does not
+/// fit into the journal replaces whole files, and holds the lock `turn` meanwhile.
 pub(super) async fn try_edit(
     context: &Arc<Context>,
     files: &ActiveFiles,
@@ -74,7 +74,8 @@ async fn check_conflicts(
     now: &ActiveFiles,
     edit: &pb::Edit,
 ) -> Result<(), VersionError> {
-    let (last, journal) = (seen.journal.last, &now.state.journal);
+    let last = seen.journal.last;
+    let journal = &now.state.journal;
     let journal_knows =
         seen.versions.generation == now.state.versions.generation && journal.folded <= last;
     for table in edit.tables.iter().filter(|table| !table.keys.is_empty()) {
@@ -102,25 +103,34 @@ async fn append(
     let mut about_people = Vec::new();
     for table in edit.tables.iter().filter(|table| !is_history(&table.path)) {
         let names_people = people::names_people(&table.path);
-        // An error in another line must not keep a member from leaving.
-        let review = match table.lines.iter().any(|line| line.after.is_some()) {
-            true => Review::New([table.path.clone()].into()),
-            false if names_people => Review::Done,
-            false => continue,
-        };
+        // Only new lines need a review. An error elsewhere must not keep a member from leaving.
+        let adds_lines = table.lines.iter().any(|line| line.after.is_some());
+        if !adds_lines && !names_people {
+            continue;
+        }
+        let review =
+            if adds_lines { Review::New([table.path.clone()].into()) } else { Review::Done };
         let content = files.read_with(context, &table.path, Some(table)).await?;
         after = with_table(after, &table.path, content.unwrap_or_default(), review).await?;
-        about_people.extend(names_people.then(|| table.path.clone()));
+        if names_people {
+            about_people.push(table.path.clone());
+        }
     }
-    if let Some(credit) = edit.credit.as_ref().filter(|_| !about_people.is_empty()) {
+    if !about_people.is_empty()
+        && let Some(credit) = &edit.credit
+    {
         people::record(context, after, about_people, credit, Cause::Change).await?;
     }
-    let (generation, seen) = (files.state.versions.generation, files.state.journal.last);
+
+    let generation = files.state.versions.generation;
+    let seen = files.state.journal.last;
     let command = Change::EditTables(pb::EditTables { edit: Some(edit.clone()), generation, seen });
     let value = context.command_and_wait(command).await.map_err(|error| match error {
         CommandError::Refused(why) => VersionError::refused(why),
         error @ CommandError::NoMajority(_) => VersionError::Unable(error.to_string()),
     })?;
+
+    // The number is 0 if the edit was not stored.
     let number = pb::Edited::decode(value).map_err(activate::unreadable)?.number;
     if number > 0 {
         metrics::counter!("ppsw_tables_edits_total").increment(1);
@@ -129,8 +139,8 @@ async fn append(
     Ok(number > 0)
 }
 
-/// Makes an edit by replacing its files, because it is large or some members know no journal. Returns false if another
-/// change was faster.
+/// Makes an edit by replacing its files, because it is large or some members are too old for the
+/// journal. Returns false if another change was faster.
 async fn replace_files(
     context: &Arc<Context>,
     files: &ActiveFiles,
@@ -164,13 +174,16 @@ pub(super) async fn trimmed(
     if !is_history(path) || context.confirmed_clock().is_none() {
         return Ok(content);
     }
-    let (hooks, now) = (Arc::clone(&context.hooks), context.now());
+    let hooks = Arc::clone(&context.hooks);
+    let now = context.now();
     files::blocking(move || hooks.trim_history(content, now)).await
 }
 
+/// Returns the configuration that this node runs.
 pub(super) fn running(context: &Context) -> Result<Arc<dyn Compiled>, VersionError> {
-    let starting = || VersionError::Unable("this node is starting: try again in a second".into());
-    context.hooks.running().ok_or_else(starting)
+    let running = context.hooks.running();
+    running
+        .ok_or_else(|| VersionError::Unable("this node is starting: try again in a second".into()))
 }
 
 /// Returns a configuration in which one table has another content.
@@ -187,13 +200,18 @@ pub(super) async fn with_table(
 
 /// Waits a short time until the members use an edit. Those that are down or slow catch up later.
 async fn until_used_everywhere(context: &Context, state: &State, number: u64) {
-    let others = state.staying().filter(|node| *node != context.node).map(|node| async move {
-        let call = |mut client: Client| async move {
-            client.await_edit(pb::AwaitEditRequest { number }).await
-        };
-        context.dialer.call(node, USED_TIMEOUT, call).await.ok()
-    });
+    let others = state.staying().filter(|node| *node != context.node);
+    let others = others.map(|node| until_used_on(context, node, number));
     tokio::join!(until_used(context, number), join_all(others));
+}
+
+async fn until_used_on(context: &Context, node: NodeId, number: u64) {
+    let request = pb::AwaitEditRequest { number };
+    let call = context
+        .dialer
+        .call(node, USED_TIMEOUT, |mut client| async move { client.await_edit(request).await });
+    // The edit is committed whether the node answers or not.
+    let _ = call.await;
 }
 
 /// Waits a limited time until this node uses an edit.
@@ -225,7 +243,8 @@ pub(super) async fn with_tables(
         let content = files.read(context, path).await?.unwrap_or_default();
         match with_table(Arc::clone(&compiled), path, content, Review::Done).await {
             Ok(edited) => compiled = edited,
-            // Each edit was checked, but not together with simultaneous ones. Other tables must not wait for this one.
+            // Each edit was checked, but not together with simultaneous ones. Other tables must not
+            // wait for this one.
             Err(error @ VersionError::Refused { .. }) => {
                 tracing::error!(path, %error, "cannot apply the edits of a table");
             }
@@ -235,7 +254,7 @@ pub(super) async fn with_tables(
     Ok(compiled)
 }
 
-/// Applies the whole journal to a configuration that was compiled from files, as its activation would.
+/// Applies the whole journal to a freshly compiled configuration, as its activation would.
 pub(super) async fn with_journal(
     context: &Arc<Context>,
     state: &Arc<State>,

@@ -1,4 +1,5 @@
-//! The active files: those of the pushed version, replaced by the changed tables, with the edits of the journal on top.
+//! Reads the active files. They have three layers: the pushed version, the tables that have been
+//! replaced since, and the edits of the journal on top.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,10 +15,10 @@ use super::{
 };
 use crate::{
     context::Context,
-    state::{BlobHash, FileSet, State, versions::NOTHING_YET},
+    state::{BlobHash, FileSet, Refusal, State},
 };
 
-/// The tables of which a domain or list has at least one for as long as it exists.
+/// A domain or list exists for as long as it has at least one of these tables.
 pub(crate) const MAIN_TABLES: [&str; 4] = ["aliases", "members", "moderators", "managers"];
 
 /// The active files in one state of the cluster.
@@ -29,6 +30,8 @@ pub(crate) struct ActiveFiles {
 }
 
 impl ActiveFiles {
+    /// Loads the manifest and the listing of a state.
+    ///
     /// # Errors
     /// If nothing was pushed yet, or no node has the lists of the files.
     pub(crate) async fn of(
@@ -36,8 +39,9 @@ impl ActiveFiles {
         state: Arc<State>,
     ) -> Result<Self, VersionError> {
         let versions = &state.versions;
-        let manifest_hash =
-            versions.manifest(versions.active).ok_or_else(|| VersionError::refused(NOTHING_YET))?;
+        let manifest_hash = versions
+            .manifest(versions.active)
+            .ok_or_else(|| VersionError::refused(Refusal::NothingPushed))?;
         let (manifest, _) = prepare::manifest(context, manifest_hash, None).await?;
         let listing = match versions.listing {
             Some(hash) => listing(context, hash).await?,
@@ -81,7 +85,7 @@ impl ActiveFiles {
         self.listing.0.keys().map(String::as_str).chain(self.edited().into_keys()).collect()
     }
 
-    /// Whether a domain or list is defined by a manifest, or by tables that were changed separately.
+    /// Whether a manifest or the separately changed tables define a domain or list.
     pub(crate) fn exists(owner: &str, manifest: &Manifest, separate: &BTreeSet<&str>) -> bool {
         let mut paths = MAIN_TABLES.iter().map(|table| format!("{owner}/{table}"));
         paths.any(|path| manifest.get(&path).is_some() || separate.contains(path.as_str()))
@@ -110,8 +114,10 @@ impl ActiveFiles {
         if next.is_none() && !self.is_edited(path) {
             return Ok(base);
         }
-        let (journal, path, next) =
-            (Arc::clone(&self.state.journal), path.to_owned(), next.cloned());
+
+        let journal = Arc::clone(&self.state.journal);
+        let path = path.to_owned();
+        let next = next.cloned();
         let text = blocking(move || {
             let edits: Vec<_> = journal.of(&path).chain(&next).collect();
             apply_edits(&String::from_utf8_lossy(&base.unwrap_or_default()), &edits)
@@ -134,7 +140,9 @@ impl ActiveFiles {
     /// Describes a table with a new content, for a listing.
     pub(crate) fn describe(
         &self,
-        (path, content, entries): (&str, &[u8], u64),
+        path: &str,
+        content: &[u8],
+        entries: u64,
         credit: Option<&pb::Credit>,
     ) -> pb::ChangedPath {
         pb::ChangedPath {
@@ -155,7 +163,8 @@ async fn listing(context: &Arc<Context>, hash: BlobHash) -> Result<Arc<Listing>,
     }
     let encoded = read(context, hash).await?;
     let listing = blocking(move || Listing::decode(&encoded)).await?;
-    Ok(context.store.listings.keep(hash, listing.map_err(VersionError::Unable)?))
+    let listing = listing.map_err(|error| VersionError::Unable(error.to_string()))?;
+    Ok(context.store.listings.keep(hash, listing))
 }
 
 /// Returns an active file. `None` if there is none at this path.
@@ -175,21 +184,24 @@ pub(crate) async fn read(context: &Arc<Context>, hash: BlobHash) -> Result<Bytes
     if let Ok(content) = prepare::read(context, hash).await {
         return Ok(content.into());
     }
-    transfer::fetch(context, vec![hash], None).await.map_err(VersionError::Unable)?;
-    prepare::read(context, hash).await.map(Bytes::from).map_err(VersionError::Unable)
+    transfer::fetch(context, vec![hash], None).await?;
+    let content = prepare::read(context, hash).await?;
+    Ok(content.into())
 }
 
 /// Stores blobs durably on this node.
 pub(crate) async fn store(context: &Context, contents: Vec<Bytes>) -> Result<(), VersionError> {
-    let (blobs, now) = (context.store.blobs.clone(), context.now());
-    let kept = blocking(move || {
+    let blobs = context.store.blobs.clone();
+    let now = context.now();
+    let stored = blocking(move || {
         for content in contents {
             let hash = blobs.put(&content)?;
+            // This marks a blob that existed already as used, which protects it from removal.
             blobs.missing([hash], now);
         }
         blobs.sync()
     });
-    kept.await?.map_err(|error| VersionError::Unable(error.to_string()))
+    stored.await?.map_err(|error| VersionError::Unable(error.to_string()))
 }
 
 /// Runs work that grows with the size of a table, without delaying mail.

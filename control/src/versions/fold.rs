@@ -1,5 +1,5 @@
-//! Background task of the control group's leader, which writes the edits of the journal into the files of their tables.
-//! The content of the tables stays the same, so there is no new generation.
+//! Background task of the control group's leader, which writes the edits of the journal into the
+//! files of their tables. The content of the tables stays the same, so there is no new generation.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,10 +23,11 @@ use crate::{
 /// How often the leader looks at the journal.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Time after a fold that has failed.
+/// The pause after a fold has failed.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// The journal is folded at this size. A fold rewrites the whole listing, so it has to serve some hundred edits.
+/// The journal is folded at this size. A fold rewrites the whole listing, which is only worth it
+/// for some hundred edits.
 const FOLD_BYTES: usize = limits::JOURNAL_BYTES_MAX / 4;
 
 /// At a quiet site, it is folded when its oldest edit has this age in milliseconds.
@@ -54,16 +55,16 @@ fn is_due(state: &State, now_ms: u64) -> bool {
     let oldest = state.journal.since(0).next().and_then(|edit| edit.credit.as_ref());
     // Changed tables of older versions move from the state into a listing.
     let is_unlisted = !state.versions.changes.is_empty();
-    state.require_level(JOURNAL_LEVEL).is_ok()
-        && (is_unlisted
-            || state.journal.bytes() >= FOLD_BYTES
-            || oldest.is_some_and(|credit| credit.at_ms.abs_diff(now_ms) >= FOLD_AGE_MS))
+    let is_large = state.journal.bytes() >= FOLD_BYTES;
+    let is_old = oldest.is_some_and(|credit| credit.at_ms.abs_diff(now_ms) >= FOLD_AGE_MS);
+    state.require_level(JOURNAL_LEVEL).is_ok() && (is_unlisted || is_large || is_old)
 }
 
 async fn fold(context: &Arc<Context>, state: Arc<State>) -> Result<(), VersionError> {
     let files = ActiveFiles::of(context, state).await?;
     let mut listing = Listing::clone(&files.listing);
-    let (mut blobs, mut hashes) = (Vec::new(), Vec::new());
+    let mut blobs = Vec::new();
+    let mut hashes = Vec::new();
     for (path, credit) in files.edited() {
         let content = files.read(context, path).await?.unwrap_or_default();
         let content = edit::trimmed(context, path, content).await?;
@@ -72,7 +73,7 @@ async fn fold(context: &Arc<Context>, state: Arc<State>) -> Result<(), VersionEr
             let running = edit::running(context)?;
             match edit::with_table(running, path, content.clone(), Review::Done).await {
                 Ok(compiled) => entries = compiled.entries_of(path),
-                // No node has been able to use them, and with such a file no version would compile.
+                // No node could apply these edits, and no version would compile with such a file.
                 Err(error @ VersionError::Refused { .. }) => {
                     tracing::error!(path, %error, "dropping edits that together make a table invalid");
                     continue;
@@ -80,16 +81,18 @@ async fn fold(context: &Arc<Context>, state: Arc<State>) -> Result<(), VersionEr
                 Err(error) => return Err(error),
             }
         }
-        let table = files.describe((path, &content, entries), credit);
+        let table = files.describe(path, &content, entries, credit);
         hashes.extend(BlobHash::from_bytes(&table.sha256));
         listing.0.insert(path.to_owned(), table);
         blobs.push(content);
     }
+
     let encoded = files::blocking(move || listing.encode()).await?;
     let hash = BlobHash::of(&encoded);
     hashes.push(hash);
     blobs.push(encoded);
     files::store(context, blobs).await?;
+
     // The journal is the only durable copy of the edits until a majority has the files.
     members::prepare(context, &files.state, None, &hashes).await?;
     let generation = files.state.versions.generation;

@@ -1,5 +1,5 @@
-//! Background task that switches a node to the active version, applies the edits of the journal, and keeps the blobs of
-//! all versions that can be rolled back to.
+//! Background task that switches a node to the active version, applies the edits of the journal,
+//! and keeps the blobs of all versions that can be rolled back to.
 
 use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Instant};
 
@@ -69,12 +69,12 @@ async fn follow(context: Arc<Context>, before: Option<RunningVersion>) {
 
 /// Activates the version that ran last and its edits, usually from this node's own files.
 async fn resume(context: &Arc<Context>, before: Option<RunningVersion>) {
-    let Some((before, file_set)) = before.and_then(|b| b.file_set.clone().map(|c| (b, c))) else {
-        return;
-    };
+    let Some(before) = before else { return };
+    let Some(file_set) = before.file_set.clone() else { return };
+
     match prepare::prepare(context, &file_set, None, Review::Stored).await {
         Ok(prepared) => {
-            let (version, generation) = (before.version, before.generation);
+            let RunningVersion { version, generation, .. } = before;
             tracing::info!(
                 version,
                 generation,
@@ -100,13 +100,15 @@ async fn resume(context: &Arc<Context>, before: Option<RunningVersion>) {
     }
 }
 
-/// Switches to the active version, and applies new edits. Returns false if this is not possible yet.
+/// Switches to the active version, and applies new edits. Returns false if it cannot do so yet.
 async fn catch_up(context: &Arc<Context>, state: &Arc<State>) -> bool {
-    let (versions, before) = (&state.versions, context.store.running());
+    let versions = &state.versions;
+    let before = context.store.running();
     let is_new = before.generation != versions.generation || before.listing != versions.listing;
     if !versions.any() || (!is_new && before.edit == state.journal.last) {
         return true;
     }
+
     let running = match switch(context, state, &before).await {
         Ok(running) => running,
         Err(error) => {
@@ -120,6 +122,7 @@ async fn catch_up(context: &Arc<Context>, state: &Arc<State>) -> bool {
             return false;
         }
     };
+
     context.store.run(running.clone());
     context.store.settle();
     context.store.remove_expired(context.clock.instant());
@@ -130,6 +133,7 @@ async fn catch_up(context: &Arc<Context>, state: &Arc<State>) -> bool {
             "switched to a new version of policy and tables"
         );
     }
+
     // `edits` comes first, because it also names the version.
     if running.edit > 0 || before.edit > 0 {
         let state = Arc::clone(state);
@@ -141,7 +145,8 @@ async fn catch_up(context: &Arc<Context>, state: &Arc<State>) -> bool {
     true
 }
 
-/// Reads or stores what is running. After a failure, the node starts with older tables, and then catches up.
+/// Reads or stores which version is running. A failure is only logged, because the node then merely
+/// starts with older tables and catches up.
 async fn on_disk<T: Send + 'static>(
     context: &Context,
     verb: &str,
@@ -153,13 +158,14 @@ async fn on_disk<T: Send + 'static>(
     done.inspect_err(|error| tracing::error!(%error, "cannot {verb} which version is running")).ok()
 }
 
-/// Activates the tables of a state. Within a generation, only the tables that were edited are read again.
+/// Activates the tables of a state. Within a generation, only edited tables are read again.
 async fn switch(
     context: &Arc<Context>,
     state: &Arc<State>,
     before: &RunningVersion,
 ) -> Result<RunningVersion, VersionError> {
-    let (versions, journal) = (&state.versions, &state.journal);
+    let versions = &state.versions;
+    let journal = &state.journal;
     let files = ActiveFiles::of(context, Arc::clone(state)).await?;
     let continues = before.generation == versions.generation && before.edit <= journal.last;
     let old = before.file_set.as_ref().filter(|_| continues);
@@ -167,6 +173,7 @@ async fn switch(
         Some(old) if before.listing == versions.listing => Arc::clone(old),
         _ => Arc::new(files.file_set()),
     };
+
     let edits = journal.tables_since(if old.is_some() { before.edit } else { 0 });
     let mut paths: BTreeSet<&str> = edits.map(|table| table.path.as_str()).collect();
     let compiled = match old {
@@ -175,14 +182,15 @@ async fn switch(
             // A fold may contain edits that this node has never seen.
             let folded = file_set.changes.iter();
             let folded: Vec<_> =
-                folded.filter(|(at, it)| old.changes.get(*at) != Some(*it)).collect();
+                folded.filter(|(path, hash)| old.changes.get(*path) != Some(*hash)).collect();
             let hashes = folded.iter().map(|(_, hash)| **hash).collect();
-            transfer::fetch(context, hashes, None).await.map_err(VersionError::Unable)?;
+            transfer::fetch(context, hashes, None).await?;
             paths.extend(folded.iter().map(|(path, _)| path.as_str()));
             edit::running(context)?
         }
         None => compile(context, &file_set).await?,
     };
+
     edit::with_tables(context, &files, compiled, paths).await?.activate();
     Ok(RunningVersion {
         generation: versions.generation,
@@ -221,37 +229,42 @@ fn update_gauges(context: &Context, state: &State) {
 struct Retention {
     /// The last generation whose blobs are all on this node.
     complete: Option<u64>,
+    /// When missing blobs were last fetched.
     fetched: Option<Instant>,
+    /// When unused blobs were last removed.
     collected: Option<Instant>,
 }
 
 impl Retention {
     async fn update(&mut self, context: &Arc<Context>, state: &Arc<State>) {
         let now = context.clock.instant();
-        let due = |last: Option<Instant>, every: Duration| {
-            last.is_none_or(|last| now.saturating_duration_since(last) >= every)
-        };
         if !state.known() || !state.versions.any() {
             return;
         }
         let generation = Some(state.versions.generation);
-        if self.complete != generation && due(self.fetched, FETCH_INTERVAL) {
+        if self.complete != generation && is_due(self.fetched, FETCH_INTERVAL, now) {
             self.fetched = Some(now);
             let wanted = referenced(context, state).await.into_iter().flatten().collect();
             match transfer::fetch(context, wanted, None).await {
                 Ok(_) => self.complete = generation,
-                Err(why) => tracing::warn!(why, "cannot fetch blobs of older versions"),
+                Err(error) => {
+                    tracing::warn!(why = error.to_string(), "cannot fetch blobs of older versions")
+                }
             }
         }
-        if due(self.collected, COLLECT_INTERVAL) {
+        if is_due(self.collected, COLLECT_INTERVAL, now) {
             self.collected = Some(now);
             remove_unused(context, state).await;
         }
     }
 }
 
-/// Returns the hashes of all blobs that stored versions and changes need, as far as the manifests of older versions are
-/// available. `None` if the active files are not known.
+fn is_due(last: Option<Instant>, interval: Duration, now: Instant) -> bool {
+    last.is_none_or(|last| now.saturating_duration_since(last) >= interval)
+}
+
+/// Returns the hashes of all blobs that stored versions and changes need, as far as the manifests
+/// of older versions are available. Returns `None` if the active files are not known.
 async fn referenced(context: &Arc<Context>, state: &Arc<State>) -> Option<BTreeSet<BlobHash>> {
     let versions = &state.versions;
     let files = ActiveFiles::of(context, Arc::clone(state)).await.ok()?;
@@ -278,11 +291,13 @@ async fn remove_unused(context: &Arc<Context>, state: &Arc<State>) {
         keep.insert(file_set.manifest);
         keep.extend(file_set.changes.values());
     }
-    let (blobs, now) = (context.store.blobs.clone(), context.now());
+
+    let blobs = context.store.blobs.clone();
+    let now = context.now();
     match spawn_blocking(move || blobs.remove_unused(&keep, now)).await {
-        Ok(Ok(kept)) => {
-            metrics::gauge!("ppsw_blobs").set(kept.blobs as f64);
-            metrics::gauge!("ppsw_blobs_bytes").set(kept.bytes as f64);
+        Ok(Ok(usage)) => {
+            metrics::gauge!("ppsw_blobs").set(usage.blobs as f64);
+            metrics::gauge!("ppsw_blobs_bytes").set(usage.bytes as f64);
         }
         Ok(Err(error)) => tracing::warn!(%error, "cannot remove unused blobs"),
         Err(_) => {}

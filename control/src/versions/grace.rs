@@ -1,5 +1,8 @@
-//! The grace period after a new version has affected many recipients. It is a standing rule, which the activation itself
-//! creates. While it lasts, nodes keep the previous version as a baseline, and defer the failures that it would not have.
+//! The grace period that follows a new version which affects many recipients.
+//!
+//! It is a standing rule, which the activation itself creates. While it lasts, nodes keep the
+//! previous version as a *baseline*. Mail that would fail under the new version, but not under the
+//! baseline, is deferred, so that an operator has time to roll back a mistake.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,21 +14,21 @@ use crate::{
     context::Context,
     hooks::Compiled,
     limits::IMPACT_ADDRESSES_MAX,
-    state::{FileSet, State, Suspension, versions::not_kept},
+    state::{FileSet, Refusal, State, Suspension},
 };
 
 /// Long enough for an operator to answer an alert.
 const PERIOD: Duration = Duration::from_secs(3_600);
 
-/// More recipients than an ordinary departure affects.
+/// This many affected recipients start a grace period. One user who leaves affects fewer.
 const MANY: u64 = 10;
 
-/// The same for a small sample, if at least half of it is affected.
+/// In a small sample this many are enough, if they are at least half of it.
 const MANY_OF_FEW: u64 = 3;
 
 const _: () = assert!(2 * MANY as usize <= IMPACT_ADDRESSES_MAX);
 
-/// Returns the grace period that is in force after a push, a rollback or a restore has activated `version`.
+/// Returns the grace period that is in force once `version` has been activated.
 pub(super) fn after_activation(
     state: &State,
     version: u64,
@@ -38,22 +41,27 @@ pub(super) fn after_activation(
     if state.settings.feature_level < GRACE_LEVEL || is_baseline {
         return None;
     }
+
     let queued = Sample::new(impact.queued, impact.queued_addresses.as_ref());
     let recent = Sample::new(impact.recent, impact.recent_addresses.as_ref());
     // The two samples overlap, so they are not added up.
-    let endangers = |effect| queued.has_many_queued(effect) || recent.has_many_recent(effect);
-    // It takes evidence to end a period: the affected mail may merely have dropped out of the samples.
+    let refuses_many =
+        queued.has_many_queued(Effect::Refused) || recent.has_many_recent(Effect::Refused);
+    let affects_many = queued.has_many_queued(Effect::Any) || recent.has_many_recent(Effect::Any);
+
+    // Ending a period takes evidence, as the affected mail may merely have left the samples.
     let is_repaired = impact.repaired > 0 && impact.unrepaired == 0 && impact.gaps.is_empty();
-    if is_repaired && !endangers(Effect::Refused) {
+    if is_repaired && !refuses_many {
         return None;
     }
     let current = current.filter(|_| !is_repaired);
-    if !endangers(Effect::Any) {
+    if !affects_many {
         return current.cloned();
     }
-    // The queued mail of one person is protected, but wakes nobody.
+
+    // `refuses` raises an alert. The queued mail of a single person is protected without one.
     let refuses = recent.has_many_recent(Effect::Refused)
-        || queued.has_many_queued(Effect::Refused) && queued.has_many_addresses(Effect::Refused);
+        || (queued.has_many_queued(Effect::Refused) && queued.has_many_addresses(Effect::Refused));
     let grace = match current.and_then(|rule| rule.grace) {
         // The active version is itself in doubt, so it cannot be the baseline.
         Some(earlier) => pb::PushGrace { refuses: refuses || earlier.refuses, ..earlier },
@@ -77,6 +85,7 @@ enum Effect {
     Any,
 }
 
+/// How a new version affects some queued or recently delivered mail.
 struct Sample<'a> {
     counts: pb::ImpactCounts,
     /// `None` if an older node has taken a part of the sample.
@@ -110,15 +119,17 @@ impl<'a> Sample<'a> {
             Effect::Any => addresses.affected.len() as u64,
         };
         let checked = addresses.checked.len() as u64;
-        affected >= many_of(checked) || affected > 1 && affected == checked
+        affected >= many_of(checked) || (affected > 1 && affected == checked)
     }
 }
 
+/// Returns how many affected recipients count as many in a sample of this size.
 fn many_of(checked: u64) -> u64 {
     checked.div_ceil(2).clamp(MANY_OF_FEW, MANY)
 }
 
-/// Tells this node of the grace period. The node cannot read it from the state, which is ahead of the running version.
+/// Tells this node when a grace period begins and ends. The node cannot simply read that from the
+/// state, which may be ahead of the running version.
 #[derive(Default)]
 pub(super) struct Follower {
     /// The number of the rule that the node applies.
@@ -152,7 +163,8 @@ impl Follower {
         self.apply(context, rule);
     }
 
-    /// Must be called once the node runs the version of `state`, because the end of a rule has its mail retried.
+    /// Updates or ends the grace period. Call it only once the node runs the version of `state`,
+    /// because the deferred mail is retried when the period ends.
     pub(super) fn settle(&mut self, context: &Context, state: &State) {
         match state.grace(context.now()) {
             Some(rule) if self.rule != Some(rule.id) => self.apply(context, rule),
@@ -182,7 +194,8 @@ async fn load(
         return edit::running(context);
     }
     let manifest = state.versions.manifest(version);
-    let manifest = manifest.ok_or_else(|| VersionError::refused(not_kept(version)))?;
+    let manifest =
+        manifest.ok_or_else(|| VersionError::refused(Refusal::UnknownVersion(version)))?;
     let files = ActiveFiles::of(context, Arc::clone(state)).await?;
     let file_set = FileSet { manifest, ..files.file_set() };
     let prepared = prepare::prepare(context, &file_set, None, Review::Done).await?;
@@ -195,14 +208,15 @@ mod tests {
     use crate::state::{BlobHash, encode_command};
 
     fn queued(checked: u64, refused: u64, rerouted: u64) -> pb::PushImpact {
-        let counts = pb::ImpactCounts { checked, refused, rerouted, ..<_>::default() };
+        let counts = pb::ImpactCounts { checked, refused, rerouted, ..Default::default() };
         pb::PushImpact { queued: Some(counts), ..pb::PushImpact::default() }
     }
 
     /// Applies a push twice, as after a lost answer, and returns the grace period.
     fn push(state: &mut State, impact: &pb::PushImpact, now: u64) -> Option<pb::StandingRule> {
         let credit = pb::Credit { reason: "a test".to_owned(), ..pb::Credit::default() };
-        let version = pb::NewVersion { manifest: BlobHash::of(b"").to_bytes(), ..<_>::default() };
+        let version =
+            pb::NewVersion { manifest: BlobHash::of(b"").to_bytes(), ..Default::default() };
         let command = encode_command(pb::command::Change::Activate(pb::Activate {
             id: command_id(),
             expected: state.versions.generation,

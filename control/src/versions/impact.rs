@@ -1,4 +1,5 @@
-//! Asks the members what a prepared version would do to their mail. This never keeps the version from becoming active.
+//! Asks the members what a prepared version would do to their mail. The answer may start a grace
+//! period, but never keeps the version from becoming active.
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +16,7 @@ use crate::{
     state::{FileSet, State},
 };
 
-/// The longest delay of a push. A member normally stops its check much earlier, and reports what it has.
+/// How long this may delay a push. A member normally stops much earlier, and reports what it has.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Enough refused recipients to recognise a mistake by.
@@ -29,11 +30,12 @@ pub(super) async fn everywhere(
     prepared: &members::Prepared,
 ) -> pb::PushImpact {
     let request = &members::request(context, Some(file_set), &[]);
-    let has_mail = |node: &NodeId| state.members.get(node).is_some_and(|member| !member.witness);
-    let asked = prepared.ready.iter().copied().filter(has_mail).map(|node| async move {
+    let with_mail = prepared.ready.iter().copied().filter(|node| has_mail(state, *node));
+    let asked = with_mail.map(|node| async move {
         let answer = timeout(ANSWER_TIMEOUT, ask(context, node, request)).await;
         (node, answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time"))))
     });
+
     let mut sum = pb::PushImpact {
         queued_addresses: Some(pb::ImpactAddresses::default()),
         recent_addresses: Some(pb::ImpactAddresses::default()),
@@ -48,7 +50,8 @@ pub(super) async fn everywhere(
             Err(status) => sum.gaps.push(format!("node {node}: {}", status.message())),
         }
     }
-    let behind = prepared.behind.iter().map(|left| left.node).filter(has_mail);
+
+    let behind = prepared.behind.iter().map(|left| left.node).filter(|node| has_mail(state, *node));
     sum.gaps.extend(behind.map(|node| format!("node {node}: it does not have the version")));
     let missing = state.partitions.keys().filter(|id| !sum.partitions.contains(id));
     sum.gaps.extend(missing.map(|id| format!("the queue of partition {id}")));
@@ -56,6 +59,10 @@ pub(super) async fn everywhere(
     sum.examples.dedup();
     sum.examples.truncate(EXAMPLES_MAX);
     sum
+}
+
+fn has_mail(state: &State, node: NodeId) -> bool {
+    state.members.get(&node).is_some_and(|member| !member.witness)
 }
 
 async fn ask(
@@ -96,19 +103,22 @@ fn add(sum: &mut pb::PushImpact, node: NodeId, part: pb::PushImpact) {
     sum.unrepaired += part.unrepaired;
 }
 
+/// Merges the addresses of one node. If any node reports none, the sum is unknown as well.
 fn add_addresses(sum: &mut Option<pb::ImpactAddresses>, part: Option<pb::ImpactAddresses>) {
-    let unite = |mut all: Vec<String>, more: Vec<String>| {
-        all.extend(more);
-        all.sort();
-        all.dedup();
-        all.truncate(IMPACT_ADDRESSES_MAX);
-        all
-    };
     *sum = sum.take().zip(part).map(|(sum, part)| pb::ImpactAddresses {
         checked: unite(sum.checked, part.checked),
         refused: unite(sum.refused, part.refused),
         affected: unite(sum.affected, part.affected),
     });
+}
+
+/// Returns the sorted union of two lists, cut to [`IMPACT_ADDRESSES_MAX`].
+fn unite(mut all: Vec<String>, more: Vec<String>) -> Vec<String> {
+    all.extend(more);
+    all.sort();
+    all.dedup();
+    all.truncate(IMPACT_ADDRESSES_MAX);
+    all
 }
 
 fn add_counts(sum: &mut pb::ImpactCounts, part: pb::ImpactCounts) {

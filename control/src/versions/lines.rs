@@ -1,4 +1,4 @@
-//! Applies edits to the text of a table. Lines are compared as they are, so this needs to know no format.
+//! Applies edits to the text of a table. Lines are compared literally, whatever their format.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -7,9 +7,12 @@ use ppsw_proto::control as pb;
 /// Returns the text after some edits. Other lines, including comments, stay where they are.
 #[must_use]
 pub fn apply_edits(text: &str, edits: &[&pb::TableEdit]) -> String {
+    // A deleted line becomes `None`, so that the others keep their places.
     let mut lines: Vec<Option<&str>> = text.lines().map(Some).collect();
-    let replaced = edits.iter().flat_map(|edit| &edit.lines).filter_map(|it| it.before.as_deref());
-    // Where the lines are that some edit replaces.
+
+    // Index the places of those lines that some edit replaces.
+    let replaced =
+        edits.iter().flat_map(|edit| &edit.lines).filter_map(|line| line.before.as_deref());
     let mut places: HashMap<&str, BTreeSet<usize>> =
         replaced.map(|line| (line, BTreeSet::new())).collect();
     for (place, line) in lines.iter().flatten().enumerate() {
@@ -17,11 +20,17 @@ pub fn apply_edits(text: &str, edits: &[&pb::TableEdit]) -> String {
             places.insert(place);
         }
     }
+
     for edit in edits {
         // All places are found first, because an edit may move a line to the place of another.
-        let find = |line: &pb::LineEdit| places.get_mut(line.before.as_deref()?)?.pop_first();
-        let found: Vec<Option<usize>> = edit.lines.iter().map(find).collect();
+        let mut found = Vec::with_capacity(edit.lines.len());
+        for line in &edit.lines {
+            let candidates = line.before.as_deref().and_then(|before| places.get_mut(before));
+            found.push(candidates.and_then(BTreeSet::pop_first));
+        }
+
         for (line, place) in edit.lines.iter().zip(found) {
+            // A line that replaces nothing is appended.
             let place = place.unwrap_or_else(|| {
                 lines.push(None);
                 lines.len() - 1

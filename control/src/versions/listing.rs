@@ -1,4 +1,4 @@
-//! The list of the tables that differ from the pushed version. Like a manifest, it is stored as a blob.
+//! The list of the tables that differ from the pushed version. Like a manifest, it is a blob.
 
 use std::collections::BTreeMap;
 
@@ -6,6 +6,7 @@ use bytes::Bytes;
 use ppsw_proto::control as pb;
 use prost::Message;
 
+use super::ListError;
 use crate::state::BlobHash;
 
 /// Format of the encoded listing.
@@ -16,16 +17,13 @@ const VERSION: u32 = 1;
 pub(crate) struct Listing(pub(crate) BTreeMap<String, pb::ChangedPath>);
 
 impl Listing {
-    /// # Errors
-    /// If it is damaged or has another format.
-    pub(crate) fn decode(encoded: &[u8]) -> Result<Self, String> {
-        let listing = pb::Listing::decode(encoded)
-            .map_err(|error| format!("the list of changed tables is damaged: {error}"))?;
+    /// Decodes the result of [`Self::encode`].
+    pub(crate) fn decode(encoded: &[u8]) -> Result<Self, ListError> {
+        let list = "the list of changed tables";
+        let listing =
+            pb::Listing::decode(encoded).map_err(|error| ListError::Damaged { list, error })?;
         if listing.version != VERSION {
-            return Err(format!(
-                "the list of changed tables has format {}, this program reads {VERSION}: use a newer ppswd",
-                listing.version
-            ));
+            return Err(ListError::Format { list, found: listing.version, known: VERSION });
         }
         Ok(Self(listing.paths.into_iter().map(|table| (table.path.clone(), table)).collect()))
     }
@@ -40,8 +38,14 @@ impl Listing {
         BlobHash::from_bytes(&self.0.get(path)?.sha256)
     }
 
+    /// Returns the hashes of all changed tables, by path.
     pub(crate) fn hashes(&self) -> BTreeMap<String, BlobHash> {
-        let hash = |table: &pb::ChangedPath| BlobHash::from_bytes(&table.sha256);
-        self.0.values().filter_map(|table| Some((table.path.clone(), hash(table)?))).collect()
+        let mut hashes = BTreeMap::new();
+        for table in self.0.values() {
+            if let Some(hash) = BlobHash::from_bytes(&table.sha256) {
+                hashes.insert(table.path.clone(), hash);
+            }
+        }
+        hashes
     }
 }

@@ -1,4 +1,4 @@
-//! The list of a version's files. Its encoded form is stored as a blob, whose hash identifies the version.
+//! The list of a version's files. It is stored as a blob, whose hash identifies the version.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +7,7 @@ use ppsw_mail::canonical_path;
 use ppsw_proto::control as pb;
 use prost::Message;
 
+use super::ListError;
 use crate::{
     limits,
     state::{BlobHash, is_path},
@@ -18,6 +19,7 @@ const VERSION: u32 = 1;
 /// The files of a version, by path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Manifest {
+    /// The hash of each file, and its size in bytes.
     files: BTreeMap<String, (BlobHash, u64)>,
 }
 
@@ -30,9 +32,11 @@ impl Manifest {
         let mut errors = Vec::new();
         let mut files = BTreeMap::new();
         if refs.len() > limits::VERSION_FILES_MAX {
-            let (count, max) = (refs.len(), limits::VERSION_FILES_MAX);
+            let count = refs.len();
+            let max = limits::VERSION_FILES_MAX;
             return Err(vec![format!("{count} files; a version has at most {max}")]);
         }
+
         for pb::FileRef { path, sha256, bytes } in refs {
             let path = canonical_path(&path).into_owned();
             let Some(hash) = BlobHash::from_bytes(&sha256) else {
@@ -50,34 +54,33 @@ impl Manifest {
                     limits::BLOB_BYTES_MAX
                 ));
             }
-            if let Some(twice) = files.insert(path.clone(), (hash, bytes)) {
-                errors
-                    .push(format!("{path:?} is listed twice, with hashes {} and {hash}", twice.0));
+            if let Some((first, _)) = files.insert(path.clone(), (hash, bytes)) {
+                errors.push(format!("{path:?} is listed twice, with hashes {first} and {hash}"));
             }
         }
-        let found = Self { files };
-        if found.bytes() > limits::VERSION_BYTES_MAX {
-            let (bytes, max) = (found.bytes(), limits::VERSION_BYTES_MAX);
+
+        let manifest = Self { files };
+        let bytes = manifest.bytes();
+        let max = limits::VERSION_BYTES_MAX;
+        if bytes > max {
             errors.push(format!("{bytes} bytes; a version has at most {max}"));
         }
         errors.truncate(limits::REFUSAL_LINES_MAX);
-        if errors.is_empty() { Ok(found) } else { Err(errors) }
+        if errors.is_empty() { Ok(manifest) } else { Err(errors) }
     }
 
     /// Decodes a manifest.
     ///
     /// # Errors
     /// If it is damaged or has another format.
-    pub(crate) fn decode(encoded: &[u8]) -> Result<Self, String> {
-        let manifest = pb::Manifest::decode(encoded)
-            .map_err(|error| format!("the list of a version's files is damaged: {error}"))?;
+    pub(crate) fn decode(encoded: &[u8]) -> Result<Self, ListError> {
+        let list = "the list of a version's files";
+        let manifest =
+            pb::Manifest::decode(encoded).map_err(|error| ListError::Damaged { list, error })?;
         if manifest.version != VERSION {
-            return Err(format!(
-                "the list of a version's files has format {}, this program reads {VERSION}: use a newer ppswd",
-                manifest.version
-            ));
+            return Err(ListError::Format { list, found: manifest.version, known: VERSION });
         }
-        Self::new(manifest.files).map_err(|errors| errors.join("\n"))
+        Self::new(manifest.files).map_err(ListError::InvalidFiles)
     }
 
     /// Encodes the manifest. The same files always result in the same bytes.
@@ -179,7 +182,7 @@ pub(crate) mod tests {
             assert!(Manifest::new(bad.clone()).is_err(), "{bad:?}");
         }
         let newer = pb::Manifest { version: 2, files: Vec::new() }.encode_to_vec();
-        assert!(Manifest::decode(&newer).unwrap_err().contains("format 2"));
+        assert!(Manifest::decode(&newer).unwrap_err().to_string().contains("format 2"));
         assert!(Manifest::decode(b"\xff\xff").is_err());
     }
 }

@@ -1,9 +1,6 @@
 //! Requests to the other members during an activation.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use ppsw_base::NodeId;
@@ -27,15 +24,33 @@ pub(crate) struct Prepared {
     pub(crate) behind: Vec<pb::LeftBehind>,
 }
 
-/// Answer of a member.
-enum Answer {
+impl Prepared {
+    /// Counts those of the `asked` nodes as behind that have not answered within `max_wait`.
+    fn give_up_on_silent(&mut self, asked: &[NodeId], max_wait: Duration) {
+        for &node in asked {
+            let has_answered =
+                self.ready.contains(&node) || self.behind.iter().any(|left| left.node == node);
+            if !has_answered {
+                let why = format!("was not prepared within {max_wait:?}");
+                self.behind.push(pb::LeftBehind { node, why });
+            }
+        }
+    }
+}
+
+/// The answer of a member that was asked to prepare.
+enum Readiness {
     Ready,
+    /// It has found errors in the files.
     Refused(String),
+    /// It cannot prepare now, for a reason of its own.
     Unable(String),
 }
 
-/// Prepares a file set on all other members, and stores further blobs there. A majority has to succeed, and one that finds errors in the files stops
-/// the activation. Slow members get some more time, and have to catch up later.
+/// Prepares a file set on all other members, and stores further blobs there.
+///
+/// A majority has to succeed, and any member that finds errors in the files stops the activation.
+/// Slow members get some more time, and otherwise have to catch up later.
 pub(crate) async fn prepare(
     context: &Arc<Context>,
     state: &State,
@@ -50,38 +65,33 @@ pub(crate) async fn prepare(
         .iter()
         .map(|node| async move { (*node, ask(context, *node, request.clone()).await) })
         .collect();
+
     let mut prepared = Prepared { ready: vec![context.node], behind: Vec::new() };
     let begun = context.clock.instant();
     let mut max_wait = limits::PREPARE_TIMEOUT;
     loop {
         if prepared.ready.len() >= needed {
-            let more = elapsed(context, begun) + STRAGGLER_TIMEOUT;
+            let more = context.elapsed(begun) + STRAGGLER_TIMEOUT;
             max_wait = max_wait.min(more);
         }
-        let left = max_wait.saturating_sub(elapsed(context, begun));
+        let left = max_wait.saturating_sub(context.elapsed(begun));
         match timeout(left, asked.next()).await {
-            Ok(Some((node, Answer::Ready))) => prepared.ready.push(node),
-            Ok(Some((node, Answer::Refused(why)))) => {
+            Ok(Some((node, Readiness::Ready))) => prepared.ready.push(node),
+            Ok(Some((node, Readiness::Refused(why)))) => {
                 return Err(VersionError::refused(format!("node {node} refuses it: {why}")));
             }
-            Ok(Some((node, Answer::Unable(why)))) => {
+            Ok(Some((node, Readiness::Unable(why)))) => {
                 tracing::warn!(node, why, "node was not prepared");
                 prepared.behind.push(pb::LeftBehind { node, why });
             }
             Ok(None) => break,
             Err(_) => {
-                let silent = others.iter().filter(|node| {
-                    !prepared.ready.contains(node)
-                        && !prepared.behind.iter().any(|left| left.node == **node)
-                });
-                let why = format!("was not prepared within {max_wait:?}");
-                let silent: Vec<_> =
-                    silent.map(|node| pb::LeftBehind { node: *node, why: why.clone() }).collect();
-                prepared.behind.extend(silent);
+                prepared.give_up_on_silent(&others, max_wait);
                 break;
             }
         }
     }
+
     if prepared.ready.len() >= needed {
         return Ok(prepared);
     }
@@ -121,11 +131,12 @@ pub(crate) async fn wait_until_running(
     generation: u64,
 ) -> (Vec<NodeId>, Vec<pb::LeftBehind>) {
     let begun = context.clock.instant();
-    let (mut running, mut waiting) = (Vec::new(), members);
-    while !waiting.is_empty() && elapsed(context, begun) < limits::ACTIVATION_TIMEOUT {
+    let mut running = Vec::new();
+    let mut waiting = members;
+    while !waiting.is_empty() && context.elapsed(begun) < limits::ACTIVATION_TIMEOUT {
         let asked = waiting.iter().map(|node| async move {
-            let report = context.report_of(*node).await.and_then(|report| report.tables);
-            report.is_some_and(|tables| tables.generation >= generation).then_some(*node)
+            let tables = context.report_of(*node).await?.tables?;
+            if tables.generation >= generation { Some(*node) } else { None }
         });
         running.extend(join_all(asked).await.into_iter().flatten());
         waiting.retain(|node| !running.contains(node));
@@ -133,35 +144,32 @@ pub(crate) async fn wait_until_running(
             sleep(limits::ACTIVATION_POLL).await;
         }
     }
+
     running.sort_unstable();
     let why = format!("was prepared, but did not switch within {:?}", limits::ACTIVATION_TIMEOUT);
     let behind = waiting.into_iter().map(|node| pb::LeftBehind { node, why: why.clone() });
     (running, behind.collect())
 }
 
-async fn ask(context: &Arc<Context>, node: NodeId, request: pb::PrepareRequest) -> Answer {
+async fn ask(context: &Arc<Context>, node: NodeId, request: pb::PrepareRequest) -> Readiness {
     let Some(mut client) = context.dialer.transfer(node) else {
-        return Answer::Unable("has no known address".to_owned());
+        return Readiness::Unable("has no known address".to_owned());
     };
     let deadline = limits::PREPARE_TIMEOUT;
     match timeout(deadline, client.prepare(request)).await {
-        Err(_) => Answer::Unable(format!("was not prepared within {deadline:?}")),
+        Err(_) => Readiness::Unable(format!("was not prepared within {deadline:?}")),
         Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-            Answer::Unable("runs a version without this feature: update it".to_owned())
+            Readiness::Unable("runs a version without this feature: update it".to_owned())
         }
         Ok(Err(status)) if status.code() == tonic::Code::Unavailable => {
-            Answer::Unable("does not answer".to_owned())
+            Readiness::Unable("does not answer".to_owned())
         }
-        Ok(Err(status)) => Answer::Unable(format!("says: {}", status.message())),
+        Ok(Err(status)) => Readiness::Unable(format!("says: {}", status.message())),
         Ok(Ok(reply)) => match reply.into_inner().result {
-            Some(Wire::Prepared(_)) => Answer::Ready,
-            Some(Wire::Refused(why)) => Answer::Refused(why),
-            Some(Wire::Unable(why)) => Answer::Unable(format!("cannot: {why}")),
-            None => Answer::Unable("gave an answer that this version does not know".to_owned()),
+            Some(Wire::Prepared(_)) => Readiness::Ready,
+            Some(Wire::Refused(why)) => Readiness::Refused(why),
+            Some(Wire::Unable(why)) => Readiness::Unable(format!("cannot: {why}")),
+            None => Readiness::Unable("gave an answer that this version does not know".to_owned()),
         },
     }
-}
-
-fn elapsed(context: &Context, begun: Instant) -> Duration {
-    context.clock.instant().saturating_duration_since(begun)
 }

@@ -1,6 +1,12 @@
-//! Versions of policy and tables. A push stores the files of a version as blobs, prepares a majority of the members,
-//! and activates the version with one command of the control group. Then each node switches to it. A change does the
-//! same for single files. An edit changes some lines, and is only a command (docs/internals/consensus.md).
+//! Distributes policy and tables to all nodes (docs/internals/consensus.md).
+//!
+//! There are three ways to update them:
+//!
+//! * A *push* stores all files of a new version as blobs, has a majority of the members compile
+//!   them, and activates the version with one command of the control group. Then each node switches
+//!   to it.
+//! * A *change* does the same for single tables, without a new version.
+//! * An *edit* changes some lines of a table. It needs no blobs, only a command.
 
 mod activate;
 pub(crate) mod active;
@@ -47,7 +53,7 @@ pub use crate::state::{BlobHash, FileSet, is_table_path};
 pub struct Files {
     /// Paths and hashes.
     pub paths: Vec<(String, BlobHash)>,
-    /// The paths of the tables that were set separately. `None` if these files will not become active.
+    /// The tables that were set without a push, or `None` if these files will not become active.
     pub separate: Option<BTreeSet<String>>,
     /// How strictly the files are checked.
     pub review: Review,
@@ -100,7 +106,7 @@ pub struct NewContent {
 /// Changed lines of the tables of a domain or list.
 #[derive(Clone, Debug)]
 pub struct NewLines {
-    /// Their `base` is filled in later.
+    /// The caller leaves the `base` of each table empty. It is set when the edit is submitted.
     pub tables: Vec<TableEdit>,
     /// Taken before the tables were read. The edit is refused if its entries have changed since.
     pub seen: Stamp,
@@ -171,6 +177,18 @@ impl VersionError {
     }
 }
 
+/// Why a manifest or a listing cannot be decoded. `list` names it for the operator.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ListError {
+    #[error("{list} is damaged: {error}")]
+    Damaged { list: &'static str, error: prost::DecodeError },
+    #[error("{list} has format {found}, this program reads {known}: use a newer ppswd")]
+    Format { list: &'static str, found: u32, known: u32 },
+    #[error("{}", .0.join("\n"))]
+    InvalidFiles(Vec<String>),
+}
+
+/// Returns a random id, by which the control group recognises a command that is repeated.
 fn command_id() -> Bytes {
     let id: [u8; crate::limits::COMMAND_ID_BYTES] = rand::random();
     Bytes::copy_from_slice(&id)

@@ -1,4 +1,6 @@
-//! Records who comes and goes, before the tables that say so become active.
+//! Records which users a change of tables adds and removes, before the change becomes active.
+//!
+//! The records keep mail and rights of a former user from passing to a new user of the same name.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -42,11 +44,13 @@ pub(crate) async fn change(
     store(context, credit, Arc::new(move |running: &dyn Compiled| operation(running, moment))).await
 }
 
-/// Prepares the activation of compiled files. The journal applies to all but the `replaced` ones.
+/// Records the users that `compiled` adds and removes, before it is activated. The edits of the
+/// journal count for all tables but the `replaced` ones.
 pub(super) async fn before_files(
     context: &Arc<Context>,
     files: &ActiveFiles,
-    (compiled, replaced): (&Arc<dyn Compiled>, &[&str]),
+    compiled: &Arc<dyn Compiled>,
+    replaced: &[&str],
     credit: &pb::Credit,
     cause: Cause,
 ) -> Result<(), VersionError> {
@@ -78,11 +82,12 @@ pub(super) async fn record(
     }
     let moment = Moment { now_ms: credit.at_ms, cause };
     let credit = pb::Credit { reason: "users have come or gone".to_owned(), ..credit.clone() };
-    let plan = move |running: &dyn Compiled| Ok(running.turnover(&*after, &edited, moment));
-    store(context, credit, Arc::new(plan)).await
+    let plan: Arc<Plan> = Arc::new(move |running| Ok(running.turnover(&*after, &edited, moment)));
+    store(context, credit, plan).await
 }
 
-/// The future is boxed, because storing entries is itself a change of tables.
+/// Stores the entries that `plan` computes, and plans again if another change is faster. The future
+/// is boxed because of recursion: storing entries is itself a change of tables.
 fn store(
     context: &Arc<Context>,
     credit: pb::Credit,
@@ -99,6 +104,7 @@ fn store(
             if entries.is_empty() {
                 return Ok(());
             }
+
             let files = ActiveFiles::of(context, state).await?;
             let tables = table_edits(context, &files, entries).await?;
             if tables.len() > limits::CHANGE_PATHS_MAX {
@@ -116,6 +122,7 @@ fn store(
     })
 }
 
+/// Turns entries into edits of the lines `key: value`. Lines that would not change are left out.
 async fn table_edits(
     context: &Arc<Context>,
     files: &ActiveFiles,
@@ -125,6 +132,7 @@ async fn table_edits(
     for Entry { table, key, value } in entries {
         tables.entry(table).or_default().insert(key, value);
     }
+
     let mut edits = Vec::new();
     for (path, values) in tables {
         let content = files.read(context, &path).await?.unwrap_or_default();

@@ -6,7 +6,11 @@ use ppsw_base::{NodeId, Review};
 use ppsw_proto::control as pb;
 use tokio::task::spawn_blocking;
 
-use super::{Files, VersionError, manifest::Manifest, transfer};
+use super::{
+    Files, VersionError,
+    manifest::Manifest,
+    transfer::{self, TransferError},
+};
 use crate::{
     context::Context,
     hooks::{CompileError, Compiled},
@@ -32,6 +36,12 @@ impl From<PrepareError> for VersionError {
     }
 }
 
+impl From<TransferError> for PrepareError {
+    fn from(error: TransferError) -> Self {
+        Self::Unable(error.to_string())
+    }
+}
+
 impl From<CompileError> for PrepareError {
     fn from(error: CompileError) -> Self {
         match error {
@@ -50,8 +60,8 @@ pub(crate) struct Prepared {
     pub(crate) fetched: u64,
 }
 
-/// Compiles a file set, and keeps the result for its activation. Missing blobs are fetched from `first`, or else from
-/// any member. All blobs are durable afterwards.
+/// Compiles a file set, and keeps the result for its activation. Missing blobs are fetched from
+/// `first`, or else from any member. All blobs are durable afterwards.
 pub(crate) async fn prepare(
     context: &Arc<Context>,
     file_set: &FileSet,
@@ -65,14 +75,15 @@ pub(crate) async fn prepare(
     if let Some(compiled) = store.ready(file_set) {
         return Ok(Prepared { compiled, fetched: 0 });
     }
+
     let mut fetched = 0;
-    // The second try is for a damaged blob, which was removed by the first one and is fetched again.
-    for last in [false, true] {
+    // If the first try finds a damaged blob, it removes it, and the second one fetches it again.
+    for is_last_try in [false, true] {
         let (manifest, bytes) = manifest(context, file_set.manifest, first).await?;
         fetched += bytes;
         let files = manifest.with(&file_set.changes);
         let hashes = files.values().copied().collect();
-        fetched += transfer::fetch(context, hashes, first).await.map_err(PrepareError::Unable)?;
+        fetched += transfer::fetch(context, hashes, first).await?;
         let separate = Some(file_set.changes.keys().cloned().collect());
         let files = Files { separate, ..files_of(context, files, review.clone()) };
         match context.hooks.compile(files).await {
@@ -80,7 +91,7 @@ pub(crate) async fn prepare(
                 store.put(file_set.clone(), Arc::clone(&compiled), context.clock.instant());
                 return Ok(Prepared { compiled, fetched });
             }
-            Err(CompileError::Unread(_)) if !last => {}
+            Err(CompileError::Unread(_)) if !is_last_try => {}
             Err(error) => return Err(error.into()),
         }
     }
@@ -97,7 +108,7 @@ pub(super) async fn as_pushed(
     let _one_at_a_time = context.store.compiling.lock().await;
     let files = manifest(context, hash, None).await?.0.with(&BTreeMap::new());
     let hashes = files.values().copied().collect();
-    transfer::fetch(context, hashes, None).await.map_err(PrepareError::Unable)?;
+    transfer::fetch(context, hashes, None).await?;
     Ok(context.hooks.compile(files_of(context, files, Review::Done)).await?)
 }
 
@@ -111,11 +122,12 @@ pub(crate) async fn manifest(
         return Ok((known, 0));
     }
     let mut fetched = 0;
+    // Reading a damaged blob removes it, so the second try fetches it again.
     for _ in 0..2 {
-        fetched +=
-            transfer::fetch(context, vec![hash], first).await.map_err(PrepareError::Unable)?;
+        fetched += transfer::fetch(context, vec![hash], first).await?;
         if let Ok(encoded) = read(context, hash).await {
-            let manifest = Manifest::decode(&encoded).map_err(PrepareError::Unable)?;
+            let manifest = Manifest::decode(&encoded)
+                .map_err(|error| PrepareError::Unable(error.to_string()))?;
             return Ok((context.store.manifests.keep(hash, manifest), fetched));
         }
     }
@@ -123,10 +135,10 @@ pub(crate) async fn manifest(
 }
 
 /// Reads and checks a blob without blocking the runtime.
-pub(crate) async fn read(context: &Context, hash: BlobHash) -> Result<Vec<u8>, String> {
+pub(crate) async fn read(context: &Context, hash: BlobHash) -> Result<Vec<u8>, TransferError> {
     let blobs = context.store.blobs.clone();
-    let read = spawn_blocking(move || blobs.read(&hash)).await;
-    read.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    let content = spawn_blocking(move || blobs.read(&hash)).await??;
+    Ok(content)
 }
 
 fn files_of(context: &Context, files: BTreeMap<String, BlobHash>, review: Review) -> Files {
@@ -142,18 +154,19 @@ pub(crate) async fn answer(
     use pb::prepare_reply::Result as Wire;
     let begun = context.clock.instant();
     let blobs = request.blobs.iter().filter_map(|hash| BlobHash::from_bytes(hash)).collect();
-    if let Err(why) = transfer::fetch(context, blobs, Some(request.from)).await {
-        return Wire::Unable(why);
+    if let Err(error) = transfer::fetch(context, blobs, Some(request.from)).await {
+        return Wire::Unable(error.to_string());
     }
     if request.manifest.is_empty() && !request.blobs.is_empty() {
         return Wire::Prepared(pb::Prepared::default());
     }
+
     let Some(file_set) = file_set(&request) else {
         return Wire::Unable("the request has no valid hashes".to_owned());
     };
     match prepare(context, &file_set, Some(request.from), Review::Done).await {
         Ok(Prepared { compiled, fetched }) => {
-            let took = context.clock.instant().saturating_duration_since(begun);
+            let took = context.elapsed(begun);
             metrics::histogram!("ppsw_tables_prepare_seconds").record(took.as_secs_f64());
             Wire::Prepared(pb::Prepared {
                 entries: compiled.entries(),
@@ -166,6 +179,7 @@ pub(crate) async fn answer(
     }
 }
 
+/// Returns the files that a request names, or `None` if one of its hashes is invalid.
 pub(super) fn file_set(request: &pb::PrepareRequest) -> Option<FileSet> {
     let changes = request
         .changes

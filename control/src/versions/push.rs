@@ -1,9 +1,9 @@
-//! Pushes and rollbacks. They conflict with each other, but not with changes and edits of single tables.
+//! Pushes and rollbacks. They conflict with each other, but not with changes of single tables.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use ppsw_base::{Review, people::Cause};
-use ppsw_proto::control::{self as pb, activate::Version as Which, command::Change};
+use ppsw_proto::control::{self as pb, activate::Version as VersionChoice, command::Change};
 use tokio::runtime::Handle;
 
 use super::{
@@ -19,13 +19,13 @@ use crate::{
     context::Context,
     hooks::Compiled,
     limits,
-    state::{BlobHash, FileSet, State, is_bookkeeping, owner_of, versions},
+    state::{BlobHash, FileSet, Refusal, State, is_bookkeeping, owner_of, versions},
 };
 
-/// Deleted domains and lists whose tables are removed by one change. Each has fewer than ten.
+/// How many deleted domains and lists one change cleans up. Each has fewer than ten tables.
 const DELETED_AT_ONCE: usize = limits::CHANGE_PATHS_MAX / 10;
 
-/// The passwords, rights and networks that a rollback names.
+/// The most passwords, rights and networks that a rollback lists as valid again.
 const REVIVED_MAX: usize = 1_000;
 
 /// A push from an operator.
@@ -47,9 +47,10 @@ pub(crate) async fn push(context: &Arc<Context>, mut push: Push) -> Result<Outco
     for _ in 0..TRIES {
         let state = up_to_date_state(context).await?;
         check_same_version(&state, push.expected)?;
-        let before = match state.versions.any() {
-            true => Some(ActiveFiles::of(context, Arc::clone(&state)).await?),
-            false => None,
+        let before = if state.versions.any() {
+            Some(ActiveFiles::of(context, Arc::clone(&state)).await?)
+        } else {
+            None
         };
         let Some(outcome) = try_push(context, &state, before.as_ref(), &manifest, &push).await?
         else {
@@ -64,6 +65,7 @@ pub(crate) async fn push(context: &Arc<Context>, mut push: Push) -> Result<Outco
     Err(activate::gave_up())
 }
 
+/// Makes one try at a push. Returns `None` if another change was faster.
 async fn try_push(
     context: &Arc<Context>,
     state: &State,
@@ -76,6 +78,7 @@ async fn try_push(
     if state.versions.manifest(state.versions.active) == Some(hash) {
         return Ok(Some(unchanged(state)));
     }
+
     files::store(context, vec![encoded]).await?;
     let changes = before.map(|files| files.listing.hashes()).unwrap_or_default();
     let file_set = FileSet { manifest: hash, changes };
@@ -84,42 +87,58 @@ async fn try_push(
     let new = manifest.paths().filter(|path| !separate.contains(path));
     let review = Review::New(new.map(str::to_owned).collect());
     let compiled = prepare_here(context, &file_set, review).await?;
+
     let mut open_relays = compiled.objections().await;
     open_relays.truncate(limits::REFUSAL_LINES_MAX);
     if !push.force {
-        // Edits go on during the push, so the newest state says which tables have them.
-        let journal = Arc::clone(&context.state().journal);
-        let edited: BTreeSet<&str> = journal.tables_since(0).map(|it| it.path.as_str()).collect();
-        let replaced = |path: &str| {
-            !(separate.contains(path) || edited.contains(path) || is_bookkeeping(path))
-        };
-        let mut lines = activate::shrunk(context, compiled.as_ref(), replaced);
         let objections = if push.allow_open_relay { Vec::new() } else { open_relays.clone() };
-        if !lines.is_empty() {
-            lines.extend(objections);
-            lines.truncate(limits::REFUSAL_LINES_MAX);
-            return Err(VersionError::Refused { lines, forcible: true });
-        }
-        if !objections.is_empty() {
-            return Err(VersionError::OpenRelay(objections));
-        }
+        check_unforced(context, compiled.as_ref(), &separate, objections)?;
     }
+
     let entries = compiled.entries();
     let forced = push.force || !open_relays.is_empty();
     let version = pb::NewVersion { forced, ..manifest.version(hash, entries) };
     let record_people = async {
         let Some(files) = before else { return Ok(()) };
-        people::before_files(context, files, (&compiled, &[]), &push.credit, Cause::Push).await
+        people::before_files(context, files, &compiled, &[], &push.credit, Cause::Push).await
     };
-    let assessed = Assessed::new(context, state, (&file_set, &[]), record_people).await?;
-    let version = (Which::Push(version), &push.credit);
-    let done = assessed.activate(context, state, version, Change::Activate).await?;
+    let assessed = Assessed::new(context, state, &file_set, &[], record_people).await?;
+    let version = VersionChoice::Push(version);
+    let done = assessed.activate(context, state, version, &push.credit, Change::Activate).await?;
+
     let kept = before.map(|files| differing(files, manifest)).unwrap_or_default();
     let done = done.map(|done| pb::ActivatedEverywhere { kept, entries, open_relays, ..done });
     Ok(done.map(Outcome::Activated))
 }
 
-/// Activates an earlier version again. With `asks_first`, it does so only if that brings back no access.
+/// Makes the checks that `--force` skips: no table that the push replaces may shrink much, and
+/// there must be no `open_relays`.
+fn check_unforced(
+    context: &Context,
+    compiled: &dyn Compiled,
+    separate: &BTreeSet<&str>,
+    open_relays: Vec<String>,
+) -> Result<(), VersionError> {
+    // Edits go on during the push, so the newest state says which tables have them.
+    let journal = Arc::clone(&context.state().journal);
+    let edited: BTreeSet<&str> = journal.tables_since(0).map(|table| table.path.as_str()).collect();
+    let mut lines = activate::shrunk(context, compiled, |path| {
+        !separate.contains(path) && !edited.contains(path) && !is_bookkeeping(path)
+    });
+
+    if !lines.is_empty() {
+        lines.extend(open_relays);
+        lines.truncate(limits::REFUSAL_LINES_MAX);
+        return Err(VersionError::Refused { lines, forcible: true });
+    }
+    if !open_relays.is_empty() {
+        return Err(VersionError::OpenRelay(open_relays));
+    }
+    Ok(())
+}
+
+/// Activates an earlier version again. With `asks_first`, it asks for a confirmation instead if
+/// that version has passwords, rights or networks that have been withdrawn since.
 pub(crate) async fn roll_back(
     context: &Arc<Context>,
     version: u64,
@@ -135,10 +154,11 @@ pub(crate) async fn roll_back(
         check_same_version(state, *expected.get_or_insert(state.versions.generation))?;
         let manifest = state.versions.manifest(version);
         let manifest =
-            manifest.ok_or_else(|| VersionError::refused(versions::not_kept(version)))?;
+            manifest.ok_or_else(|| VersionError::refused(Refusal::UnknownVersion(version)))?;
         if version == state.versions.active {
             return Ok(unchanged(state));
         }
+
         let file_set = FileSet { manifest, ..files.file_set() };
         // Shrunken tables and open relays were checked when the version was pushed.
         let compiled = prepare_here(context, &file_set, Review::Stored).await?;
@@ -147,14 +167,16 @@ pub(crate) async fn roll_back(
         if asks_first && !revived.items.is_empty() {
             return Ok(Outcome::Unconfirmed(revived));
         }
+
         let pushed = state.versions.kept.get(&version).and_then(|it| it.credit.as_ref());
         let cause = Cause::Rollback { pushed_ms: pushed.map_or(0, |it| it.at_ms) };
-        let record_people = people::before_files(context, &files, (&compiled, &[]), &credit, cause);
-        let assessed = Assessed::new(context, state, (&file_set, &[]), record_people).await?;
+        let record_people = people::before_files(context, &files, &compiled, &[], &credit, cause);
+        let assessed = Assessed::new(context, state, &file_set, &[], record_people).await?;
         let kept = differing(&files, &prepare::manifest(context, manifest, None).await?.0);
-        let which = (Which::Rollback(version), &credit);
-        if let Some(mut done) = assessed.activate(context, state, which, Change::Activate).await? {
-            // The check cannot know whose mail waits, because former owners return only below.
+        let choice = VersionChoice::Rollback(version);
+        let done = assessed.activate(context, state, choice, &credit, Change::Activate).await?;
+        if let Some(mut done) = done {
+            // This count means nothing, because former owners only get their names back below.
             if let Some(queued) = done.impact.as_mut().and_then(|impact| impact.queued.as_mut()) {
                 queued.withheld = 0;
             }
@@ -200,11 +222,13 @@ fn check_same_version(state: &State, generation: u64) -> Result<(), VersionError
 /// Returns the tables that stay active although a version has another content for them.
 fn differing(files: &ActiveFiles, manifest: &Manifest) -> Vec<String> {
     let edited = files.edited();
-    let differs = |path: &&str| {
-        !is_bookkeeping(path)
-            && (edited.contains_key(path) || files.listing.get(path) != manifest.get(path))
-    };
-    files.separate().into_iter().filter(differs).map(str::to_owned).collect()
+    files
+        .separate()
+        .into_iter()
+        .filter(|path| !is_bookkeeping(path))
+        .filter(|path| edited.contains_key(path) || files.listing.get(path) != manifest.get(path))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Removes the settings, tokens and history of the domains and lists that a push has deleted.
@@ -216,20 +240,21 @@ async fn remove_deleted(
 ) {
     let separate = before.separate();
     let owners: BTreeSet<&str> = separate.iter().filter_map(|path| owner_of(path)).collect();
-    let is_deleted = |owner: &&str| {
-        ActiveFiles::exists(owner, &before.manifest, &separate)
-            && !ActiveFiles::exists(owner, manifest, &separate)
-    };
-    let deleted: Vec<&str> = owners.into_iter().filter(is_deleted).collect();
+    let deleted: Vec<&str> = owners
+        .into_iter()
+        .filter(|owner| ActiveFiles::exists(owner, &before.manifest, &separate))
+        .filter(|owner| !ActiveFiles::exists(owner, manifest, &separate))
+        .collect();
+
     for owners in deleted.chunks(DELETED_AT_ONCE) {
         // A reset of one table removes the others, if the domain or list does not exist afterwards.
-        let reset = |owner: &&str| NewContent {
+        let resets = owners.iter().map(|owner| NewContent {
             path: format!("{owner}/managers"),
             content: None,
             expected: Expected::Nothing,
-        };
+        });
         let new = NewContents {
-            files: owners.iter().map(reset).collect(),
+            files: resets.collect(),
             by: credit.by.clone(),
             author: credit.author.clone(),
             reason: "deleted by a push".to_owned(),

@@ -1,5 +1,7 @@
-//! Frees the mail that 0.5.0 has withheld from people who got a new password. It runs once on each node that becomes
-//! the leader of the control group.
+//! Repairs a fault of release 0.5.0, which withheld the queued mail of users who got a new password
+//! as if their mailbox had a new owner.
+//!
+//! The task releases that mail. It runs once on each node that comes to lead the control group.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,15 +9,15 @@ use ppsw_proto::control::{self as pb, activation::Kind};
 use ppsw_spool::ticks;
 
 use super::{VersionError, activate, edit, files, people, prepare};
-use crate::{context::Context, hooks::Compiled, state::State};
+use crate::{context::Context, state::State};
 
 /// How often a node looks whether it leads.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Time after a try that has failed.
+/// The pause after a try has failed.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// Mail that was queued before an older arrival has expired.
+/// Older activations are ignored, because all mail that was queued before them has expired.
 const AGE_MAX_MS: u64 = 30 * 86_400_000;
 
 const PASSWORDS: &str = "users/passwd";
@@ -52,7 +54,8 @@ async fn free_all(context: &Arc<Context>) -> Result<(), VersionError> {
     Ok(())
 }
 
-/// Does nothing unless it can be shown that the activation has not added the mailboxes.
+/// Releases the mail that one activation has withheld, but only if it can be shown that the
+/// mailboxes existed before.
 async fn free(
     context: &Arc<Context>,
     state: &State,
@@ -60,18 +63,22 @@ async fn free(
     version_before: Option<u64>,
     at_ms: u64,
 ) -> Result<(), VersionError> {
-    let before = version_before.and_then(|number| state.versions.manifest(number));
-    let push = match (activation.kind(), before, state.versions.manifest(activation.version)) {
-        (Kind::Change, ..) if activation.changed == 1 && activation.paths == [PASSWORDS] => None,
-        (Kind::Push, Some(before), Some(after)) => {
+    let push = match activation.kind() {
+        Kind::Change if activation.changed == 1 && activation.paths == [PASSWORDS] => None,
+        Kind::Push => {
+            let before = version_before.and_then(|number| state.versions.manifest(number));
+            let after = state.versions.manifest(activation.version);
+            let Some((before, after)) = before.zip(after) else { return Ok(()) };
             let before = prepare::as_pushed(context, before).await?;
             Some([before, prepare::as_pushed(context, after).await?])
         }
         _ => return Ok(()),
     };
-    let operation = move |running: &dyn Compiled, _| {
+
+    let reason = "a new password does not withhold mail";
+    people::change(context, "upgrade", reason, move |running, _| {
         let push = push.as_ref().map(|[before, after]| [&**before, &**after]);
         Ok(running.free_withheld_mail(at_ms, push))
-    };
-    people::change(context, "upgrade", "a new password does not withhold mail", operation).await
+    })
+    .await
 }

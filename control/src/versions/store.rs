@@ -19,16 +19,17 @@ use crate::{
     state::{BlobHash, FileSet, State},
 };
 
-/// Nodes that fetch blobs from this one at the same time: all others of a usual cluster.
+/// How many nodes may fetch blobs from this one at once. In a usual cluster, all others can.
 const FETCHES_MAX: usize = 8;
 
-/// Compiled configurations that wait for their activation. Of two pushes at the same time, either may win.
+/// How many compiled configurations wait for their activation. Of two pushes, either may win.
 const READY_MAX: usize = 2;
 
-/// Manifests or listings in memory: those of the active version and of a push. Each has some megabytes at most.
+/// How many manifests or listings stay in memory, which is enough for the active version and a
+/// push. Each has some megabytes at most.
 const RECENT_MAX: usize = 3;
 
-/// How long the sizes of the tables may ignore edits. Adding them up takes as long as hundreds of edits.
+/// How long the table sizes may ignore edits. Adding them up takes as long as hundreds of edits.
 const SIZES_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// The last blobs of one kind that were decoded.
@@ -61,12 +62,11 @@ pub(crate) struct VersionStore {
     settled: watch::Sender<bool>,
     pub(crate) manifests: Recent<Manifest>,
     pub(crate) listings: Recent<Listing>,
-    /// Table sizes with their generation, edit and time. They are cached because every node asks for them each second,
-    /// and there may be many tables.
-    sizes: Mutex<Option<(u64, u64, Instant, Sizes)>>,
+    /// Cached because every node asks for them each second, and there may be many tables.
+    sizes: Mutex<Option<CachedSizes>>,
     /// Why this node does not run the active version.
     error: Mutex<Option<String>>,
-    /// Held while a configuration is compiled. Each needs much memory, so there is only one at a time.
+    /// Held while a configuration is compiled, because several at once would need too much memory.
     pub(crate) compiling: tokio::sync::Mutex<()>,
     /// Held during a push, rollback or change on this node.
     pub(crate) coordinating: tokio::sync::Mutex<()>,
@@ -74,6 +74,15 @@ pub(crate) struct VersionStore {
     pub(crate) fetches: Arc<Semaphore>,
 }
 
+/// The sizes of the tables, and when they were measured.
+struct CachedSizes {
+    generation: u64,
+    edit: u64,
+    measured: Instant,
+    sizes: Sizes,
+}
+
+/// A compiled configuration that waits for its activation.
 struct Ready {
     file_set: FileSet,
     compiled: Arc<dyn Compiled>,
@@ -98,7 +107,7 @@ pub(crate) struct RunningVersion {
 pub(crate) struct Sizes {
     pub(crate) tables: u64,
     pub(crate) entries: u64,
-    /// Memory.
+    /// The memory that the tables need.
     pub(crate) bytes: u64,
 }
 
@@ -188,21 +197,21 @@ impl VersionStore {
     /// Returns the size of the tables in the running configuration.
     pub(crate) fn sizes(&self, running: Option<&dyn Compiled>, now: Instant) -> Sizes {
         let RunningVersion { generation, edit, .. } = self.running();
-        let is_recent = |at| now.saturating_duration_since(at) < SIZES_AGE_MAX;
-        let mut known = self.sizes.locked();
-        match *known {
-            // Generation 0 is not cached, because the files in the node's own directory can change.
-            Some((of, last, at, sizes))
-                if of == generation && generation > 0 && (last == edit || is_recent(at)) =>
-            {
-                sizes
-            }
-            _ => {
-                let sizes = running.map(Sizes::of).unwrap_or_default();
-                *known = Some((generation, edit, now, sizes));
-                sizes
+        let mut cache = self.sizes.locked();
+        // Generation 0 is not cached, because the files in the node's own directory can change.
+        if let Some(cached) = &*cache
+            && cached.generation == generation
+            && generation > 0
+        {
+            let age = now.saturating_duration_since(cached.measured);
+            if cached.edit == edit || age < SIZES_AGE_MAX {
+                return cached.sizes;
             }
         }
+
+        let sizes = running.map(Sizes::of).unwrap_or_default();
+        *cache = Some(CachedSizes { generation, edit, measured: now, sizes });
+        sizes
     }
 
     /// Sets why this node does not run the active version.

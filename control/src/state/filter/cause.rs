@@ -5,20 +5,25 @@ use std::{fmt, str::FromStr};
 use ppsw_base::{Reason, Status};
 use ppsw_spool::queue::{Attempt, Class, MessageState, QueuedMessage, RecipientState, Recipients};
 
+/// Why a recipient is still in the queue. A hold takes precedence over the last attempt's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// It has not been tried yet.
     New,
     /// An operator, the policy or a list holds it.
     Held,
+    /// It is held as spam.
     Spam,
+    /// The user who sent the message is locked.
     Locked,
+    /// A standing rule has suspended deliveries to its destination.
     Suspended,
     /// Its last attempt has failed with this status.
     Deferred(Status),
     Other,
 }
 
+/// The names of the causes on the command line and in listings.
 const WORDS: [(Cause, &str); 6] = [
     (Cause::New, "new"),
     (Cause::Held, "held"),
@@ -44,12 +49,17 @@ impl Cause {
         if is_locked {
             return Some(Self::Locked);
         }
-        is_held.then_some(if is_spam { Self::Spam } else { Self::Held })
+        if !is_held {
+            return None;
+        }
+        Some(if is_spam { Self::Spam } else { Self::Held })
     }
 
     fn of_wait(state: RecipientState, reason: Reason) -> Self {
+        if state == RecipientState::New {
+            return Self::New;
+        }
         match reason {
-            _ if state == RecipientState::New => Self::New,
             Reason::Reply { status, .. }
             | Reason::Local { status }
             | Reason::Unreached { status } => Self::Deferred(status),
@@ -58,7 +68,7 @@ impl Cause {
         }
     }
 
-    /// Explains it, unless the recipient's last error does so better.
+    /// Explains the cause. Returns `None` if the recipient's last error is the better explanation.
     pub(crate) const fn explanation(self) -> Option<&'static str> {
         match self {
             Self::New => Some("waiting for the first attempt"),

@@ -20,16 +20,20 @@ impl Client {
     }
 
     pub(super) fn matches(&self, origin: &Origin) -> bool {
-        let address =
-            || origin.client.parse::<SocketAddr>().ok().map(|end| end.ip().to_canonical());
         match self {
-            Self::Network(network) => address().is_some_and(|address| network.contains(&address)),
+            Self::Network(network) => client_ip(origin).is_some_and(|ip| network.contains(&ip)),
             Self::Name(pattern) => {
-                !origin.client_name.is_empty() && pattern.matches(&origin.client_name)
-                    || address().is_some_and(|address| pattern.matches(&address.to_string()))
+                let name_matches =
+                    !origin.client_name.is_empty() && pattern.matches(&origin.client_name);
+                name_matches || client_ip(origin).is_some_and(|ip| pattern.matches(&ip.to_string()))
             }
         }
     }
+}
+
+fn client_ip(origin: &Origin) -> Option<IpAddr> {
+    let address: SocketAddr = origin.client.parse().ok()?;
+    Some(address.ip().to_canonical())
 }
 
 /// Parses an address or a network.

@@ -1,5 +1,7 @@
-//! Parser for conditions as operators write them. A condition that cannot match anything is an error: a typing
-//! mistake would look like an empty queue, and an unset shell variable like no condition.
+//! Parses the conditions of filters as operators write them.
+//!
+//! A condition that cannot match anything is an error. Otherwise, a typing mistake would look like
+//! an empty queue, and an unset shell variable like no condition.
 
 use std::net::IpAddr;
 
@@ -63,26 +65,19 @@ impl Pattern {
     /// # Errors
     /// A text that names the mistake and the expected form.
     pub fn user(text: &str) -> Result<Self, String> {
-        let wrong = if text.trim().is_empty() {
-            Some(EMPTY)
+        let why = if text.trim().is_empty() {
+            EMPTY
         } else if text.len() > USER_BYTES_MAX {
-            Some("it is longer than any user name")
+            "it is longer than any user name"
         } else if text.chars().any(char::is_control) || text == "<>" {
-            Some("no user has this name")
+            "no user has this name"
         } else {
-            None
+            return Ok(Self::new(text));
         };
-        wrong.map_or_else(
-            || Ok(Self::new(text)),
-            |why| {
-                Err(format!(
-                    "{why}; expected the name of a user as in AUTH, with * for any characters"
-                ))
-            },
-        )
+        Err(format!("{why}; expected the name of a user as in AUTH, with * for any characters"))
     }
 
-    /// Like [`Self::user`], but [`Self::NOBODY`] selects the mail of senders who have not logged in.
+    /// Like [`Self::user`], but [`Self::NOBODY`] selects mail that was sent without a login.
     ///
     /// # Errors
     /// A text that names the mistake and the expected form.
@@ -96,10 +91,12 @@ impl Pattern {
     /// A text that names the mistake and the expected form.
     pub fn client(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let name = match text.contains('/') {
-            _ if network(text).is_some() => Ok(text),
-            true => Err("it is not a network"),
-            false => host(text).map(|_| text),
+        let name = if network(text).is_some() {
+            Ok(text)
+        } else if text.contains('/') {
+            Err("it is not a network")
+        } else {
+            host(text).map(|_| text)
         };
         name.map(Self::new).map_err(|why| {
             format!(
@@ -121,22 +118,23 @@ impl Pattern {
         })
     }
 
-    /// Parses a condition for an address in an SMTP dialogue, where clients may also send malformed addresses.
+    /// Parses a condition for an address in an SMTP dialogue, which may well be malformed.
     ///
     /// # Errors
     /// If it is empty.
     pub fn dialogue(text: &str) -> Result<Self, String> {
-        match (text.trim(), bare(text)) {
-            ("<>", _) => Ok(Self::new("<>")),
-            (_, text) if text.is_empty() => {
-                Err(format!("{EMPTY}; expected an address, with * for any characters, or <>"))
-            }
-            (_, text) => Ok(Self::new(&text)),
+        if text.trim() == "<>" {
+            return Ok(Self::new("<>"));
         }
+        let address = bare(text);
+        if address.is_empty() {
+            return Err(format!("{EMPTY}; expected an address, with * for any characters, or <>"));
+        }
+        Ok(Self::new(&address))
     }
 }
 
-/// Removes surrounding angle brackets. `@example.org` becomes a pattern for all addresses of the domain.
+/// Removes surrounding angle brackets, and turns `@example.org` into `*@example.org`.
 fn bare(text: &str) -> String {
     let text = text.trim();
     let inner = text.strip_prefix('<').and_then(|text| text.strip_suffix('>'));
@@ -155,9 +153,8 @@ fn address(text: &str) -> Result<Pattern, &'static str> {
     }
     // Quoted local parts may contain nearly everything.
     let quoted = text.contains('"');
-    let is_foreign =
-        |c: char| c.is_control() || !quoted && (c.is_whitespace() || "<>(),;".contains(c));
-    if text.chars().any(is_foreign) {
+    let needs_quotes = text.chars().any(|c| c.is_whitespace() || "<>(),;".contains(c));
+    if text.chars().any(char::is_control) || (needs_quotes && !quoted) {
         return Err("it contains characters that are invalid in an address");
     }
     match AddrSpec::new(&text).parts() {
@@ -171,21 +168,24 @@ fn address(text: &str) -> Result<Pattern, &'static str> {
 
 /// Parses a pattern for the name or the address of a host.
 fn host(text: &str) -> Result<&str, &'static str> {
-    // Characters of IPv6 addresses and of patterns for them.
-    let hexadecimal = |c: char| c.is_ascii_hexdigit() || ":.*".contains(c);
-    let by_address = text.parse::<IpAddr>().is_ok()
-        || text.contains(':') && text.contains('*') && text.chars().all(hexadecimal);
-    if by_address { Ok(text) } else { domain(text) }
+    let is_ipv6_pattern = text.contains(':')
+        && text.contains('*')
+        && text.chars().all(|c| c.is_ascii_hexdigit() || ":.*".contains(c));
+    if is_ipv6_pattern || text.parse::<IpAddr>().is_ok() { Ok(text) } else { domain(text) }
+}
+
+/// Whether a character can be part of a pattern for domains, or for literals like `[192.0.2.7]`.
+fn is_domain_char(c: char, is_literal: bool) -> bool {
+    if c.is_control() || c.is_whitespace() {
+        return false;
+    }
+    !c.is_ascii() || c.is_alphanumeric() || "-_.*".contains(c) || (is_literal && "[]:".contains(c))
 }
 
 /// Parses a pattern for domains, and removes a final dot.
 fn domain(text: &str) -> Result<&str, &'static str> {
     let name = text.strip_suffix('.').unwrap_or(text);
-    let literal = name.starts_with('[');
-    let is_foreign = |c: char| {
-        let known = c.is_alphanumeric() || "-_.*".contains(c) || literal && "[]:".contains(c);
-        c.is_ascii() && !known || c.is_control() || c.is_whitespace()
-    };
+    let is_literal = name.starts_with('[');
     if name.is_empty() {
         Err(if text.is_empty() { EMPTY } else { "it has no domain" })
     } else if name.contains('@') {
@@ -198,7 +198,7 @@ fn domain(text: &str) -> Result<&str, &'static str> {
         )
     } else if name.contains("..") {
         Err("it has two dots in a row")
-    } else if name.chars().any(is_foreign) {
+    } else if !name.chars().all(|c| is_domain_char(c, is_literal)) {
         Err("it contains characters that are invalid in a domain")
     } else {
         Ok(name)

@@ -1,4 +1,5 @@
-//! The recipients that operators are asked to confirm, so that their action reaches no others.
+//! Remembers which recipients an operator was shown before confirming an action, so that the action
+//! does not affect mail that has begun to match the filter since.
 
 use std::{
     collections::VecDeque,
@@ -11,19 +12,21 @@ use ppsw_spool::queue::Attempt;
 
 const LIFETIME: Duration = Duration::from_secs(3_600);
 
-/// Older lists make room if a node has more, or more recipients in all of them. A recipient needs 32 bytes.
+/// The oldest selections are dropped if a node has more selections than this, or more recipients in
+/// all of them together. A recipient needs 32 bytes.
 const LISTS_MAX: usize = 1_000;
 const RECIPIENTS_MAX: usize = 2_000_000;
 
 /// The recipients that one request has found in the partitions that this node led.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct Selection {
     pub(crate) partitions: Vec<PartitionId>,
-    /// Each with the checksum of its address, which a redirect changes. Sorted once they are remembered.
+    /// The message and the checksum of the address, so that a redirected recipient no longer
+    /// matches. [`Selections::insert`] sorts them for a binary search.
     recipients: Vec<(MessageId, u32)>,
 }
 
-impl Found {
+impl Selection {
     pub(crate) fn add(&mut self, message: MessageId, recipient: &Attempt) {
         self.recipients.push(key(message, recipient));
     }
@@ -37,30 +40,39 @@ fn key(message: MessageId, attempt: &Attempt) -> (MessageId, u32) {
     (message, crc32c::crc32c(attempt.recipient.address.as_bytes()))
 }
 
-/// The lists by their numbers, the oldest first.
+/// The selections that wait for a confirmation, the oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Remembered(VecDeque<(u64, Instant, Arc<Found>)>);
+pub(crate) struct Selections(VecDeque<Entry>);
 
-impl Remembered {
-    pub(crate) fn insert(&mut self, number: u64, mut found: Found, now: Instant) {
-        found.recipients.sort_unstable();
-        found.recipients.shrink_to_fit();
-        self.0.push_back((number, now, Arc::new(found)));
-        let mut recipients: usize = self.0.iter().map(|(.., it)| it.recipients.len()).sum();
-        while (self.0.len() > LISTS_MAX || self.0.len() > 1 && recipients > RECIPIENTS_MAX)
-            && let Some((.., oldest)) = self.0.pop_front()
-        {
-            recipients -= oldest.recipients.len();
+#[derive(Debug)]
+struct Entry {
+    number: u64,
+    created: Instant,
+    selection: Arc<Selection>,
+}
+
+impl Selections {
+    /// Remembers a selection under a number. The newest one is always kept, however large it is.
+    pub(crate) fn insert(&mut self, number: u64, mut selection: Selection, now: Instant) {
+        selection.recipients.sort_unstable();
+        selection.recipients.shrink_to_fit();
+        self.0.push_back(Entry { number, created: now, selection: Arc::new(selection) });
+
+        let mut recipients: usize =
+            self.0.iter().map(|entry| entry.selection.recipients.len()).sum();
+        while self.0.len() > LISTS_MAX || (self.0.len() > 1 && recipients > RECIPIENTS_MAX) {
+            let Some(oldest) = self.0.pop_front() else { break };
+            recipients -= oldest.selection.recipients.len();
         }
     }
 
-    /// Returns a list, which is empty and has no partitions if the number is unknown.
-    pub(crate) fn get(&self, number: u64) -> Arc<Found> {
-        let known = self.0.iter().find(|(other, ..)| *other == number);
-        known.map(|(.., found)| Arc::clone(found)).unwrap_or_default()
+    /// Returns a selection, which is empty and has no partitions if the number is unknown.
+    pub(crate) fn get(&self, number: u64) -> Arc<Selection> {
+        let entry = self.0.iter().find(|entry| entry.number == number);
+        entry.map(|entry| Arc::clone(&entry.selection)).unwrap_or_default()
     }
 
     pub(crate) fn expire(&mut self, now: Instant) {
-        self.0.retain(|(_, made, _)| now.saturating_duration_since(*made) < LIFETIME);
+        self.0.retain(|entry| now.saturating_duration_since(entry.created) < LIFETIME);
     }
 }

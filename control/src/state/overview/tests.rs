@@ -82,7 +82,7 @@ fn status_shows_the_state_of_a_node() {
     let mut state = placed();
     let mut reports: BTreeMap<_, _> = [report(1, &[], 1), report(2, &[], 1)].into();
     let word = |state: &State, reports: &BTreeMap<_, _>, node: NodeId| {
-        node_status(&state.members[&node], state, reports).state
+        node_status(&state.members[&node], state, reports, &Probes::new()).state
     };
     assert_eq!(word(&state, &reports, 1), "up");
     assert_eq!(word(&state, &reports, 3), "down");

@@ -124,7 +124,11 @@ impl World {
             Event::Drain(node) => {
                 drain_is_safe(node, status).ok()?;
                 let force = joins_drained_site(node, &self.state);
-                next.command(Change::StartDrain(pb::StartDrain { node, force, ..<_>::default() }))?;
+                next.command(Change::StartDrain(pb::StartDrain {
+                    node,
+                    force,
+                    ..Default::default()
+                }))?;
             }
             Event::Remove(node) => next.remove(node, status)?,
         }
@@ -148,7 +152,11 @@ impl World {
             assert_eq!(verdict, Ok(()), "{}: a dead node cannot be removed", self.history);
         }
         verdict.ok()?;
-        self.command(Change::StartRemoval(pb::StartRemoval { node, forced, ..<_>::default() }))?;
+        self.command(Change::StartRemoval(pb::StartRemoval {
+            node,
+            forced,
+            ..Default::default()
+        }))?;
         if !forced {
             return Some(());
         }

@@ -109,6 +109,6 @@ fn partition_without_a_majority_is_rebuilt_from_its_best_replica() {
     assert_eq!(planned(6), [(2, 3, false), (3, 3, false), (4, 4, true)]);
 
     let status = overview::status(&state, &reports, &Probes::new());
-    let why = rejoin_is_safe(6, &status).unwrap_err();
+    let why = rejoin_is_safe(6, &status).unwrap_err().to_string();
     assert!(why.contains("partition 2") && why.contains("node remove --force"), "{why}");
 }

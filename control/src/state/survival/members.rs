@@ -1,6 +1,6 @@
 //! What each member can do as a voter, according to its report and its probe.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
@@ -16,11 +16,11 @@ pub(super) struct Members(BTreeMap<NodeId, Member>);
 pub(super) struct Member {
     pub(super) answers: bool,
     pub(super) is_witness: bool,
-    /// It may be stopped at any moment.
+    /// A drained node may be stopped at any moment.
     pub(super) is_drained: bool,
     pub(super) is_leaving: bool,
     is_disk_low: bool,
-    /// An older version cannot be probed, and is trusted.
+    /// This is `None` for an older version, which cannot be probed and is assumed to work.
     probe: Option<pb::ProbeReply>,
     /// The damaged entries that may still be repaired.
     damaged: Vec<pb::DamagedEntry>,
@@ -34,8 +34,9 @@ impl Member {
 
 impl Members {
     pub(super) fn of(status: &pb::StatusReply) -> Self {
-        let member = |node: &pb::NodeStatus| {
-            let known = node.member.as_ref()?;
+        let mut members = BTreeMap::new();
+        for node in &status.nodes {
+            let Some(known) = &node.member else { continue };
             let disk = node.report.as_ref().and_then(|report| report.disk);
             let damaged = node.report.iter().flat_map(|report| &report.damaged);
             let member = Member {
@@ -47,9 +48,9 @@ impl Members {
                 probe: node.probe.clone(),
                 damaged: damaged.filter(|entry| !entry.is_lost).cloned().collect(),
             };
-            Some((known.id, member))
-        };
-        Self(status.nodes.iter().filter_map(member).collect())
+            members.insert(known.id, member);
+        }
+        Self(members)
     }
 
     /// Whether a node is a member that fulfils a condition.
@@ -57,11 +58,31 @@ impl Members {
         self.0.get(&node).is_some_and(condition)
     }
 
+    /// Returns those of the `nodes` that are members and fulfil a condition.
+    pub(super) fn filter(
+        &self,
+        nodes: &BTreeSet<NodeId>,
+        condition: fn(&Member) -> bool,
+    ) -> Vec<NodeId> {
+        nodes.iter().copied().filter(|node| self.is(*node, condition)).collect()
+    }
+
+    pub(super) fn contains(&self, node: NodeId) -> bool {
+        self.0.contains_key(&node)
+    }
+
+    pub(super) fn answers(&self, node: NodeId) -> bool {
+        self.is(node, |member| member.answers)
+    }
+
     /// Whether a node has all committed entries of a group, and stores new ones.
     pub(super) fn stores(&self, node: NodeId, group: u32) -> bool {
-        let passes = |probe: &pb::ProbeReply| probe.stores && !probe.behind.contains(&group);
-        self.is(node, |it| it.answers && !it.is_disk_low && it.probe.as_ref().is_none_or(passes))
-            && !self.is(node, |it| it.has_damage_in(group))
+        let Some(member) = self.0.get(&node) else { return false };
+        let passes_probe = member
+            .probe
+            .as_ref()
+            .is_none_or(|probe| probe.stores && !probe.behind.contains(&group));
+        member.answers && !member.is_disk_low && passes_probe && !member.has_damage_in(group)
     }
 
     /// Whether a node is about to stop, or may be stopped.
@@ -94,6 +115,7 @@ impl Members {
         } else if !behind.is_empty() {
             defects.push(format!("lacks entries of {}", names(&behind)));
         }
+
         let Some(probe) = probe else { return defects };
         let mut silent = Vec::new();
         for peer in &probe.unreached {

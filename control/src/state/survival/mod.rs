@@ -1,7 +1,8 @@
-//! The one answer to "what may be stopped?", for `status`, `drain`, `rolling-restart`, `node remove`, the status page
-//! and the metric.
+//! Decides which nodes and sites the cluster can do without. `status`, `drain`, `rolling-restart`,
+//! `node remove`, the status page and the metric all ask here, so that they agree.
 //!
-//! A group works if a majority of its voters store its entries, reach each other, and include one that can lead.
+//! A group works if a majority of its voters store its entries, reach each other, and include one
+//! that can lead.
 
 mod members;
 mod quorums;
@@ -63,7 +64,8 @@ pub enum UnsafeStop {
     /// The cluster has too few nodes to do without this one, however healthy they are.
     #[error("{0}")]
     TooFew(String),
-    /// Some destination takes mail only from its address. A stranger's server can cause this, so it is only a warning.
+    /// Some destination takes mail only from this node's address. A stranger's server can cause
+    /// this, so it is only a warning.
     #[error("{0}")]
     OnlyWay(String),
 }
@@ -76,23 +78,24 @@ impl Survival {
         let groups = status.control.iter().chain(&status.partitions);
         let groups: Vec<Quorums> = groups.map(|group| Quorums::of(group, &members)).collect();
         let leaderless = ids(groups.iter().filter(|group| !group.is_led));
-        let spare = |group: &Quorums| if group.is_led { group.spare() } else { 0 };
         let mut survival = Self {
-            nodes: groups.iter().map(spare).min().unwrap_or(0),
+            nodes: groups.iter().map(Quorums::spare).min().unwrap_or(0),
             sites: Vec::new(),
             stopped: ids(groups.iter().filter(|group| !group.works())),
             leaderless,
-            tight: ids(groups.iter().filter(|group| spare(group) == 0)),
+            tight: ids(groups.iter().filter(|group| group.spare() == 0)),
             only_ways: OnlyWays::of(status, &members),
             feature_level: status.settings.unwrap_or_default().feature_level,
             members,
             groups,
         };
+
         let layout = Layout::of_status(status);
-        let answers = |node: &NodeId| survival.members.is(*node, |it| it.answers);
-        let sites =
-            layout.sites().filter(|(_, nodes)| layout.has_sites() && nodes.iter().any(answers));
-        survival.sites = sites.map(|(site, nodes)| SiteLoss::of(site, nodes, &survival)).collect();
+        for (site, nodes) in layout.sites() {
+            if layout.has_sites() && nodes.iter().any(|node| survival.members.answers(*node)) {
+                survival.sites.push(SiteLoss::of(site, nodes, &survival));
+            }
+        }
         survival
     }
 
@@ -106,7 +109,7 @@ impl Survival {
         Self::of(&status)
     }
 
-    /// Judges whether a cluster stores new entries, which a replica does even if an old one is damaged.
+    /// Judges whether a cluster stores new entries. A replica with a damaged old one still does.
     pub(crate) fn despite_damage(status: &pb::StatusReply) -> Self {
         let mut status = status.clone();
         for node in &mut status.nodes {
@@ -127,7 +130,10 @@ impl Survival {
     /// Whether any one site may be lost. `None` if no node names a site.
     #[must_use]
     pub fn any_site(&self) -> Option<bool> {
-        (!self.sites.is_empty()).then(|| self.sites.iter().all(|loss| loss.stops.is_empty()))
+        if self.sites.is_empty() {
+            return None;
+        }
+        Some(self.sites.iter().all(|loss| loss.stops.is_empty()))
     }
 
     /// Says what keeps a node that answers from being a full voter. Each text continues "node 3 …".
@@ -147,7 +153,7 @@ impl Survival {
             notes.push(node.obstacle.clone());
         }
         if node.report.is_none() && node.away.is_some() {
-            notes.push(match ids(self.groups.iter().filter(|it| it.has_voter(id))).as_slice() {
+            notes.push(match ids(self.groups_of(id)).as_slice() {
                 [] => "unreachable; other nodes have taken over its votes".to_owned(),
                 groups => format!("unreachable; it keeps its votes in {}", names(groups)),
             });
@@ -161,14 +167,16 @@ impl Survival {
             ));
         }
         if node.state == "drained" {
-            let verdict = self.may_stop(id).map_err(|why| format!("do not stop it: {why}"));
-            notes.push(verdict.map_or_else(|warning| warning, |()| "safe to stop".to_owned()));
+            notes.push(match self.may_stop(id) {
+                Ok(()) => "safe to stop".to_owned(),
+                Err(why) => format!("do not stop it: {why}"),
+            });
         }
         notes
     }
 
-    /// Checks that the groups in which a node votes go on working if it stops, and the nodes that are drained or
-    /// leaving stop too, and that no destination needs its address.
+    /// Checks that no destination needs a node's address, and that its groups go on working if it
+    /// stops together with all nodes that are drained or leaving.
     ///
     /// # Errors
     /// The groups or the mail that would stop, and why.
@@ -177,20 +185,29 @@ impl Survival {
         self.only_ways.describe(node).map_or(Ok(()), |why| Err(UnsafeStop::OnlyWay(why)))
     }
 
+    /// Returns the groups in which a node votes.
+    fn groups_of(&self, node: NodeId) -> impl Iterator<Item = &Quorums> {
+        self.groups.iter().filter(move |group| group.has_voter(node))
+    }
+
+    /// Whether a group has a voter besides `node` that is not a witness.
+    fn has_successor(&self, group: &Quorums, node: NodeId) -> bool {
+        let mut others = group.voters().filter(|other| *other != node);
+        others.any(|other| self.members.is(other, |member| !member.is_witness))
+    }
+
     /// The part of [`Self::may_stop`] that concerns the groups.
     pub(super) fn groups_go_on(&self, node: NodeId) -> Result<(), UnsafeStop> {
-        let own = || self.groups.iter().filter(|group| group.has_voter(node));
-        let is_heir =
-            |other: &NodeId| *other != node && self.members.is(*other, |it| !it.is_witness);
-        let has_no_heir = |group: &&Quorums| !group.sets.iter().flatten().any(is_heir);
-        if let Some(group) = own().find(|group| group.id != CONTROL_GROUP && has_no_heir(group)) {
+        let mut partitions = self.groups_of(node).filter(|group| group.id != CONTROL_GROUP);
+        if let Some(group) = partitions.find(|group| !self.has_successor(group, node)) {
             return Err(UnsafeStop::Needed(format!(
                 "no other node can take partition {}: node {node} is its only voter that can lead. Join another node",
                 group.id
             )));
         }
-        self.do_without(node, own())?;
-        match ids(own().filter(|group| !group.is_led)).as_slice() {
+
+        self.do_without(node, self.groups_of(node))?;
+        match ids(self.groups_of(node).filter(|group| !group.is_led)).as_slice() {
             [] => Ok(()),
             groups => Err(UnsafeStop::Unsettled(format!(
                 "no leader has been elected in {}. Try again when `ppswctl status` shows one",
@@ -209,17 +226,22 @@ impl Survival {
         self.do_without(node, next.iter())
     }
 
+    /// Checks that groups work without `node`, and without the nodes that are drained or leaving.
     fn do_without<'a>(
         &self,
         node: NodeId,
         groups: impl Iterator<Item = &'a Quorums>,
     ) -> Result<(), UnsafeStop> {
-        let is_lost = |other: NodeId| other == node || self.members.may_vanish(other);
-        let stopped: Vec<&Quorums> = groups.filter(|group| !group.works_without(is_lost)).collect();
+        let stopped: Vec<&Quorums> = groups
+            .filter(|group| {
+                !group.works_without(|other| other == node || self.members.may_vanish(other))
+            })
+            .collect();
         if stopped.is_empty() {
             return Ok(());
         }
-        let voters = stopped.iter().flat_map(|group| group.sets.iter().flatten().copied());
+
+        let voters = stopped.iter().flat_map(|group| group.voters());
         let others: BTreeSet<NodeId> = voters.filter(|other| *other != node).collect();
         let groups = names(&ids(stopped.into_iter()));
         Err(self.explain(&format!("{groups} would have no majority without node {node}"), &others))
@@ -227,46 +249,43 @@ impl Survival {
 
     /// Finds out why the `others` cannot do without a node.
     fn explain(&self, effect: &str, others: &BTreeSet<NodeId>) -> UnsafeStop {
-        let find = |condition: fn(&members::Member) -> bool| {
-            let found = others.iter().copied().filter(|other| self.members.is(*other, condition));
-            found.collect::<Vec<NodeId>>()
-        };
-        let down = find(|it| !it.answers);
+        let down = self.members.filter(others, |member| !member.answers);
         if !down.is_empty() {
             return UnsafeStop::Needed(format!(
                 "{effect}, because {}. Start or replace what is down first",
                 are_down(&down)
             ));
         }
-        if let Some(other) = find(|it| it.is_leaving).first() {
+        if let Some(other) = self.members.filter(others, |member| member.is_leaving).first() {
             return UnsafeStop::Needed(format!(
                 "{effect}, because node {other} is being removed. Wait until it has left"
             ));
         }
-        if let Some(other) = find(|it| it.is_drained).first() {
+        if let Some(other) = self.members.filter(others, |member| member.is_drained).first() {
             return UnsafeStop::Needed(format!(
                 "{effect}, because node {other} is already drained. Run `ppswctl undrain {other}` first"
             ));
         }
-        let defect = |other: &NodeId| Some((*other, self.defects(*other).into_iter().next()?));
-        if let Some((other, defect)) = others.iter().find_map(defect) {
-            return UnsafeStop::Unsettled(format!(
-                "{effect}, because node {other} {defect}. Wait until `ppswctl status` shows a spare voter"
-            ));
+        for &other in others {
+            if let Some(defect) = self.defects(other).first() {
+                return UnsafeStop::Unsettled(format!(
+                    "{effect}, because node {other} {defect}. Wait until `ppswctl status` shows a \
+                     spare voter"
+                ));
+            }
         }
         UnsafeStop::TooFew(format!(
             "{effect}, because there are too few other voters. Join another node"
         ))
     }
 
-    /// Describes the voters that count.
+    /// Returns the words that complete "too few voters are …".
     fn working(&self) -> &'static str {
-        let voters = self.groups.iter().flat_map(|group| group.sets.iter().flatten());
-        let voters: Vec<NodeId> = voters.copied().collect();
-        let is_drained = |node: &NodeId| self.members.is(*node, |it| it.answers && it.is_drained);
+        let voters: Vec<NodeId> = self.groups.iter().flat_map(Quorums::voters).collect();
         if voters.iter().any(|node| !self.defects(*node).is_empty()) {
             "in working order"
-        } else if voters.iter().any(is_drained) {
+        } else if voters.iter().any(|node| self.members.is(*node, |it| it.answers && it.is_drained))
+        {
             "up and not drained"
         } else {
             "up"
@@ -295,6 +314,7 @@ impl Survival {
             let groups = names(&self.leaderless);
             return write!(f, "survives no further loss: no leader has been elected in {groups}");
         }
+
         let (survived, fatal): (Vec<_>, Vec<_>) =
             self.sites.iter().partition(|loss| loss.stops.is_empty());
         let mut losses = Vec::new();
@@ -305,41 +325,41 @@ impl Survival {
             1 => losses.push("any one node".to_owned()),
             nodes => losses.push(format!("any {} nodes", number(nodes))),
         }
-        match any_site {
-            true => losses.insert(0, "any one site".to_owned()),
-            false => losses.extend(survived.iter().map(|loss| loss.name())),
+        if any_site {
+            losses.insert(0, "any one site".to_owned());
+        } else {
+            losses.extend(survived.iter().map(|loss| loss.name()));
         }
+
         let fatal: Vec<String> =
             fatal.iter().map(|loss| format!("{}: {}", loss.name(), loss.why)).collect();
         let losses = losses.join(" or ");
-        match (losses.is_empty(), fatal.is_empty()) {
-            (false, true) => write!(f, "survives the loss of {losses}"),
-            (false, false) => {
-                write!(f, "survives the loss of {losses}, but not {}", fatal.join("; not "))
-            }
-            (true, false) => write!(f, "does not survive the loss of {}", fatal.join("; nor of ")),
-            (true, true) => write!(
-                f,
-                "does not survive the loss of a node: there is no spare voter in {}",
-                names(&self.tight)
-            ),
+        if losses.is_empty() && fatal.is_empty() {
+            let groups = names(&self.tight);
+            write!(f, "does not survive the loss of a node: there is no spare voter in {groups}")
+        } else if losses.is_empty() {
+            write!(f, "does not survive the loss of {}", fatal.join("; nor of "))
+        } else if fatal.is_empty() {
+            write!(f, "survives the loss of {losses}")
+        } else {
+            write!(f, "survives the loss of {losses}, but not {}", fatal.join("; not "))
         }
     }
 }
 
 impl SiteLoss {
     fn of(site: &str, nodes: &[NodeId], survival: &Survival) -> Self {
-        let is_there = |node: NodeId| nodes.contains(&node);
-        let is_stopped = |group: &&Quorums| !(group.is_led && group.works_without(is_there));
-        let stops = || survival.groups.iter().filter(is_stopped);
-        // Groups by the site's share of their voters. `None`: it is a minority, so the placement is not the cause.
+        let mut stops = Vec::new();
+        // The groups that would stop, by the site's share of their voters.
         let mut causes: BTreeMap<Option<(usize, usize)>, Vec<&Quorums>> = BTreeMap::new();
-        for group in stops() {
-            let share =
-                |set: &Vec<NodeId>| (set.iter().filter(|n| is_there(**n)).count(), set.len());
-            let share = group.sets.iter().map(share).find(|(there, total)| 2 * there >= *total);
-            causes.entry(share).or_default().push(group);
+        for group in &survival.groups {
+            if group.is_led && group.works_without(|node| nodes.contains(&node)) {
+                continue;
+            }
+            stops.push(group.id);
+            causes.entry(blocking_share(group, nodes)).or_default().push(group);
         }
+
         let has = if site.is_empty() { "they have" } else { "it has" };
         let why = causes.into_iter().rev().map(|(share, groups)| {
             let groups = names(&ids(groups.into_iter()));
@@ -352,7 +372,7 @@ impl SiteLoss {
             }
         });
         let why = why.collect::<Vec<_>>().join(", and ");
-        Self { site: site.to_owned(), stops: ids(stops()), why }
+        Self { site: site.to_owned(), stops, why }
     }
 
     fn name(&self) -> String {
@@ -363,11 +383,23 @@ impl SiteLoss {
     }
 }
 
+/// Returns how many voters of a group are among `nodes`, and how many it has in all. Returns `None`
+/// if these nodes are a minority, so that the placement is not why the group needs them.
+fn blocking_share(group: &Quorums, nodes: &[NodeId]) -> Option<(usize, usize)> {
+    for voters in &group.sets {
+        let share = voters.iter().filter(|voter| nodes.contains(voter)).count();
+        if 2 * share >= voters.len() {
+            return Some((share, voters.len()));
+        }
+    }
+    None
+}
+
 fn ids<'a>(groups: impl Iterator<Item = &'a Quorums>) -> Vec<u32> {
     groups.map(|group| group.id).collect()
 }
 
-/// `partition 1`, `the control group and partitions 1, 2 and 3`
+/// Names groups, such as `partition 1` or `the control group and partitions 1, 2 and 3`.
 pub(super) fn names(groups: &[u32]) -> String {
     let mut partitions: Vec<String> =
         groups.iter().filter(|id| **id != CONTROL_GROUP).map(u32::to_string).collect();
@@ -375,14 +407,20 @@ pub(super) fn names(groups: &[u32]) -> String {
         let more = partitions.split_off(PARTITIONS_NAMED_MAX - 1).len();
         partitions.push(format!("{more} more"));
     }
-    let partitions = partitions.split_last().map(|(last, others)| match others {
-        [] => format!("partition {last}"),
-        others => format!("partitions {} and {last}", others.join(", ")),
-    });
-    let control = groups.contains(&CONTROL_GROUP).then(|| "the control group".to_owned());
-    control.into_iter().chain(partitions).collect::<Vec<_>>().join(" and ")
+
+    let mut parts = Vec::new();
+    if groups.contains(&CONTROL_GROUP) {
+        parts.push("the control group".to_owned());
+    }
+    match partitions.as_slice() {
+        [] => {}
+        [only] => parts.push(format!("partition {only}")),
+        [others @ .., last] => parts.push(format!("partitions {} and {last}", others.join(", "))),
+    }
+    parts.join(" and ")
 }
 
+/// Spells out a small number.
 fn number(count: usize) -> String {
     let words = ["no", "one", "two", "three", "four", "five", "six"];
     words.get(count).map_or_else(|| count.to_string(), |word| (*word).to_owned())

@@ -5,7 +5,7 @@ use ppsw_proto::control as pb;
 
 use super::members::Members;
 
-/// Groups have at most six voters. The search is exponential, so it ignores those beyond this number.
+/// The search is exponential, so it ignores voters beyond this number. Groups have at most six.
 const VOTERS_MAX: usize = 10;
 
 /// A group, and every way in which it can commit entries.
@@ -13,7 +13,7 @@ const VOTERS_MAX: usize = 10;
 pub(super) struct Quorums {
     pub(super) id: u32,
     pub(super) is_led: bool,
-    /// Each of these needs a majority. During a change of voters, the old and the new ones are each such a set.
+    /// The sets of voters that each need a majority. A change of voters has an old and a new set.
     pub(super) sets: Vec<Vec<NodeId>>,
     /// The voters that store the entries of this group.
     counted: Vec<NodeId>,
@@ -22,7 +22,7 @@ pub(super) struct Quorums {
 }
 
 impl Quorums {
-    /// Finds the majorities whose voters store entries, reach each other, and include one that can lead.
+    /// Finds the majorities that store entries, reach each other, and include a possible leader.
     pub(super) fn of(group: &pb::GroupStatus, members: &Members) -> Self {
         let sets = voter_sets(group);
         let mut counted = sets.concat();
@@ -30,17 +30,20 @@ impl Quorums {
         counted.dedup();
         counted.retain(|node| members.stores(*node, group.id));
         counted.truncate(VOTERS_MAX);
-        let is_quorum = |subset: &u32| {
-            let nodes: Vec<NodeId> = select(&counted, *subset).collect();
-            let is_majority = |set: &Vec<NodeId>| {
-                2 * set.iter().filter(|node| nodes.contains(node)).count() > set.len()
-            };
-            sets.iter().all(is_majority)
-                && nodes.iter().any(|node| members.can_lead(*node))
-                && nodes.iter().all(|a| nodes.iter().all(|b| members.reaches(*a, *b)))
-        };
-        let quorums = (1..1 << counted.len()).filter(is_quorum).collect();
+
+        let mut quorums = Vec::new();
+        for subset in 1..1 << counted.len() {
+            let nodes: Vec<NodeId> = select(&counted, subset).collect();
+            if is_quorum(&nodes, &sets, members) {
+                quorums.push(subset);
+            }
+        }
         Self { id: group.id, is_led: group.leader != 0, sets, counted, quorums }
+    }
+
+    /// Returns the voters of all sets. A node that is in two sets appears twice.
+    pub(super) fn voters(&self) -> impl Iterator<Item = NodeId> {
+        self.sets.iter().flatten().copied()
     }
 
     pub(super) fn has_voter(&self, node: NodeId) -> bool {
@@ -56,10 +59,16 @@ impl Quorums {
         self.quorums.iter().any(|quorum| !select(&self.counted, *quorum).any(&is_lost))
     }
 
-    /// How many nodes may be lost, whichever they are.
+    /// Returns how many nodes may be lost, whichever they are. Without a leader, this is 0.
     pub(super) fn spare(&self) -> usize {
-        let is_fatal = |lost: &u32| self.quorums.iter().all(|quorum| quorum & lost != 0);
-        let fewest = (0..1 << self.counted.len()).filter(is_fatal).map(u32::count_ones).min();
+        if !self.is_led {
+            return 0;
+        }
+
+        // A loss is fatal if it takes a voter from every quorum.
+        let losses = 0_u32..1 << self.counted.len();
+        let fatal = losses.filter(|lost| self.quorums.iter().all(|quorum| quorum & lost != 0));
+        let fewest = fatal.map(u32::count_ones).min();
         fewest.unwrap_or(0).saturating_sub(1) as usize
     }
 }
@@ -74,6 +83,17 @@ pub(in crate::state) fn voter_sets(group: &pb::GroupStatus) -> Vec<Vec<NodeId>> 
     }
 }
 
+fn is_quorum(nodes: &[NodeId], sets: &[Vec<NodeId>], members: &Members) -> bool {
+    sets.iter().all(|voters| is_majority(nodes, voters))
+        && nodes.iter().any(|node| members.can_lead(*node))
+        && nodes.iter().all(|from| nodes.iter().all(|to| members.reaches(*from, *to)))
+}
+
+fn is_majority(nodes: &[NodeId], voters: &[NodeId]) -> bool {
+    2 * voters.iter().filter(|voter| nodes.contains(voter)).count() > voters.len()
+}
+
+/// Returns the nodes whose bits are set in `subset`.
 fn select(nodes: &[NodeId], subset: u32) -> impl Iterator<Item = NodeId> {
     (0..).zip(nodes).filter(move |(bit, _)| subset >> bit & 1 == 1).map(|(_, node)| *node)
 }

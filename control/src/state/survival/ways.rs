@@ -1,4 +1,7 @@
-//! Finds the nodes from whose addresses alone some destination takes mail.
+//! Finds the nodes that are the only way to some destination.
+//!
+//! A node that cannot deliver to a host sends that mail on a *detour* through another node. If no
+//! third node is left to try, the mail depends on that other node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,11 +22,14 @@ impl OnlyWays {
             detours.clone().map(|(node, detour)| (node, detour.address.as_str())).collect();
         let mut ways: BTreeMap<NodeId, BTreeSet<String>> = BTreeMap::new();
         for (_, detour) in detours {
-            let is_hindered = |node: NodeId| hindered.contains(&(node, detour.address.as_str()));
-            let may_help = |node: &NodeId| {
-                members.is(*node, |it| it.answers) && members.can_lead(*node) && !is_hindered(*node)
-            };
-            if members.is(detour.through, |_| true) && !detour.untried.iter().any(may_help) {
+            let mut alternatives = detour
+                .untried
+                .iter()
+                .copied()
+                .filter(|node| !hindered.contains(&(*node, detour.address.as_str())));
+            let has_alternative =
+                alternatives.any(|node| members.answers(node) && members.can_lead(node));
+            if members.contains(detour.through) && !has_alternative {
                 ways.entry(detour.through).or_default().insert(detour.host.clone());
             }
         }

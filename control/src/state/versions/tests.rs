@@ -1,4 +1,5 @@
 use proptest::prelude::*;
+use prost::Message as _;
 
 use super::{
     super::{encode_command, tests::cluster},
@@ -27,7 +28,7 @@ fn push(n: u64, expected: u64) -> Change {
         id: id(n),
         expected,
         credit: Some(credit(&format!("admin-{n}"))),
-        version: Some(Which::Push(content)),
+        version: Some(VersionChoice::Push(content)),
     })
 }
 
@@ -37,7 +38,7 @@ fn roll_back(n: u64, expected: u64, version: u64) -> Change {
         id: id(n),
         expected,
         credit: Some(credit("admin")),
-        version: Some(Which::Rollback(version)),
+        version: Some(VersionChoice::Rollback(version)),
     })
 }
 
@@ -157,7 +158,7 @@ fn invalid_activations_are_refused() {
     bad.push(pb::Activate { id: Bytes::from_static(b"short"), ..activate.clone() });
     bad.push(pb::Activate { version: None, ..activate.clone() });
     let content = pb::NewVersion { manifest: Bytes::from_static(b"x"), ..Default::default() };
-    bad.push(pb::Activate { version: Some(Which::Push(content)), ..activate });
+    bad.push(pb::Activate { version: Some(VersionChoice::Push(content)), ..activate });
     for activate in bad {
         assert!(apply(&mut state, Change::Activate(activate.clone())).is_err(), "{activate:?}");
     }
