@@ -14,19 +14,29 @@ use ppsw_tests::preload;
 
 pub(crate) const LEAPS_A_DAY: u32 = 2;
 const LEAP: Duration = Duration::from_secs(86_400 / LEAPS_A_DAY as u64);
-/// Names the file with the leaps.
+/// The environment variable that names the leap file, which every process reads its clock from.
 const VARIABLE: &str = "PPSW_TIME_LEAPS";
-/// Leaves room for the leaps of the longest run.
+/// The size of the leap file, which leaves room for the leaps of the longest run.
 const FILE_BYTES: u64 = 64 << 10;
+
+// The leap file consists of 64-bit words: the length of a leap in seconds, the number of leaps so
+// far, and then the real time of each leap in nanoseconds.
+const WORD_BYTES: u64 = 8;
+const LENGTH_OFFSET: u64 = 0;
+const COUNT_OFFSET: u64 = WORD_BYTES;
+const TIMES_OFFSET: u64 = 2 * WORD_BYTES;
 
 /// Runs this program again, in a network namespace and with the clock that its children inherit.
 pub(crate) fn run_again_with_fast_clock() -> ExitCode {
     let dir = tempfile::tempdir().unwrap();
-    let (library, leaps) = (dir.path().join("fast_time.so"), dir.path().join("leaps"));
+    let library = dir.path().join("fast_time.so");
     preload::compile("fast_time.c", &library);
+
+    let leaps = dir.path().join("leaps");
     let file = File::create(&leaps).unwrap();
     file.set_len(FILE_BYTES).unwrap();
-    file.write_all_at(&LEAP.as_secs().to_ne_bytes(), 0).unwrap();
+    file.write_all_at(&LEAP.as_secs().to_ne_bytes(), LENGTH_OFFSET).unwrap();
+
     let status = Command::new("unshare")
         .args(["--net", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"])
         .arg(std::env::current_exe().unwrap())
@@ -51,12 +61,15 @@ impl Clock {
         Some(Self { file, leaps: 0 })
     }
 
+    /// Advances the clock by [`LEAP`].
     pub(crate) fn leap(&mut self) {
-        let real = SystemTime::UNIX_EPOCH.elapsed().unwrap() - self.skipped();
-        let real = u64::try_from(real.as_nanos()).unwrap();
-        self.file.write_all_at(&real.to_ne_bytes(), 16 + 8 * u64::from(self.leaps)).unwrap();
+        let real_time = SystemTime::UNIX_EPOCH.elapsed().unwrap() - self.skipped();
+        let real_nanos = u64::try_from(real_time.as_nanos()).unwrap();
+        let offset = TIMES_OFFSET + WORD_BYTES * u64::from(self.leaps);
+        self.file.write_all_at(&real_nanos.to_ne_bytes(), offset).unwrap();
+
         self.leaps += 1;
-        self.file.write_all_at(&u64::from(self.leaps).to_ne_bytes(), 8).unwrap();
+        self.file.write_all_at(&u64::from(self.leaps).to_ne_bytes(), COUNT_OFFSET).unwrap();
     }
 
     /// Whether the next leap ends the day.
@@ -64,6 +77,7 @@ impl Clock {
         (self.leaps + 1).is_multiple_of(LEAPS_A_DAY)
     }
 
+    /// Returns how far this clock is ahead of real time.
     pub(crate) fn skipped(&self) -> Duration {
         LEAP * self.leaps
     }

@@ -4,7 +4,7 @@ use std::fmt;
 
 /// The peaks of two periods, which are a third of the run apart.
 #[derive(Debug)]
-pub(crate) struct Verdict {
+pub(crate) struct Trend {
     middle: u64,
     end: u64,
     pub(crate) grows: bool,
@@ -12,16 +12,21 @@ pub(crate) struct Verdict {
 
 /// Compares the last sixth of the run with the sixth after its middle. Something that grows
 /// steadily from nothing is half as large again by then; a tenth and `noise` are tolerated.
-pub(crate) fn judge(values: &[u64], noise: u64) -> Verdict {
-    let peak = |sixth: usize| {
-        let days = values.len() * sixth / 6..values.len() * (sixth + 1) / 6;
-        values[days].iter().copied().max().unwrap_or(0)
-    };
-    let (middle, end) = (peak(3), peak(5));
-    Verdict { middle, end, grows: end > middle + middle / 10 + noise }
+pub(crate) fn judge(values: &[u64], noise: u64) -> Trend {
+    let middle = peak_in_sixth(values, 3);
+    let end = peak_in_sixth(values, 5);
+    let tolerated = middle + middle / 10 + noise;
+    Trend { middle, end, grows: end > tolerated }
 }
 
-impl fmt::Display for Verdict {
+/// Returns the highest value in one sixth of the run. Sixths are numbered from 0.
+fn peak_in_sixth(values: &[u64], sixth: usize) -> u64 {
+    let start = values.len() * sixth / 6;
+    let end = values.len() * (sixth + 1) / 6;
+    values[start..end].iter().copied().max().unwrap_or(0)
+}
+
+impl fmt::Display for Trend {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let word = if self.grows { "GROWS" } else { "level" };
         write!(out, "{:>9} after two thirds, {:>9} at the end: {word}", self.middle, self.end)

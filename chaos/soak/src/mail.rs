@@ -1,4 +1,5 @@
-//! A university's mail, with ever new clients, senders and destinations. All of it must arrive.
+//! Sends a university's mail, and checks that none is lost. New clients, senders and destinations
+//! keep appearing, so that any state that the relay keeps about them for ever shows up as growth.
 
 use std::{
     collections::HashSet,
@@ -8,7 +9,7 @@ use std::{
 };
 
 use ppsw_tests::{
-    client::Client,
+    client::{Client, Reply},
     cluster::{Cluster, PATIENCE},
     sink::{self, ID_FIELD},
     wait_for,
@@ -17,11 +18,13 @@ use rand::{RngExt as _, SeedableRng, rngs::StdRng};
 
 use crate::university::{self, DOMAIN, LISTS, NEGLECTED};
 
+/// The largest number of SMTP sessions that run at once.
 const SESSIONS: usize = 8;
 /// This many people join a list in each half of a day, and as many leave one.
 const JOINERS: u32 = 5;
 /// They leave after this many halves of a day.
 const STAY: u32 = 20;
+/// How long the mail of one round may take to arrive.
 const ARRIVAL: Duration = Duration::from_secs(600);
 
 struct Message {
@@ -31,17 +34,19 @@ struct Message {
     recipient: String,
     subject: String,
     bytes: usize,
-    fate: Fate,
+    expectation: Expectation,
 }
 
+/// What the relay must do with a message.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum Expectation {
     Arrives,
     Refused,
     /// It is accepted, and then bounces, expires or is answered by a list.
     Accepted,
 }
 
+/// Sends mail in rounds, one for each half of a day, and keeps the totals of the run.
 #[derive(Default)]
 pub(crate) struct Traffic {
     rounds: u32,
@@ -68,6 +73,7 @@ impl Traffic {
         self.submit(&replies);
     }
 
+    /// Returns this round's requests to join and leave lists.
     fn subscriptions(&self, cluster: &Cluster, rng: &mut StdRng) -> Vec<Message> {
         let mut messages = Vec::new();
         let rounds = [(Some(self.rounds), "join"), (self.rounds.checked_sub(STAY), "leave")];
@@ -75,13 +81,13 @@ impl Traffic {
             for number in round.iter().flat_map(|round| round * JOINERS..(round + 1) * JOINERS) {
                 let person = format!("joiner{number}@people.example.net");
                 let address = format!("list{}-{command}@lists.{DOMAIN}", number % LISTS);
-                messages.push(incoming(cluster, rng, person, address, Fate::Accepted));
+                messages.push(incoming(cluster, rng, person, address, Expectation::Accepted));
             }
         }
         messages
     }
 
-    /// Returns the ids of the messages that must arrive.
+    /// Submits the messages in parallel, and returns the ids of those that must arrive.
     fn submit(&mut self, messages: &[Message]) -> HashSet<String> {
         let numbered: Vec<_> = (self.sent..).map(|id| id.to_string()).zip(messages).collect();
         self.sent += messages.len() as u64;
@@ -90,7 +96,8 @@ impl Traffic {
                 scope.spawn(move || share.iter().for_each(|(id, message)| message.submit(id)));
             }
         });
-        let due = numbered.into_iter().filter(|(_, message)| message.fate == Fate::Arrives);
+        let due =
+            numbered.into_iter().filter(|(_, message)| message.expectation == Expectation::Arrives);
         due.map(|(id, _)| id).collect()
     }
 
@@ -105,15 +112,17 @@ impl Traffic {
         for file in fs::read_dir(cluster.file.sink.maildir.join("new")).unwrap().flatten() {
             let content = fs::read(file.path()).unwrap();
             fs::remove_file(file.path()).unwrap();
-            let field = |name| sink::field(&content, name).unwrap_or_default();
-            missing.remove(&field(ID_FIELD));
+
+            missing.remove(&field(&content, ID_FIELD));
             self.deliveries += 1;
-            self.signed += u64::from(!field("DKIM-Signature").is_empty());
-            let fields = format!("{} {}", field("Reply-To"), field("From"));
-            if let Some(to) = fields.split(['<', '>', ' ']).find(|to| to.contains("-confirm+")) {
-                let person = field("X-Sink-Recipient").replace(['<', '>'], "");
-                let reply = incoming(cluster, rng, person, to.to_owned(), Fate::Accepted);
-                replies.push(Message { subject: format!("Re: {}", field("Subject")), ..reply });
+            self.signed += u64::from(!field(&content, "DKIM-Signature").is_empty());
+
+            let senders = format!("{} {}", field(&content, "Reply-To"), field(&content, "From"));
+            if let Some(to) = senders.split(['<', '>', ' ']).find(|to| to.contains("-confirm+")) {
+                let person = field(&content, "X-Sink-Recipient").replace(['<', '>'], "");
+                let reply = incoming(cluster, rng, person, to.to_owned(), Expectation::Accepted);
+                let subject = format!("Re: {}", field(&content, "Subject"));
+                replies.push(Message { subject, ..reply });
             }
         }
     }
@@ -130,6 +139,12 @@ impl fmt::Display for Traffic {
     }
 }
 
+/// Returns the value of a header field, or an empty string if the message lacks it.
+fn field(content: &[u8], name: &str) -> String {
+    sink::field(content, name).unwrap_or_default()
+}
+
+/// Draws a message from the everyday mix of incoming mail, list posts and outgoing mail.
 fn ordinary(cluster: &Cluster, day: u32, rng: &mut StdRng) -> Message {
     let user = format!(
         "u{}@{DOMAIN}",
@@ -140,15 +155,21 @@ fn ordinary(cluster: &Cluster, day: u32, rng: &mut StdRng) -> Message {
     let stranger = format!("p{}@d{domain}.example.net", rng.random::<u16>());
     let list = format!("list{}@lists.{DOMAIN}", rng.random_range(0..LISTS));
     let mut message = match rng.random_range(0..1_000) {
-        0..550 => incoming(cluster, rng, stranger, user, Fate::Arrives),
-        550..650 => incoming(cluster, rng, stranger, format!("no{user}"), Fate::Refused),
-        650..660 => incoming(cluster, rng, stranger, list, Fate::Arrives),
-        660..662 => {
-            incoming(cluster, rng, stranger, format!("{NEGLECTED}@lists.{DOMAIN}"), Fate::Accepted)
+        0..550 => incoming(cluster, rng, stranger, user, Expectation::Arrives),
+        550..650 => incoming(cluster, rng, stranger, format!("no{user}"), Expectation::Refused),
+        650..660 => incoming(cluster, rng, stranger, list, Expectation::Arrives),
+        660..662 => incoming(
+            cluster,
+            rng,
+            stranger,
+            format!("{NEGLECTED}@lists.{DOMAIN}"),
+            Expectation::Accepted,
+        ),
+        662..667 => {
+            outgoing(cluster, rng, user, format!("defer.{stranger}"), Expectation::Accepted)
         }
-        662..667 => outgoing(cluster, rng, user, format!("defer.{stranger}"), Fate::Accepted),
-        667..680 => outgoing(cluster, rng, user, format!("fail.{stranger}"), Fate::Accepted),
-        _ => outgoing(cluster, rng, user, stranger, Fate::Arrives),
+        667..680 => outgoing(cluster, rng, user, format!("fail.{stranger}"), Expectation::Accepted),
+        _ => outgoing(cluster, rng, user, stranger, Expectation::Arrives),
     };
     message.bytes = match rng.random_range(0..1_000) {
         0 => 2 << 20,
@@ -158,32 +179,34 @@ fn ordinary(cluster: &Cluster, day: u32, rng: &mut StdRng) -> Message {
     message
 }
 
+/// Returns a message from an outside client to the MX service of a random node.
 fn incoming(
     cluster: &Cluster,
     rng: &mut StdRng,
     sender: String,
     recipient: String,
-    fate: Fate,
+    expectation: Expectation,
 ) -> Message {
     let client = Ipv4Addr::new(127, rng.random_range(128..200), rng.random(), rng.random());
     let server = cluster.node(rng.random_range(1..=3)).mx;
-    Message { client, server, sender, recipient, subject: "News".to_owned(), bytes: 0, fate }
+    Message { client, server, sender, recipient, subject: "News".to_owned(), bytes: 0, expectation }
 }
 
+/// Returns a message from a client on campus to the smarthost service of a random node.
 fn outgoing(
     cluster: &Cluster,
     rng: &mut StdRng,
     sender: String,
     recipient: String,
-    fate: Fate,
+    expectation: Expectation,
 ) -> Message {
     let client = Ipv4Addr::new(127, 100, rng.random(), rng.random());
     let server = cluster.node(rng.random_range(1..=3)).smart;
-    Message { client, server, ..incoming(cluster, rng, sender, recipient, fate) }
+    Message { client, server, ..incoming(cluster, rng, sender, recipient, expectation) }
 }
 
 impl Message {
-    /// Tries again after a temporary error, as a mail server would.
+    /// Submits the message and checks the reply. Retries temporary errors, as a mail server would.
     fn submit(&self, id: &str) {
         let Self { sender, recipient, subject, .. } = self;
         let body = "Nothing but words, to give this message its size.\r\n";
@@ -192,20 +215,24 @@ impl Message {
              Message-ID: <{id}@example.net>\r\n{ID_FIELD}: {id}\r\n\r\n{}",
             body.repeat(self.bytes / body.len() + 1)
         );
-        let attempt = || -> io::Result<_> {
-            let mut client = Client::connect_from(self.client.into(), self.server)?;
-            client.ehlo()?;
-            if self.bytes % 4 == 1 {
-                client.start_tls()?;
-            }
-            let reply = client.send(sender, &[recipient], content.as_bytes());
-            client.quit();
-            reply.map_err(|error| error.source)
-        };
+
         let reply = wait_for(&format!("a final reply for {recipient}"), PATIENCE, || {
-            attempt().ok().filter(|reply| reply.code / 100 != 4)
+            self.send_once(&content).ok().filter(|reply| reply.code / 100 != 4)
         });
-        let expected = if self.fate == Fate::Refused { 550 } else { 250 };
+        let expected = if self.expectation == Expectation::Refused { 550 } else { 250 };
         assert_eq!(reply.code, expected, "from {sender} to {recipient}: {}", reply.text);
+    }
+
+    /// Sends the message in a session of its own. About a quarter of the sessions use TLS.
+    fn send_once(&self, content: &str) -> io::Result<Reply> {
+        let mut client = Client::connect_from(self.client.into(), self.server)?;
+        client.ehlo()?;
+        if self.bytes % 4 == 1 {
+            client.start_tls()?;
+        }
+
+        let reply = client.send(&self.sender, &[&self.recipient], content.as_bytes());
+        client.quit();
+        reply.map_err(|error| error.source)
     }
 }

@@ -41,6 +41,7 @@ fn main() -> ExitCode {
     let Some(mut clock) = Clock::of_this_process() else {
         return clock::run_again_with_fast_clock();
     };
+
     let begun = Instant::now();
     let mut operator = Operator::start(args.from.as_deref());
     let mut traffic = Traffic::default();
@@ -59,14 +60,20 @@ fn main() -> ExitCode {
         }
         println!("{}", sample::line(day, &samples[samples.len() - 1]));
     }
+
     let minutes = (begun.elapsed() - clock.skipped()).as_secs() / 60;
     println!("\n{} days in {minutes} minutes. {traffic}\n", args.days);
+    if report_trends(&samples) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Prints the trend of each measure, and returns whether all of them level off.
+fn report_trends(samples: &[sample::Sample]) -> bool {
     let mut levels_off = true;
     for (column, measure) in sample::MEASURES.iter().enumerate() {
         let values: Vec<u64> = samples.iter().map(|sample| sample[column]).collect();
-        let verdict = growth::judge(&values, measure.noise);
-        println!("{:<36} {verdict}", measure.name);
-        levels_off &= !verdict.grows;
+        let trend = growth::judge(&values, measure.noise);
+        println!("{:<36} {trend}", measure.name);
+        levels_off &= !trend.grows;
     }
-    if levels_off { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    levels_off
 }

@@ -6,10 +6,11 @@ use ppsw_tests::{cluster::http_get, process};
 
 use crate::operator::{Operator, UNDISTURBED};
 
+/// A quantity that is sampled once a day, and must level off.
 pub(crate) struct Measure {
     pub(crate) name: &'static str,
     column: &'static str,
-    /// A difference that means nothing.
+    /// Growth up to this amount is put down to chance.
     pub(crate) noise: u64,
 }
 
@@ -32,10 +33,10 @@ pub(crate) const MEASURES: [Measure; 11] = [
 /// A value for each of the [`MEASURES`].
 pub(crate) type Sample = [u64; MEASURES.len()];
 
+/// Takes the day's sample.
 pub(crate) fn take(operator: &Operator, day: u32) -> Sample {
     let cluster = operator.cluster();
     let node = cluster.node(UNDISTURBED);
-    let count = |what: &str| fs::read_dir(format!("/proc/{}/{what}", node.pid)).unwrap().count();
     let metrics = http_get(node.http, "/metrics").map(|(_, text)| text).unwrap_or_default();
     let data = cluster.node_dir(UNDISTURBED).join("data");
     // The sled database is in `learned`. Despite its name, `sled` holds the checkpoints.
@@ -43,8 +44,8 @@ pub(crate) fn take(operator: &Operator, day: u32) -> Sample {
         ["log", "history", "blobs", "learned", "sled"].map(|part| kibibytes(&data.join(part)));
     [
         process::resident_bytes(node.pid) >> 10,
-        count("fd") as u64,
-        count("task") as u64,
+        count_entries(&format!("/proc/{}/fd", node.pid)),
+        count_entries(&format!("/proc/{}/task", node.pid)),
         metrics.lines().filter(|line| line.starts_with("ppsw_")).count() as u64,
         parts[0],
         parts[1],
@@ -56,17 +57,24 @@ pub(crate) fn take(operator: &Operator, day: u32) -> Sample {
     ]
 }
 
-/// The disk space of a file or directory. Files may vanish meanwhile.
-fn kibibytes(path: &Path) -> u64 {
-    let below = fs::read_dir(path).into_iter().flatten().flatten();
-    let own = fs::metadata(path).map_or(0, |about| about.blocks() / 2);
-    own + below.map(|entry| kibibytes(&entry.path())).sum::<u64>()
+fn count_entries(directory: &str) -> u64 {
+    fs::read_dir(directory).unwrap().count() as u64
 }
 
+/// Returns the disk space of a file or directory. Files that vanish meanwhile count as empty.
+fn kibibytes(path: &Path) -> u64 {
+    let children = fs::read_dir(path).into_iter().flatten().flatten();
+    // A block has 512 bytes.
+    let own_size = fs::metadata(path).map_or(0, |metadata| metadata.blocks() / 2);
+    own_size + children.map(|entry| kibibytes(&entry.path())).sum::<u64>()
+}
+
+/// Formats the heading of the table of samples.
 pub(crate) fn heading() -> String {
     MEASURES.iter().fold(" day".to_owned(), |text, one| format!("{text} {:>9}", one.column))
 }
 
+/// Formats one day's row of the table of samples.
 pub(crate) fn line(day: u32, sample: &Sample) -> String {
     sample.iter().fold(format!("{day:>4}"), |text, value| format!("{text} {value:>9}"))
 }

@@ -18,18 +18,25 @@ pub(crate) fn users(day: u32) -> Range<u32> {
 }
 
 /// Replaces the configuration. Only the addresses of the nodes and the passwords stay.
-pub(crate) fn found(cluster: &Cluster) {
+pub(crate) fn set_up(cluster: &Cluster) {
     let config = cluster.dir().join("config");
-    let kept = ["tables/addrparams", "users/passwd"];
-    let kept = kept.map(|name| (name, fs::read_to_string(config.join(name)).unwrap()));
+    let preserved = ["tables/addrparams", "users/passwd"]
+        .map(|name| (name, fs::read_to_string(config.join(name)).unwrap()));
     fs::remove_dir_all(&config).unwrap();
-    for (name, text) in kept {
+    for (name, text) in preserved {
         write(&config.join(name), &text);
     }
-    let ports = include_str!("policy.kdl")
+
+    let policy = include_str!("policy.kdl")
         .replace("port=25", &format!("port={}", cluster.file.sink.smtp.port()))
         .replace("port=24", &format!("port={}", cluster.file.sink.lmtp.port()));
-    write(&config.join("policy.kdl"), &ports);
+    write(&config.join("policy.kdl"), &policy);
+    write_lists(&config);
+    write_users(cluster, 0);
+    write_outside_zone(cluster);
+}
+
+fn write_lists(config: &Path) {
     let lists = (0..LISTS).map(|list| (format!("list{list}"), "everybody"));
     for (name, posting) in lists.chain([(NEGLECTED.to_owned(), "moderated")]) {
         let list = config.join("lists").join(&name);
@@ -41,8 +48,10 @@ pub(crate) fn found(cluster: &Cluster) {
         let settings = format!("posting: {posting}\nsubscription: open\nfooter: This is {name}.\n");
         write(&list.join("settings"), &settings);
     }
-    write_users(cluster, 0);
-    // Every name below this one is a mail domain, so that new ones can appear for ever.
+}
+
+/// Makes every name below `example.net` a mail domain, so that new ones can appear for ever.
+fn write_outside_zone(cluster: &Cluster) {
     let world = "$TTL 3600\n@ SOA ns.example.org. postmaster.example.org. 1 60 60 60 3600\n\
                  @ NS ns.example.org.\n_dmarc TXT \"v=DMARC1; p=none\"\n\
                  * MX 10 sink.example.org.\n* TXT \"v=spf1 ip4:127.128.0.0/9 -all\"\n";
@@ -51,7 +60,8 @@ pub(crate) fn found(cluster: &Cluster) {
 
 /// Writes the tables of the day. Every tenth user forwards mail to another provider.
 pub(crate) fn write_users(cluster: &Cluster, day: u32) {
-    let (mut stores, mut forwards) = (String::new(), String::new());
+    let mut stores = String::new();
+    let mut forwards = String::new();
     for user in users(day) {
         writeln!(stores, "u{user} {}", cluster.file.sink.lmtp.ip()).unwrap();
         if user.is_multiple_of(10) {
