@@ -64,8 +64,12 @@ pub(crate) struct Report {
 
 impl Report {
     pub(crate) fn add(&self, severity: Severity, origin: &Origin, what: &str, advice: &str) {
-        let (origin, what, advice) = (origin.clone(), what.to_owned(), advice.to_owned());
-        self.findings.borrow_mut().insert(Finding { severity, origin, what, advice });
+        self.findings.borrow_mut().insert(Finding {
+            severity,
+            origin: origin.clone(),
+            what: what.to_owned(),
+            advice: advice.to_owned(),
+        });
     }
 
     pub(crate) fn attention(&self, origin: &Origin, what: &str, advice: &str) {
@@ -110,13 +114,16 @@ pub(crate) fn document(findings: &[Finding], needs: &[String]) -> String {
         The guide \"From Postfix\" (docs/guides/from-postfix.md) describes the switch, and links to the differences that always remain.\n"
         .to_owned();
     for (severity, title) in [(Severity::Attention, "Needs attention"), (Severity::Note, "Notes")] {
-        let items = findings.iter().filter(|finding| finding.severity == severity);
-        let item = |one: &Finding| format!("* `{}`: {}. {}\n", one.origin, one.what, one.advice);
-        let items: String = items.map(item).collect();
+        let mut items = String::new();
+        for finding in findings.iter().filter(|finding| finding.severity == severity) {
+            let Finding { origin, what, advice, .. } = finding;
+            items.push_str(&format!("* `{origin}`: {what}. {advice}\n"));
+        }
         if !items.is_empty() {
             text.push_str(&format!("\n## {title}\n\n{items}"));
         }
     }
+
     text.push_str("\n## What each node needs\n\n");
     for need in needs {
         text.push_str(&format!("* {need}\n"));

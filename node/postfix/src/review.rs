@@ -30,7 +30,7 @@ type Files = BTreeMap<String, Vec<u8>>;
 
 /// An error in the policy or in a table.
 #[derive(Debug)]
-pub(crate) struct Fault {
+pub(crate) struct PolicyError {
     place: Origin,
     what: String,
 }
@@ -41,6 +41,8 @@ pub(crate) struct Translation {
     pub(crate) report: Report,
 }
 
+/// Translates a configuration until the check of the result suggests no further corrections.
+/// A translation that still has errors is replaced by a policy that defers all mail.
 pub(crate) async fn translate(
     directory: &dyn Directory,
     choices: Choices<'_>,
@@ -54,6 +56,7 @@ pub(crate) async fn translate(
             translate::translate(&Tree::new(directory, &report), choices, &corrections, &report)?;
         let files = output.files();
         let (faults, open_relay) = check(&files).await;
+
         let mut entries = BTreeMap::new();
         for fault in &faults {
             entries.extend(output.entry_at(&fault.place).map(|entry| (entry, &fault.what)));
@@ -70,6 +73,7 @@ pub(crate) async fn translate(
                 Relaying::Guarded(_) | Relaying::Stopped(_) => Relaying::Stopped(example),
             };
         }
+
         if !again {
             let files = if faults.is_empty() { files } else { set_aside(files, faults, &report) };
             return Ok(Translation { files, node_files: output.node_files, report });
@@ -78,8 +82,8 @@ pub(crate) async fn translate(
 }
 
 /// Replaces a translation that has errors by a valid policy, and keeps it as a draft.
-fn set_aside(files: Files, faults: Vec<Fault>, report: &Report) -> Files {
-    for Fault { place, what } in faults {
+fn set_aside(files: Files, faults: Vec<PolicyError>, report: &Report) -> Files {
+    for PolicyError { place, what } in faults {
         let place = Origin::new(&format!("{DRAFT}/{}", place.file), place.line);
         let what = format!("the imported policy has an error: {what}");
         let advice = "policy.kdl defers all mail instead. Correct the parameter that the draft names there, and import again.";
@@ -89,12 +93,14 @@ fn set_aside(files: Files, faults: Vec<Fault>, report: &Report) -> Files {
     drafts.chain([(POLICY.to_owned(), DEFERRING.as_bytes().to_vec())]).collect()
 }
 
-/// Returns the errors of a policy directory, and a message that it relays for strangers.
-pub(crate) async fn check(files: &Files) -> (Vec<Fault>, Option<String>) {
+/// Returns the errors of a policy directory and, if it is an open relay, an example of such mail.
+pub(crate) async fn check(files: &Files) -> (Vec<PolicyError>, Option<String>) {
     let tables = files.iter().filter(|(path, _)| *path != POLICY);
     let mut errors: Vec<_> =
         tables.filter_map(|(path, content)| Parsed::of(path, content).err()).flatten().collect();
-    let (mut faults, mut open_relay) = (Vec::new(), None);
+
+    let mut faults = Vec::new();
+    let mut open_relay = None;
     if errors.is_empty() {
         let loaded = Configuration::from_files(files);
         if let Ok(configuration) = &loaded {
@@ -105,13 +111,16 @@ pub(crate) async fn check(files: &Files) -> (Vec<Fault>, Option<String>) {
                 )
             });
         }
-        faults.extend(Configuration::problems_of(&loaded).await.into_iter().map(|problem| {
+        for problem in Configuration::problems_of(&loaded).await {
             let file = problem.file.as_deref().unwrap_or(POLICY);
-            Fault { place: Origin::new(file, problem.line.unwrap_or(0)), what: problem.what }
-        }));
+            let place = Origin::new(file, problem.line.unwrap_or(0));
+            faults.push(PolicyError { place, what: problem.what });
+        }
         errors = faults_of(files);
     }
-    let fault = |file: &str, line, what| Fault { place: Origin::new(file, line), what };
-    faults.extend(errors.into_iter().map(|error| fault(&error.file, error.line, error.what)));
+
+    for error in errors {
+        faults.push(PolicyError { place: Origin::new(&error.file, error.line), what: error.what });
+    }
     (faults, open_relay)
 }

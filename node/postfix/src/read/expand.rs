@@ -19,7 +19,7 @@ pub(crate) enum BadExpression {
 
 /// Expands a value. `lookup` returns the unexpanded value of a parameter.
 pub(super) fn expand(text: &str, lookup: &dyn Fn(&str) -> String) -> Result<String, BadExpression> {
-    Expander { lookup, steps: 0 }.text(text, 0)
+    Expander { lookup, steps: 0 }.expand_text(text, 0)
 }
 
 struct Expander<'a> {
@@ -28,7 +28,7 @@ struct Expander<'a> {
 }
 
 impl Expander<'_> {
-    fn text(&mut self, mut text: &str, depth: usize) -> Result<String, BadExpression> {
+    fn expand_text(&mut self, mut text: &str, depth: usize) -> Result<String, BadExpression> {
         let mut out = String::new();
         while let Some((before, rest)) = text.split_once('$') {
             self.steps += 1;
@@ -41,42 +41,49 @@ impl Expander<'_> {
                 text = after;
                 continue;
             }
-            let (inner, after) = enclosed(rest).unwrap_or_else(|| name(rest));
-            out.push_str(&self.expression(inner.trim_start(), depth + 1)?);
+            let (inner, after) = enclosed(rest).unwrap_or_else(|| split_name(rest));
+            out.push_str(&self.expand_expression(inner.trim_start(), depth + 1)?);
             text = after;
         }
         Ok(out + text)
     }
 
-    fn expression(&mut self, text: &str, depth: usize) -> Result<String, BadExpression> {
-        let bad = || BadExpression::Syntax(format!("${text}"));
+    /// Expands the inside of `${…}`: a name or a comparison, and the branches that depend on it.
+    fn expand_expression(&mut self, text: &str, depth: usize) -> Result<String, BadExpression> {
         let (holds, rest) = if let Some((left, rest)) = enclosed(text) {
-            let (operator, rest) = rest.split_at(rest.find('{').ok_or_else(bad)?);
-            let (right, rest) = enclosed(rest).ok_or_else(bad)?;
-            let (left, right) = (self.text(left, depth)?, self.text(right, depth)?);
-            (compare(&left, operator.trim(), &right).ok_or_else(bad)?, rest.trim_start())
+            let right_start = rest.find('{').ok_or_else(|| syntax_error(text))?;
+            let (operator, rest) = rest.split_at(right_start);
+            let (right, rest) = enclosed(rest).ok_or_else(|| syntax_error(text))?;
+
+            let left = self.expand_text(left, depth)?;
+            let right = self.expand_text(right, depth)?;
+            let holds =
+                compare(&left, operator.trim(), &right).ok_or_else(|| syntax_error(text))?;
+            (holds, rest.trim_start())
         } else {
-            let (name, rest) = name(text);
+            let (name, rest) = split_name(text);
             if name.is_empty() {
-                return Err(bad());
+                return Err(syntax_error(text));
             }
             let value = (self.lookup)(name);
             if rest.trim().is_empty() {
-                return self.text(&value, depth);
+                return self.expand_text(&value, depth);
             }
             // Postfix tests the value before its expansion.
             (!value.is_empty(), rest.trim_start())
         };
-        let (if_true, if_false) = branches(rest).ok_or_else(bad)?;
-        self.text(if holds { if_true } else { if_false }, depth)
+
+        let (if_true, if_false) = branches(rest).ok_or_else(|| syntax_error(text))?;
+        self.expand_text(if holds { if_true } else { if_false }, depth)
     }
+}
+
+fn syntax_error(expression: &str) -> BadExpression {
+    BadExpression::Syntax(format!("${expression}"))
 }
 
 /// Parses `?A`, `:B` or `?{A}:{B}`.
 fn branches(text: &str) -> Option<(&str, &str)> {
-    fn braced(text: &str) -> Option<(&str, &str)> {
-        Some(text.trim_start()).filter(|text| text.starts_with('{')).and_then(enclosed)
-    }
     if let Some(rest) = text.strip_prefix(':') {
         return Some(("", braced(rest).map_or(rest, |(inner, _)| inner)));
     }
@@ -89,8 +96,16 @@ fn branches(text: &str) -> Option<(&str, &str)> {
     Some((if_true, braced(rest).map_or(rest, |(inner, _)| inner)))
 }
 
-fn name(text: &str) -> (&str, &str) {
-    text.split_at(text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len()))
+/// Like [`enclosed`], but skips leading white space and accepts only braces.
+fn braced(text: &str) -> Option<(&str, &str)> {
+    let text = text.trim_start();
+    if text.starts_with('{') { enclosed(text) } else { None }
+}
+
+/// Splits a text after the parameter name at its start.
+fn split_name(text: &str) -> (&str, &str) {
+    let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    text.split_at(end.unwrap_or(text.len()))
 }
 
 /// Returns the text inside the braces or parentheses at the start, and the text after them.
@@ -105,26 +120,34 @@ fn enclosed(text: &str) -> Option<(&str, &str)> {
     Some((&text[1..end], &text[end + 1..]))
 }
 
+/// Compares two compatibility levels, numbers or texts. Returns `None` for an invalid comparison.
 fn compare(left: &str, operator: &str, right: &str) -> Option<bool> {
-    let numbers = |text: &str| -> Option<Vec<u64>> {
-        text.split('.').map(|part| part.parse().ok()).collect()
-    };
-    let (operator, order) =
-        match (operator.strip_suffix("level"), left.parse::<u64>(), right.parse()) {
-            (Some(operator), ..) => (operator, numbers(left)?.cmp(&numbers(right)?)),
-            (None, Ok(left), Ok(right)) => (operator, left.cmp(&right)),
-            (None, ..) => (operator, left.cmp(right)),
-        };
-    let test = match operator {
-        "==" => Ordering::is_eq,
-        "!=" => Ordering::is_ne,
-        "<" => Ordering::is_lt,
-        "<=" => Ordering::is_le,
-        ">" => Ordering::is_gt,
-        ">=" => Ordering::is_ge,
-        _ => return None,
-    };
-    Some(test(order))
+    if let Some(operator) = operator.strip_suffix("level") {
+        return satisfies(parse_level(left)?.cmp(&parse_level(right)?), operator);
+    }
+    if let Ok(left) = left.parse::<u64>()
+        && let Ok(right) = right.parse()
+    {
+        return satisfies(left.cmp(&right), operator);
+    }
+    satisfies(left.cmp(right), operator)
+}
+
+/// Parses a compatibility level such as `3.6`.
+fn parse_level(text: &str) -> Option<Vec<u64>> {
+    text.split('.').map(|part| part.parse().ok()).collect()
+}
+
+fn satisfies(order: Ordering, operator: &str) -> Option<bool> {
+    match operator {
+        "==" => Some(order.is_eq()),
+        "!=" => Some(order.is_ne()),
+        "<" => Some(order.is_lt()),
+        "<=" => Some(order.is_le()),
+        ">" => Some(order.is_gt()),
+        ">=" => Some(order.is_ge()),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

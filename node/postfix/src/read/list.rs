@@ -31,7 +31,7 @@ pub(crate) fn items(
     report: &Report,
 ) -> Vec<Item> {
     let mut reader = Reader { directory, report, files: 0, items: Vec::new() };
-    reader.line(text, false, origin);
+    reader.read_line(text, false, origin);
     reader.items
 }
 
@@ -43,19 +43,19 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn line(&mut self, text: &str, negated: bool, origin: &Origin) {
+    fn read_line(&mut self, text: &str, negated: bool, origin: &Origin) {
         for word in words(text).into_iter().take_while(|word| !word.starts_with('#')) {
             let text = word.trim_start_matches('!');
             let negated = negated ^ !(word.len() - text.len()).is_multiple_of(2);
             if text.starts_with('/') {
-                self.file(text, negated, origin);
+                self.read_file(text, negated, origin);
             } else {
                 self.items.push(Item { negated, text: text.to_owned(), origin: origin.clone() });
             }
         }
     }
 
-    fn file(&mut self, path: &str, negated: bool, origin: &Origin) {
+    fn read_file(&mut self, path: &str, negated: bool, origin: &Origin) {
         self.files += 1;
         if self.files > FILES_MAX {
             let what = format!("the list includes more than {FILES_MAX} files");
@@ -64,7 +64,7 @@ impl Reader<'_> {
         match source::open(self.directory, path) {
             Ok(file) => {
                 for (index, line) in file.text.lines().enumerate() {
-                    self.line(line, negated, &Origin::new(&file.name, index + 1));
+                    self.read_line(line, negated, &Origin::new(&file.name, index + 1));
                 }
             }
             Err(error) => {

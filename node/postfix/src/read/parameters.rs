@@ -22,17 +22,28 @@ pub(crate) struct Setting {
     pub(crate) referenced: Cell<bool>,
 }
 
+/// The way in which the translation uses a setting. See the flags of [`Setting`].
+#[derive(Clone, Copy)]
+enum Usage {
+    Read,
+    Referenced,
+}
+
 /// The settings of `main.cf`, or the `-o` options of a service.
 #[derive(Debug, Default)]
 pub(crate) struct Settings(pub(crate) BTreeMap<String, Setting>);
 
 impl Settings {
-    pub(crate) fn of_main_cf(text: &str, report: &Report) -> Self {
+    pub(crate) fn from_main_cf(text: &str, report: &Report) -> Self {
         let mut settings = Self::default();
         for line in logical_lines(text).iter().filter(|line| !line.is_comment()) {
             settings.assign(&line.text, Origin::new("main.cf", line.number), report);
         }
         settings
+    }
+
+    fn value(&self, name: &str) -> Option<String> {
+        self.0.get(name).map(|setting| setting.value.clone())
     }
 
     /// Adds `name = value`.
@@ -42,8 +53,12 @@ impl Settings {
             return report.blocker(&origin, &what, "Correct the line, and import again.");
         };
         let what = format!("{name} is set again in line {}", origin.line);
-        let (read, referenced) = (Cell::new(false), Cell::new(false));
-        let setting = Setting { value: value.to_owned(), origin, read, referenced };
+        let setting = Setting {
+            value: value.to_owned(),
+            origin,
+            read: Cell::new(false),
+            referenced: Cell::new(false),
+        };
         if let Some(old) = self.0.insert(name.to_owned(), setting) {
             report.note(&old.origin, &what, "The later value is used, as in Postfix.");
         }
@@ -71,11 +86,16 @@ impl<'a> Parameters<'a> {
         Self { overrides: Some(overrides), ..self }
     }
 
-    /// Returns the setting that counts, and marks it and any that it overrides.
-    fn setting(self, name: &str, mark: fn(&Setting) -> &Cell<bool>) -> Option<&'a Setting> {
+    /// Returns the effective setting, and records the usage in it and in any that it overrides.
+    fn setting(self, name: &str, usage: Usage) -> Option<&'a Setting> {
         let own = self.overrides.and_then(|overrides| overrides.0.get(name));
         let general = self.main.0.get(name);
-        own.iter().chain(&general).for_each(|setting| mark(setting).set(true));
+        for setting in own.iter().chain(&general) {
+            match usage {
+                Usage::Read => setting.read.set(true),
+                Usage::Referenced => setting.referenced.set(true),
+            }
+        }
         own.or(general)
     }
 
@@ -89,26 +109,33 @@ impl<'a> Parameters<'a> {
         setting.map_or_else(|| Origin::new("main.cf", 0), |setting| setting.origin.clone())
     }
 
-    fn unexpanded(self, name: &str, mark: fn(&Setting) -> &Cell<bool>) -> String {
-        // Postfix too takes its directory from the place of `main.cf`.
-        if let Some(setting) = self.setting(name, mark).filter(|_| name != "config_directory") {
+    fn unexpanded(self, name: &str, usage: Usage) -> String {
+        // Like Postfix, ignore a `config_directory` that is set in the configuration itself.
+        if let Some(setting) = self.setting(name, usage)
+            && name != "config_directory"
+        {
             return setting.value.clone();
         }
-        let derived = if name == "mydomain" { self.domain_of_host() } else { None };
-        derived.unwrap_or_else(|| default_of(name).unwrap_or_default().to_owned())
+        if name == "mydomain"
+            && let Some(domain) = self.domain_of_host()
+        {
+            return domain;
+        }
+        default_of(name).unwrap_or_default().to_owned()
     }
 
     /// Returns `myhostname` without its first label.
     fn domain_of_host(self) -> Option<String> {
-        let value = |name: &str| self.main.0.get(name).map(|setting| setting.value.clone());
-        let host = expand(&value("myhostname")?, &|name| value(name).unwrap_or_default()).ok()?;
-        Some(host.split_once('.')?.1.to_owned())
+        let host = self.main.value("myhostname")?;
+        let host = expand(&host, &|name| self.main.value(name).unwrap_or_default()).ok()?;
+        let (_, domain) = host.split_once('.')?;
+        Some(domain.to_owned())
     }
 
     /// Returns the expanded value.
     pub(crate) fn text(self, name: &str) -> String {
-        let value = self.unexpanded(name, |setting| &setting.read);
-        match expand(&value, &|name| self.unexpanded(name, |setting| &setting.referenced)) {
+        let value = self.unexpanded_text(name);
+        match expand(&value, &|name| self.peek(name)) {
             Ok(value) => value.trim().to_owned(),
             Err(error) => {
                 let what = format!("{name} cannot be expanded: {error}");
@@ -118,20 +145,26 @@ impl<'a> Parameters<'a> {
         }
     }
 
+    /// Marks a parameter as translated although its value is not needed, so that it is not
+    /// reported as a leftover.
+    pub(crate) fn mark_translated(self, name: &str) {
+        self.text(name);
+    }
+
     /// Returns the value as it is written.
     pub(crate) fn unexpanded_text(self, name: &str) -> String {
-        self.unexpanded(name, |setting| &setting.read)
+        self.unexpanded(name, Usage::Read)
     }
 
     /// Returns the value as it is written, without marking it as translated.
     pub(crate) fn peek(self, name: &str) -> String {
-        self.unexpanded(name, |setting| &setting.referenced)
+        self.unexpanded(name, Usage::Referenced)
     }
 
     /// Marks the parameters that a value refers to.
     pub(crate) fn mark_references(self, value: &str) {
         // Only the lookups matter.
-        drop(expand(value, &|name| self.unexpanded(name, |setting| &setting.referenced)));
+        drop(expand(value, &|name| self.peek(name)));
     }
 
     pub(crate) fn words(self, name: &str) -> Vec<String> {
@@ -142,13 +175,8 @@ impl<'a> Parameters<'a> {
         self.words(name).iter().any(|found| found.eq_ignore_ascii_case(word))
     }
 
-    pub(crate) fn yes(self, name: &str) -> bool {
-        let parse = |text: &str| match text.to_ascii_lowercase().as_str() {
-            "yes" => Some(true),
-            "no" => Some(false),
-            _ => None,
-        };
-        self.parsed(name, "yes or no", parse)
+    pub(crate) fn is_yes(self, name: &str) -> bool {
+        self.parsed(name, "yes or no", parse_boolean)
     }
 
     pub(crate) fn number(self, name: &str) -> u64 {
@@ -161,6 +189,7 @@ impl<'a> Parameters<'a> {
         self.parsed(name, "a time such as 4h", |text| seconds(text, usual))
     }
 
+    /// Parses a value. An invalid one is reported, and replaced by the default.
     fn parsed<T: Default>(
         self,
         name: &str,
@@ -176,6 +205,15 @@ impl<'a> Parameters<'a> {
     }
 }
 
+fn parse_boolean(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "yes" => Some(true),
+        "no" => Some(false),
+        _ => None,
+    }
+}
+
+/// Parses a time such as `4h`. A bare number has `usual_unit`.
 pub(crate) fn seconds(text: &str, usual_unit: char) -> Option<u64> {
     let digits = text.trim_end_matches(['s', 'm', 'h', 'd', 'w']);
     let unit = match text[digits.len()..].chars().next().unwrap_or(usual_unit) {

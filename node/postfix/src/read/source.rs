@@ -54,7 +54,7 @@ impl<'a> Tree<'a> {
         USUAL_DIRECTORIES.iter().find_map(|usual| self.directory.path().strip_suffix(usual))
     }
 
-    /// Returns the one spelling of a path, which is relative within the configuration directory.
+    /// Returns the canonical form of a path. Within the configuration directory, that is relative.
     pub(crate) fn normalized(&self, path: &str) -> String {
         let base = if path.starts_with('/') { "" } else { "/etc/postfix" };
         let mut whole = String::new();
@@ -75,32 +75,36 @@ impl<'a> Tree<'a> {
         if !path.starts_with('/') || self.is_original() {
             return vec![path.to_owned()];
         }
-        let ends = path.match_indices('/').map(|(at, _)| path[at + 1..].to_owned());
-        self.root().map(|root| format!("{root}{path}")).into_iter().chain(ends).collect()
+        let mut places = Vec::new();
+        if let Some(root) = self.root() {
+            places.push(format!("{root}{path}"));
+        }
+        for (slash, _) in path.match_indices('/') {
+            places.push(path[slash + 1..].to_owned());
+        }
+        places
     }
 
     /// Returns the name and the content of a file.
     pub(crate) fn read(&self, path: &str) -> Result<(String, Vec<u8>), Unreadable> {
-        use io::ErrorKind::{NotADirectory, NotFound};
         let path = self.normalized(path);
         for name in self.places(&path) {
             match self.directory.read(&name) {
                 Ok(bytes) => return self.claim(&name, path).map(|()| (name, bytes)),
-                Err(error) if matches!(error.kind(), NotFound | NotADirectory) => {}
+                Err(error) if is_absent(&error) => {}
                 Err(source) => return Err(Unreadable { name, source }),
             }
         }
-        Err(Unreadable { name: path, source: io::Error::new(NotFound, "there is no such file") })
+        let source = io::Error::new(io::ErrorKind::NotFound, "there is no such file");
+        Err(Unreadable { name: path, source })
     }
 
     /// Whether a file may exist, even if it cannot be read.
     pub(crate) fn has(&self, path: &str) -> bool {
-        use io::ErrorKind::{NotADirectory, NotFound};
-        self.places(&self.normalized(path)).iter().any(|name| {
-            !self
-                .directory
-                .read(name)
-                .is_err_and(|error| matches!(error.kind(), NotFound | NotADirectory))
+        let places = self.places(&self.normalized(path));
+        places.iter().any(|name| match self.directory.read(name) {
+            Ok(_) => true,
+            Err(error) => !is_absent(&error),
         })
     }
 
@@ -118,6 +122,10 @@ impl<'a> Tree<'a> {
     }
 }
 
+fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
 /// Reads a text file that the configuration names.
 pub(crate) fn open(tree: &Tree<'_>, path: &str) -> Result<File, Unreadable> {
     let (name, bytes) = tree.read(path)?;
@@ -131,6 +139,6 @@ pub(crate) fn open(tree: &Tree<'_>, path: &str) -> Result<File, Unreadable> {
     Ok(File { name, text })
 }
 
-pub(crate) fn last_name(path: &str) -> &str {
+pub(crate) fn base_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }

@@ -1,6 +1,6 @@
 //! The command line of a `pipe` service that passes mail through SpamAssassin and back to Postfix.
 
-use super::{master::Service, source::last_name};
+use super::{master::Service, source::base_name};
 
 /// The options that take a value, with their long names.
 const VALUED: [(&str, &str); 6] = [
@@ -33,17 +33,17 @@ pub(crate) struct Spamc<'a> {
 
 impl<'a> Spamc<'a> {
     /// Returns `None` unless the service runs `spamc`, which gives its output to `sendmail`.
-    pub(crate) fn of(service: &'a Service) -> Option<Self> {
+    pub(crate) fn from_service(service: &'a Service) -> Option<Self> {
         let arguments = service.arguments.iter().map(String::as_str);
         let mut words = arguments.skip_while(|word| !word.starts_with("argv="));
         let program = words.next()?.strip_prefix("argv=")?;
-        if service.program != "pipe" || last_name(program) != "spamc" {
+        if service.program != "pipe" || base_name(program) != "spamc" {
             return None;
         }
         let mut spamc = Self::default();
         loop {
             match words.next()? {
-                "-e" | "--pipe-to" => return resubmits(words).then_some(spamc),
+                "-e" | "--pipe-to" => break,
                 "-f" | "-l" | "--log-to-stderr" => {}
                 "-x" | "--no-safe-fallback" | "-X" | "--unavailable-tempfail" => {
                     spamc.needs_answer = true;
@@ -55,6 +55,7 @@ impl<'a> Spamc<'a> {
                 },
             }
         }
+        if resubmits(words) { Some(spamc) } else { None }
     }
 
     fn set(&mut self, option: &'static str, value: &'a str) {
@@ -81,7 +82,7 @@ fn valued(word: &str) -> Option<(&'static str, &str)> {
 
 /// Whether a command submits the message again with the same sender and recipients.
 fn resubmits<'a>(mut command: impl Iterator<Item = &'a str>) -> bool {
-    let program = command.next().map(last_name);
+    let program = command.next().map(base_name);
     let arguments: String = command.filter(|word| !NEUTRAL.contains(word)).collect();
     matches!(program, Some("sendmail" | "sendmail.postfix"))
         && arguments.replace(['{', '}', '(', ')'], "") == "-f$sender$recipient"

@@ -18,6 +18,7 @@ pub(crate) const INDEXED: [&str; 7] = ["hash", "btree", "lmdb", "cdb", "dbm", "s
 /// The pattern that matches every key.
 pub(crate) const ANYTHING: &str = "/^/";
 
+/// The left side of a line of a table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Key {
     Comment,
@@ -37,6 +38,7 @@ pub(crate) struct Entry {
     pub(crate) origin: Origin,
 }
 
+/// The way in which the keys of a table are matched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
     Indexed,
@@ -52,7 +54,7 @@ pub(crate) struct Table {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum NoTable {
+pub(crate) enum TableError {
     #[error("{0}")]
     File(#[from] Unreadable),
     #[error("tables of the type {0} have no source file")]
@@ -61,7 +63,7 @@ pub(crate) enum NoTable {
     Query(String),
 }
 
-impl NoTable {
+impl TableError {
     pub(crate) fn advice(&self) -> &'static str {
         match self {
             Self::File(_) => "Copy the source file into the directory, and import again.",
@@ -94,18 +96,9 @@ pub(crate) fn load(
     origin: &Origin,
     directory: &Tree<'_>,
     report: &Report,
-) -> Result<Table, NoTable> {
+) -> Result<Table, TableError> {
     let (kind, name) = type_and_name(spec);
     let mut reader = Reader { file: origin.file.clone(), entries: Vec::new(), report };
-    let lines = |reader: &mut Reader<'_>| -> Result<Vec<Line>, NoTable> {
-        if name.starts_with('{') {
-            let line = |text| Line { number: origin.line, text: unbraced(text).to_owned() };
-            return Ok(words(unbraced(name)).into_iter().map(line).collect());
-        }
-        let File { name, text } = source::open(directory, name)?;
-        reader.file = name;
-        Ok(logical_lines(&text))
-    };
     let form = match kind {
         "static" => {
             let value = unbraced(name).replace('$', "$$");
@@ -113,29 +106,29 @@ pub(crate) fn load(
             Form::Pcre
         }
         "regexp" | "pcre" => {
-            let lines = lines(&mut reader)?;
+            let lines = reader.read_lines(name, origin, directory)?;
             let form = if kind == "pcre" { Form::Pcre } else { Form::Posix };
-            reader.patterns(&lines, form);
+            reader.read_patterns(&lines, form);
             form
         }
         "cidr" => {
-            let lines = lines(&mut reader)?;
-            reader.networks(&lines);
+            let lines = reader.read_lines(name, origin, directory)?;
+            reader.read_networks(&lines);
             Form::Networks
         }
         "inline" => {
-            let lines = lines(&mut reader)?;
-            reader.indexed(&lines, assignment);
+            let lines = reader.read_lines(name, origin, directory)?;
+            reader.read_indexed(&lines, assignment);
             Form::Indexed
         }
         _ if INDEXED.contains(&kind) => {
-            let lines = lines(&mut reader)?;
+            let lines = reader.read_lines(name, origin, directory)?;
             let is_aliases =
                 syntax == Syntax::Aliases && kind != "texthash" && !is_for_postmap(&lines);
-            reader.indexed(&lines, if is_aliases { alias } else { key_and_value });
+            reader.read_indexed(&lines, if is_aliases { alias } else { key_and_value });
             Form::Indexed
         }
-        _ => return Err(NoTable::Type(kind.to_owned())),
+        _ => return Err(TableError::Type(kind.to_owned())),
     };
     Ok(Table { form, entries: reader.entries })
 }
@@ -146,7 +139,7 @@ fn key_and_value(text: &str) -> Option<(&str, &str)> {
         quoted ^= c == '"';
         c.is_whitespace() && !quoted
     })?;
-    (!key.is_empty()).then_some((key, value.trim()))
+    if key.is_empty() { None } else { Some((key, value.trim())) }
 }
 
 /// Whether no name in a file of aliases has a colon. Only `postmap` can build a table from that.
@@ -159,13 +152,18 @@ fn is_for_postmap(lines: &[Line]) -> bool {
 
 fn alias(text: &str) -> Option<(&str, &str)> {
     let (name, value) = text.split_once(':')?;
-    Some((name.trim().trim_matches('"'), value.trim())).filter(|(_, value)| !value.is_empty())
+    let name = name.trim().trim_matches('"');
+    let value = value.trim();
+    if value.is_empty() { None } else { Some((name, value)) }
 }
 
 /// Returns the condition of a line `if CONDITION`.
 fn condition(text: &str) -> Option<&str> {
-    let rest = text.get(..2).filter(|word| word.eq_ignore_ascii_case("if")).map(|_| &text[2..])?;
-    (!rest.starts_with(char::is_alphanumeric)).then(|| rest.trim())
+    let (keyword, rest) = text.split_at_checked("if".len())?;
+    if !keyword.eq_ignore_ascii_case("if") || rest.starts_with(char::is_alphanumeric) {
+        return None;
+    }
+    Some(rest.trim())
 }
 
 /// Splits a line after its pattern, which may have the old form `/this/!/but not that/`.
@@ -196,6 +194,16 @@ fn is_endif(text: &str) -> bool {
     first_word(text).0.eq_ignore_ascii_case("endif")
 }
 
+/// Returns the networks that a pattern matches within the innermost of the open `if` blocks.
+fn matched_in_scope(pattern: &str, scopes: &[Vec<IpNet>]) -> Option<Vec<IpNet>> {
+    let nets = cidr::matched(pattern)?;
+    match scopes.last() {
+        Some(scope) => Some(cidr::intersection(scope, &nets)),
+        None => Some(nets),
+    }
+}
+
+/// Collects the entries of one table, and reports the lines that Postfix would skip.
 struct Reader<'a> {
     file: String,
     entries: Vec<Entry>,
@@ -203,23 +211,43 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
+    /// Returns the lines of a table whose `name` is either a path or its content in braces.
+    fn read_lines(
+        &mut self,
+        name: &str,
+        origin: &Origin,
+        directory: &Tree<'_>,
+    ) -> Result<Vec<Line>, TableError> {
+        if name.starts_with('{') {
+            let mut lines = Vec::new();
+            for word in words(unbraced(name)) {
+                lines.push(Line { number: origin.line, text: unbraced(word).to_owned() });
+            }
+            return Ok(lines);
+        }
+
+        let File { name, text } = source::open(directory, name)?;
+        self.file = name;
+        Ok(logical_lines(&text))
+    }
+
     fn push(&mut self, key: Key, value: &str, line: usize) {
         let origin = Origin::new(&self.file, line);
         self.entries.push(Entry { key, value: value.to_owned(), origin });
     }
 
-    fn malformed(&self, line: &Line, expected: &str) {
+    fn report_malformed(&self, line: &Line, expected: &str) {
         let what = format!("expected {expected}, found {:?}", line.text);
         let advice = "Postfix skips this line too. Correct or remove it, and import again.";
         self.report.attention(&Origin::new(&self.file, line.number), &what, advice);
     }
 
-    fn unreachable(&self, line: &Line, what: &str) {
+    fn report_no_effect(&self, line: &Line, what: &str) {
         let origin = Origin::new(&self.file, line.number);
         self.report.note(&origin, what, "It has no effect in Postfix, and was left out.");
     }
 
-    fn indexed(&mut self, lines: &[Line], split: fn(&str) -> Option<(&str, &str)>) {
+    fn read_indexed(&mut self, lines: &[Line], split: fn(&str) -> Option<(&str, &str)>) {
         let mut seen = HashMap::new();
         for line in lines {
             if line.is_comment() {
@@ -227,18 +255,21 @@ impl Reader<'_> {
             } else if let Some((key, value)) = split(&line.text) {
                 let key = key.to_lowercase();
                 if let Some(first) = seen.get(&key) {
-                    self.unreachable(line, &format!("the key {key} is already in line {first}"));
+                    self.report_no_effect(
+                        line,
+                        &format!("the key {key} is already in line {first}"),
+                    );
                     continue;
                 }
                 seen.insert(key.clone(), line.number);
                 self.push(Key::Text(key), value, line.number);
             } else {
-                self.malformed(line, "a key and a value");
+                self.report_malformed(line, "a key and a value");
             }
         }
     }
 
-    fn patterns(&mut self, lines: &[Line], form: Form) {
+    fn read_patterns(&mut self, lines: &[Line], form: Form) {
         let mut depth = 0;
         for line in lines {
             if line.is_comment() {
@@ -250,9 +281,9 @@ impl Reader<'_> {
                 depth += 1;
                 self.push(Key::If(pattern.to_owned()), "", line.number);
             } else if let Some((pattern, value)) = pattern(&line.text) {
-                self.rule(line, pattern, value, form);
+                self.add_rule(line, pattern, value, form);
             } else {
-                self.malformed(line, "/pattern/ and a value");
+                self.report_malformed(line, "/pattern/ and a value");
             }
         }
         for _ in 0..depth {
@@ -260,50 +291,47 @@ impl Reader<'_> {
         }
     }
 
-    fn rule(&mut self, line: &Line, pattern: &str, value: &str, form: Form) {
+    fn add_rule(&mut self, line: &Line, pattern: &str, value: &str, form: Form) {
         if form == Form::Pcre && after_expression(pattern) != Some("") {
-            return self.skipped(line, "only regexp: tables take a second pattern");
+            return self.skip_rule(line, "only regexp: tables take a second pattern");
         }
         match has_references(pattern, value) {
             Ok(_) => self.push(Key::Pattern(pattern.to_owned()), value, line.number),
-            Err(error) => self.skipped(line, &error.to_string()),
+            Err(error) => self.skip_rule(line, &error.to_string()),
         }
     }
 
-    fn skipped(&mut self, line: &Line, reason: &str) {
-        self.unreachable(line, &format!("Postfix skips this rule, because {reason}"));
+    fn skip_rule(&mut self, line: &Line, reason: &str) {
+        self.report_no_effect(line, &format!("Postfix skips this rule, because {reason}"));
         self.push(Key::Comment, &format!("# {}", line.text), line.number);
     }
 
-    fn networks(&mut self, lines: &[Line]) {
+    fn read_networks(&mut self, lines: &[Line]) {
         let mut scopes: Vec<Vec<IpNet>> = Vec::new();
         let mut seen = HashSet::new();
         for line in lines {
-            let within = |nets: Vec<IpNet>| match scopes.last() {
-                Some(scope) => cidr::intersection(scope, &nets),
-                None => nets,
-            };
             let (pattern, value) = first_word(&line.text);
             if line.is_comment() {
                 self.push(Key::Comment, &line.text, line.number);
             } else if is_endif(&line.text) && !scopes.is_empty() {
                 scopes.pop();
-            } else if let Some(scope) = condition(&line.text).and_then(cidr::matched).map(within) {
-                scopes.push(scope);
-            } else if let Some(mut nets) =
-                cidr::matched(pattern).filter(|_| !value.is_empty()).map(within)
+            } else if let Some(condition) = condition(&line.text)
+                && let Some(scope) = matched_in_scope(condition, &scopes)
             {
-                let wider = |net: &IpNet| std::iter::successors(Some(*net), IpNet::supernet);
-                nets.retain(|net| !wider(net).any(|wider| seen.contains(&wider)));
+                scopes.push(scope);
+            } else if !value.is_empty()
+                && let Some(mut nets) = matched_in_scope(pattern, &scopes)
+            {
+                nets.retain(|net| !cidr::with_supernets(*net).any(|wider| seen.contains(&wider)));
                 if nets.is_empty() {
-                    self.unreachable(line, &format!("earlier lines cover all of {pattern}"));
+                    self.report_no_effect(line, &format!("earlier lines cover all of {pattern}"));
                 }
                 for net in nets {
                     seen.insert(net);
                     self.push(Key::Network(net), value, line.number);
                 }
             } else {
-                self.malformed(line, "a network whose host bits are zero, and a value");
+                self.report_malformed(line, "a network whose host bits are zero, and a value");
             }
         }
     }

@@ -20,13 +20,16 @@ pub(crate) fn logical_lines(text: &str) -> Vec<Line> {
     let mut lines: Vec<Line> = Vec::new();
     let mut open: Option<usize> = None;
     for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
-        let (number, inner) = (index + 1, line.trim());
+        let number = index + 1;
+        let inner = line.trim();
         if inner.is_empty() {
             continue;
         }
         if inner.starts_with('#') {
             lines.push(Line { number, text: inner.to_owned() });
-        } else if let Some(open) = open.filter(|_| line.starts_with([' ', '\t'])) {
+        } else if let Some(open) = open
+            && line.starts_with([' ', '\t'])
+        {
             lines[open].text.push(' ');
             lines[open].text.push_str(inner);
         } else {
@@ -69,7 +72,17 @@ pub(crate) fn first_word(text: &str) -> (&str, &str) {
 pub(crate) fn assignment(text: &str) -> Option<(&str, &str)> {
     let (name, value) = text.split_once('=')?;
     let name = name.trim_end();
-    (!name.is_empty() && !name.contains(char::is_whitespace)).then_some((name, value.trim()))
+    if name.is_empty() || name.contains(char::is_whitespace) {
+        return None;
+    }
+    Some((name, value.trim()))
+}
+
+/// Returns the value of the first word of the form `name=value` or `{ name = value }`.
+pub(crate) fn attribute<'a>(words: &[&'a str], name: &str) -> Option<&'a str> {
+    let mut assignments = words.iter().filter_map(|word| assignment(unbraced(word)));
+    let (_, value) = assignments.find(|(key, _)| *key == name)?;
+    Some(value)
 }
 
 #[cfg(test)]

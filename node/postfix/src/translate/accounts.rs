@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{
-    output::property,
+    output::{accept_hosts, property},
     site::{Role, Site},
 };
 use crate::{
@@ -26,13 +26,14 @@ pub(super) struct Mailboxes {
 }
 
 impl Site<'_> {
+    /// Whether `local_recipient_maps` includes the system's list of accounts.
     pub(super) fn lists_accounts(&self) -> bool {
         self.main.words("local_recipient_maps").iter().any(|spec| type_and_name(spec).0 == "unix")
     }
 
     /// Reports that Unix accounts are not known, and writes a table for them if a router needs it. It
     /// begins with the names that aliases lead to.
-    pub(super) fn accounts(&mut self, mailboxes: Mailboxes) -> Option<String> {
+    pub(super) fn accounts_table(&mut self, mailboxes: Mailboxes) -> Option<String> {
         let names = self.accounts_behind_aliases(mailboxes);
         let is_unknown = !self.choices.no_local_mailboxes;
         let origin = self.main.origin("local_recipient_maps");
@@ -46,14 +47,19 @@ impl Site<'_> {
             let advice = "They now count as unknown users. Give each account that receives mail an alias, and import again with --no-local-mailboxes.";
             self.report.attention(&origin, what, advice);
         }
+
         let is_needed = if names.is_empty() {
             is_unknown && self.lists_accounts()
         } else {
             mailboxes.exist || self.lists_accounts()
         };
+        if !is_needed {
+            return None;
+        }
+
         let mut lines = vec!["# The Unix accounts that receive mail.".to_owned()];
         lines.extend(names.iter().map(|name| format!("{name}  OK")));
-        is_needed.then(|| self.out.own_table("accounts", lines))
+        Some(self.out.own_table("accounts", lines))
     }
 
     /// Returns the local targets of aliases that can only be accounts, and reports their mailboxes.
@@ -65,12 +71,10 @@ impl Site<'_> {
         let delimiters = self.main.text("recipient_delimiter");
         for ((target, role), origin) in &self.local_targets {
             let name = target.split(|c| delimiters.contains(c)).next().unwrap_or(target);
-            // The target of a local alias has no virtual aliases, but that of a virtual alias has both kinds.
-            let has_alias = |key: &str| {
-                let mut kinds = [*role, Role::LocalAliases].into_iter();
-                kinds.any(|kind| self.alias_keys.contains(&(key.to_owned(), kind)))
-            };
-            if has_alias(target) || has_alias(name) || ALWAYS_LISTED.contains(&target.as_str()) {
+            if self.target_has_alias(target, *role)
+                || self.target_has_alias(name, *role)
+                || ALWAYS_LISTED.contains(&target.as_str())
+            {
                 continue;
             }
             let is_stock = name == "root" && *role == Role::LocalAliases;
@@ -87,6 +91,13 @@ impl Site<'_> {
         names
     }
 
+    /// Whether a further alias applies to the target of an alias of the kind `role`. Local aliases
+    /// apply to all targets, but virtual aliases only to the targets of virtual aliases.
+    fn target_has_alias(&self, target: &str, role: Role) -> bool {
+        self.alias_keys.contains(&(target.to_owned(), role))
+            || self.alias_keys.contains(&(target.to_owned(), Role::LocalAliases))
+    }
+
     /// Every new installation has aliases that lead to root, whether or not anybody reads that mailbox.
     fn report_root(&self, origin: &Origin) {
         let what =
@@ -98,7 +109,7 @@ impl Site<'_> {
     }
 
     /// Returns the condition that is false if the sender may be a Unix account, which Postfix counts as
-    /// listed. Only own clients have a reason to use such a sender.
+    /// listed. Only the site's own clients have a reason to use such a sender.
     pub(super) fn unless_from_account(&mut self, server: Parameters<'_>) -> String {
         let Some(domains) = self.classes.local.clone().filter(|_| self.lists_accounts()) else {
             return String::new();
@@ -107,12 +118,13 @@ impl Site<'_> {
             "the check of senders accepted the Unix accounts of the machine, which are not known";
         let advice = "mynetworks and users may now use any sender in mydestination, and other clients only the listed ones.";
         self.report.note(&self.main.origin("local_recipient_maps"), what, advice);
+
         let mut rules = vec![format!("require{}", property("sender-domains", &domains))];
-        rules.extend(
-            self.mynetworks(server).map(|hosts| format!("accept{}", property("hosts", &hosts))),
-        );
+        if let Some(hosts) = self.mynetworks(server) {
+            rules.push(accept_hosts(&hosts));
+        }
         rules.push(r#"accept authenticated="*""#.to_owned());
-        let acl = self.acl(
+        let acl = self.define_acl(
             "unix_sender",
             "Programs send under the names of their Unix accounts.",
             &rules,

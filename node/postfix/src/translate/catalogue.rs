@@ -1,4 +1,7 @@
-//! The review of each parameter of Postfix, by its exact name. `parameters.txt` has the data.
+//! Says for each parameter of Postfix how much it matters if the translation leaves it out.
+//!
+//! The data is in `parameters.txt`. Each of its sections has a line `[class] text`, followed by
+//! the exact names of the parameters to which that review applies.
 
 use std::{collections::HashMap, sync::LazyLock};
 

@@ -26,9 +26,13 @@ impl<'a> Site<'a> {
         let cleanup = self.cleanup_of(server);
         let primary = self.header_tables(cleanup, "header_checks");
         let mut options = property("header-checks", &primary);
-        let mut cited = Vec::from_iter((!primary.is_empty()).then_some("header_checks"));
+        let mut cited = Vec::new();
+        if !primary.is_empty() {
+            cited.push("header_checks");
+        }
+
         for name in ["mime_header_checks", "nested_header_checks"] {
-            let tables = self.tables_of(cleanup, name, Role::HeaderChecks);
+            let tables = self.translate_tables(cleanup, name, Role::HeaderChecks);
             self.labels.add_search(&tables);
             self.report_edits_of_parts(cleanup, name, &tables, tables != primary);
             if tables != primary {
@@ -36,7 +40,8 @@ impl<'a> Site<'a> {
                 cited.push(name);
             }
         }
-        let body = self.tables_of(cleanup, "body_checks", Role::HeaderChecks);
+
+        let body = self.translate_tables(cleanup, "body_checks", Role::HeaderChecks);
         let limit = cleanup.number("body_checks_size_limit");
         if !body.is_empty() {
             options += &property("body-checks", &body);
@@ -48,6 +53,7 @@ impl<'a> Site<'a> {
                 self.report.attention(&cleanup.origin("body_checks_size_limit"), &what, advice);
             }
         }
+
         let searched = format!("{primary} {body}");
         self.labels.add_search(&searched);
         let rules = self.lowered_rules(&searched);
@@ -58,23 +64,30 @@ impl<'a> Site<'a> {
             let advice = "If it should, put an `accept` rule with `header` before the milters.";
             self.report.attention(&server.origin("smtpd_milters"), what, advice);
         }
+
+        if options.is_empty() {
+            return None;
+        }
         let cited: Vec<_> = cited.into_iter().map(|name| cite(cleanup, name)).collect();
-        (!options.is_empty()).then(|| commented(&cited.join(", "), &format!("check{options}")))
+        Some(commented(&cited.join(", "), &format!("check{options}")))
     }
 
     /// Returns the rule that checks the fields which the milters of an SMTP server have added.
     pub(super) fn milter_header_checks(&mut self, server: Parameters<'_>) -> Option<String> {
         let name = "milter_header_checks";
         let cleanup = self.cleanup_of(server);
-        let tables = self.tables_of(cleanup, name, Role::HeaderChecks);
+        let tables = self.translate_tables(cleanup, name, Role::HeaderChecks);
         self.labels.add_search(&tables);
+        if tables.is_empty() {
+            return None;
+        }
         let rule = format!("check{}", property("milter-header-checks", &tables));
-        (!tables.is_empty()).then(|| commented(&cite(cleanup, name), &rule))
+        Some(commented(&cite(cleanup, name), &rule))
     }
 
     /// Translates tables that also see our own `Received` field, and returns their names.
     pub(super) fn header_tables(&mut self, parameters: Parameters<'_>, name: &str) -> String {
-        let tables = self.tables_of(parameters, name, Role::HeaderChecks);
+        let tables = self.translate_tables(parameters, name, Role::HeaderChecks);
         let program = format!("({}", self.main.text("mail_name").to_lowercase());
         let mut rules = self.lowered_rules(&tables);
         rules.retain(|rule| rule.contains("received:"));
@@ -93,11 +106,11 @@ impl<'a> Site<'a> {
 
     /// Keeps the names of users out of our `Received` field.
     pub(super) fn hide_users(&mut self) {
-        self.option("smtpd_sasl_authenticated_header", "received_hide_users #true");
+        self.add_option("smtpd_sasl_authenticated_header", "received_hide_users #true");
     }
 
-    /// Reports actions that would change a header within the body. `is_special`: the tables are not
-    /// merely those for the header of the message.
+    /// Reports actions that would change a header within the body. `is_special` says that the
+    /// tables differ from those for the header of the message.
     fn report_edits_of_parts(
         &self,
         cleanup: Parameters<'_>,
@@ -114,8 +127,9 @@ impl<'a> Site<'a> {
         let origin = cleanup.origin(name);
         let what =
             format!("{name}: the fields of MIME parts and attached messages are not changed");
-        let is_for_parts = |rule: &String| rule.contains("content-") || rule.contains("name=");
-        if is_special || edits.iter().any(is_for_parts) {
+        let is_for_parts =
+            edits.iter().any(|rule| rule.contains("content-") || rule.contains("name="));
+        if is_special || is_for_parts {
             self.report.attention(&origin, &what, "Use REJECT or HOLD for them, or a milter.");
         } else {
             self.report.note(

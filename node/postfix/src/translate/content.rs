@@ -10,7 +10,7 @@ use super::{
 use crate::{
     read::{
         parameters::{Parameters, seconds},
-        text::{assignment, unbraced, words},
+        text::{attribute, unbraced, words},
     },
     report::Origin,
 };
@@ -18,35 +18,44 @@ use crate::{
 /// The longest time that a filter may take to answer, in seconds.
 pub(super) const FILTER_TIMEOUT_MAX: u64 = 120;
 
+/// The default of `milter_command_timeout` in seconds, which needs no option in the policy.
+const MILTER_TIMEOUT_DEFAULT: u64 = 30;
+
+/// Returns a setting from the words in a milter's braces, or else from `milter_NAME`.
+fn milter_setting(parameters: Parameters<'_>, words: &[&str], name: &str) -> String {
+    let general = parameters.text(&format!("milter_{name}"));
+    attribute(words, name).map_or(general, str::to_owned)
+}
+
 impl<'a> Site<'a> {
     /// Returns the rules of a service for the stage `data`.
     pub(super) fn content_rules(&mut self, parameters: Parameters<'a>) -> Vec<String> {
-        let is_off = |option| parameters.has_word("receive_override_options", option);
         let mut rules = Vec::from_iter(self.content_checks(parameters));
-        let milters = if is_off("no_milters") {
+        let milters = if parameters.has_word("receive_override_options", "no_milters") {
             String::new()
         } else {
-            self.milters(parameters, "smtpd_milters")
+            self.define_milters(parameters, "smtpd_milters")
         };
-        let of_milters = self.milter_header_checks(parameters);
+        let milter_header_checks = self.milter_header_checks(parameters);
         if !milters.is_empty() {
             rules.push(commented(
                 &cite(parameters, "smtpd_milters"),
                 &format!("require{}", property("passes", &milters)),
             ));
-            rules.extend(of_milters);
+            rules.extend(milter_header_checks);
         }
+
         rules.extend(self.spamd_rules(parameters));
         rules.extend(self.review_filter(parameters));
-        self.service_answers();
+        self.define_service_answers();
         rules
     }
 
     /// Lets `non_smtpd_milters` see the mail of programs on the nodes.
-    pub(super) fn local_milters(&mut self) {
+    pub(super) fn add_local_milters(&mut self) {
         let name = "non_smtpd_milters";
         let pickup = self.pickup();
-        let milters = self.milters(self.cleanup_of(pickup), name);
+        let milters = self.define_milters(self.cleanup_of(pickup), name);
         if milters.is_empty() || pickup.has_word("receive_override_options", "no_milters") {
             return;
         }
@@ -93,73 +102,79 @@ impl<'a> Site<'a> {
     }
 
     /// Defines the milters of a service, and returns their names.
-    fn milters(&mut self, parameters: Parameters<'_>, list: &str) -> String {
+    fn define_milters(&mut self, parameters: Parameters<'_>, list: &str) -> String {
         let origin = parameters.origin(list);
         let mut names = Vec::new();
         for milter in parameters.words(list) {
-            let found = words(unbraced(&milter));
-            let setting = |name: &str| {
-                let general = parameters.text(&format!("milter_{name}"));
-                let mut own = found.iter().filter_map(|word| assignment(unbraced(word)));
-                own.find(|(key, _)| *key == name).map_or(general, |(_, value)| value.to_owned())
-            };
-            let unavailable = match setting("default_action").as_str() {
+            let words = words(unbraced(&milter));
+            let unavailable = match milter_setting(parameters, &words, "default_action").as_str() {
                 "accept" => "accept",
                 "quarantine" => "hold",
                 _ => "defer",
             };
-            let timeout =
-                seconds(&setting("command_timeout"), 's').filter(|timeout| *timeout != 30);
-            let timeout = timeout.map(|timeout| duration(timeout.clamp(1, FILTER_TIMEOUT_MAX)));
-            let server = self.server(found.first().unwrap_or(&""), &origin);
+            let timeout = milter_setting(parameters, &words, "command_timeout");
+            let timeout = match seconds(&timeout, 's') {
+                None | Some(MILTER_TIMEOUT_DEFAULT) => String::new(),
+                Some(seconds) => duration(seconds.clamp(1, FILTER_TIMEOUT_MAX)),
+            };
+
+            let server = self.server_address(words.first().unwrap_or(&""), &origin);
             let options = property("server", &server)
                 + &property("unavailable", unavailable)
                 + &property("macros", &self.macros(parameters))
-                + &property("timeout", &timeout.unwrap_or_default());
+                + &property("timeout", &timeout);
             names.push(self.out.define(Kind::Milter, "milter", &cite(parameters, list), &options));
         }
         names.join(" ")
     }
 
     /// Translates `inet:host:port` or `unix:path`, the address of a milter or a similar server.
-    pub(super) fn server(&self, address: &str, origin: &Origin) -> String {
-        let (server, is_local) = if let Some(server) = address.strip_prefix("inet:") {
-            let server = if server.starts_with('[') && server.contains('.') {
-                server.replace(['[', ']'], "")
-            } else if server.parse::<u16>().is_ok() {
-                format!("localhost:{server}")
-            } else {
-                server.to_owned()
-            };
-            let is_local =
-                ["127.", "localhost:", "[::1]"].iter().any(|start| server.starts_with(start));
-            (server, is_local)
+    pub(super) fn server_address(&self, address: &str, origin: &Origin) -> String {
+        if let Some(server) = address.strip_prefix("inet:") {
+            return self.tcp_server(server, origin);
+        }
+        let path = address.strip_prefix("unix:").or_else(|| address.strip_prefix("local:"));
+        self.unix_server(path.unwrap_or(address), origin)
+    }
+
+    fn tcp_server(&self, address: &str, origin: &Origin) -> String {
+        let server = if address.starts_with('[') && address.contains('.') {
+            address.replace(['[', ']'], "")
+        } else if address.parse::<u16>().is_ok() {
+            format!("localhost:{address}")
         } else {
-            let path = address
-                .strip_prefix("unix:")
-                .or_else(|| address.strip_prefix("local:"))
-                .unwrap_or(address);
-            if let Some(service) = self.agent(path.trim_start_matches("private/")) {
-                let what = format!(
-                    "master.cf starts the server {}, which ppswitch does not do",
-                    service.name
-                );
-                let advice = "Run it on each node, for example with a socket unit of systemd, and correct its address in the policy.";
-                self.report.attention(&service.origin, &what, advice);
-                return format!("{}/{path}", self.main.text("queue_directory"));
-            }
-            let root = if path.starts_with('/') {
-                String::new()
-            } else {
-                self.main.text("queue_directory") + "/"
-            };
-            (root + path, true)
+            address.to_owned()
         };
-        if is_local {
-            let what = format!("the server at {server} is on the machine of Postfix");
-            self.report.note(origin, &what, "Run it on each node where ppswd can reach it, or correct its address in the policy.");
-            self.report.need(&format!("The server at {server}."));
+        if ["127.", "localhost:", "[::1]"].iter().any(|start| server.starts_with(start)) {
+            self.report_local_server(&server, origin);
         }
         server
+    }
+
+    /// Returns the absolute path of a socket. A relative one begins in Postfix's queue directory.
+    fn unix_server(&self, path: &str, origin: &Origin) -> String {
+        if let Some(service) = self.agent(path.trim_start_matches("private/")) {
+            let what =
+                format!("master.cf starts the server {}, which ppswitch does not do", service.name);
+            let advice = "Run it on each node, for example with a socket unit of systemd, and correct its address in the policy.";
+            self.report.attention(&service.origin, &what, advice);
+            return format!("{}/{path}", self.main.text("queue_directory"));
+        }
+
+        let server = if path.starts_with('/') {
+            path.to_owned()
+        } else {
+            format!("{}/{path}", self.main.text("queue_directory"))
+        };
+        self.report_local_server(&server, origin);
+        server
+    }
+
+    fn report_local_server(&self, server: &str, origin: &Origin) {
+        let what = format!("the server at {server} is on the machine of Postfix");
+        let advice =
+            "Run it on each node where ppswd can reach it, or correct its address in the policy.";
+        self.report.note(origin, &what, advice);
+        self.report.need(&format!("The server at {server}."));
     }
 }

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     read::{
         cidr,
-        master::{Service, port_number},
+        master::{Service, USUAL_PORTS, port_number},
         parameters::Parameters,
     },
     report::Origin,
@@ -20,7 +20,7 @@ const XFORWARD_HOSTS: &str = "smtpd_authorized_xforward_hosts";
 const OVERRIDES: &str = "receive_override_options";
 
 /// The port to which amavisd-new and most other filters return mail.
-const USUAL_PORT: u16 = 10_025;
+const REINJECTION_PORT: u16 = 10_025;
 
 /// A service to which a filter may return mail.
 #[derive(Clone, Copy)]
@@ -52,42 +52,51 @@ impl<'a> Site<'a> {
         let is_routed = !after_queue.is_empty()
             && self.spamc_of(parameters).is_none()
             && !self.only_requeues(&after_queue);
-        is_routed.then_some(("content_filter", after_queue))
+        if is_routed { Some(("content_filter", after_queue)) } else { None }
     }
 
     /// Returns the services that look as if they were meant for a filter, the likeliest first.
     fn reinjections(&self) -> Vec<Reinjection<'a>> {
-        let all: &'a [Service] = self.services;
-        let servers = all.iter().filter(|service| service.program == "smtpd");
-        if servers.clone().all(|it| self.filter_of(self.main.with(&it.overrides)).is_none())
+        if self.smtp_servers().into_iter().all(|server| self.filter_of(server).is_none())
             && !self.labels.filters(None).iter().any(|filter| self.is_filter(&filter.target))
         {
             return Vec::new();
         }
-        let describe = |service: &'a Service| {
-            let (host, port) = service.name.rsplit_once(':').unwrap_or(("", &service.name));
-            let port = port.parse::<u16>().ok().filter(|port| ![25, 465, 587].contains(port))?;
-            let is_on_loopback = is_loopback(host);
-            let parameters = self.main.with(&service.overrides);
-            let is_likely =
-                is_on_loopback || port == USUAL_PORT || parameters.is_set(XFORWARD_HOSTS);
-            is_likely.then_some(Reinjection { service, parameters, port, is_on_loopback })
-        };
-        let mut found: Vec<_> = servers.filter_map(describe).collect();
-        found.sort_by_key(|it| it.port != USUAL_PORT);
-        found
+
+        let servers = self.services.iter().filter(|service| service.program == "smtpd");
+        let mut candidates: Vec<_> =
+            servers.filter_map(|service| self.as_reinjection(service)).collect();
+        candidates.sort_by_key(|candidate| candidate.port != REINJECTION_PORT);
+        candidates
     }
 
-    /// Whether a target of `FILTER` looks like a server that returns the mail, which Postfix does
-    /// not need to know.
+    fn as_reinjection(&self, service: &'a Service) -> Option<Reinjection<'a>> {
+        let (host, port) = service.host_and_port();
+        let port: u16 = port.parse().ok()?;
+        let is_on_loopback = is_loopback(host);
+        let parameters = self.main.with(&service.overrides);
+
+        let is_likely =
+            is_on_loopback || port == REINJECTION_PORT || parameters.is_set(XFORWARD_HOSTS);
+        if !is_likely || USUAL_PORTS.contains(&port) {
+            return None;
+        }
+        Some(Reinjection { service, parameters, port, is_on_loopback })
+    }
+
+    /// Whether a target of `FILTER` looks like a server that returns the mail. This is a guess,
+    /// because the configuration of Postfix does not say so.
     fn is_filter(&self, target: &str) -> bool {
         let target = self.with_default_hop(target);
         if self.own_server(&target).is_some() {
             return false;
         }
         let (name, hop) = target.split_once(':').unwrap_or_default();
-        let agent = self.agent(name).filter(|it| matches!(&*it.program, "smtp" | "lmtp"));
-        let Some(agent) = agent.filter(|_| !hop.is_empty()) else { return false };
+        let Some(agent) = self.agent(name) else { return false };
+        if !agent.is_client() || hop.is_empty() {
+            return false;
+        }
+
         let xforward = agent.overrides.0.get(&format!("{}_send_xforward_command", agent.program));
         let (host, port) = hop.trim_start_matches("inet:").rsplit_once(':').unwrap_or_default();
         xforward.is_some_and(|setting| setting.value.eq_ignore_ascii_case("yes"))
@@ -115,18 +124,20 @@ impl<'a> Site<'a> {
         Some(format!("nexthop \"label_{label}\" content-filter=#true label=\"{label}\"{route}"))
     }
 
+    /// Returns the service that most likely takes mail back from the filter.
     fn reinjection(&self) -> Option<Reinjection<'a>> {
-        self.reinjections().into_iter().find(|it| self.filter_of(it.parameters).is_none())
+        self.reinjections().into_iter().find(|back| self.filter_of(back.parameters).is_none())
     }
 
     /// Returns the additional settings of the personality for a port.
     pub(super) fn reinjection_settings(&mut self, port: u16) -> String {
-        let Some(back) = self.reinjection().filter(|it| it.port == port) else {
+        let Some(back) = self.reinjection().filter(|back| back.port == port) else {
             return String::new();
         };
         let parameters = back.parameters;
         let origin = &back.service.origin;
-        parameters.text(XFORWARD_HOSTS);
+        parameters.mark_translated(XFORWARD_HOSTS);
+
         let what = format!("the service {} takes mail back from the filter", back.service.name);
         let advice = "That mail keeps the rights of its first client. The filter's own messages, except \
                       for bounces, reach only your domains (docs/guides/spam-and-viruses.md).";
@@ -145,6 +156,7 @@ impl<'a> Site<'a> {
             let advice = "Add no_milters to receive_override_options, and let ppswitch sign.";
             self.report.attention(origin, what, advice);
         }
+
         let hosts = if back.is_on_loopback { None } else { self.mynetworks(parameters) };
         property("hosts", hosts.as_deref().unwrap_or("127.0.0.0/8 ::1")) + " reinjection=#true"
     }
@@ -227,11 +239,13 @@ impl<'a> Site<'a> {
             return None;
         }
         let (agent, written_hop) = value.split_once(':')?;
-        let agent = self.agent(agent).filter(|it| matches!(&*it.program, "smtp" | "lmtp"))?;
-        self.main.with(&agent.overrides).text(&format!("{}_send_xforward_command", agent.program));
+        let agent = self.agent(agent).filter(|agent| agent.is_client())?;
+        let client = self.main.with(&agent.overrides);
+        client.mark_translated(&format!("{}_send_xforward_command", agent.program));
         let Target::Transport(transport, hop) = self.target_of(&value, origin) else {
             return None;
         };
+
         // Names such as `localhost` have no MX records.
         let hop = match hop.trim_start_matches("inet:").split_once(':') {
             Some((host, port)) if !host.contains(['.', '[']) => format!("[{host}]:{port}"),
@@ -239,29 +253,29 @@ impl<'a> Site<'a> {
         };
         if hop.starts_with('[') || hop.starts_with("127.") {
             // These only keep Postfix from looking for MX records.
-            let client = self.main.with(&agent.overrides);
             let names = ["disable_dns_lookups", "smtp_dns_support_level"];
             for name in names.into_iter().filter(|name| !self.main.is_set(name)) {
-                client.text(name);
+                client.mark_translated(name);
             }
         }
-        let options = property("transport", &transport) + &property("relayhost", &hop);
-        (!written_hop.is_empty()).then_some(options)
+
+        if written_hop.is_empty() {
+            return None;
+        }
+        Some(property("transport", &transport) + &property("relayhost", &hop))
     }
 
     /// Sends the mail of an ACL through the filter of its service, unless it has one of the labels
     /// `unfiltered`.
-    pub(super) fn filter_router(
+    pub(super) fn add_filter_router(
         &mut self,
         parameters: Parameters<'_>,
         acl: &str,
         unfiltered: &str,
     ) {
-        let Some(((name, _), route)) =
-            self.filter_of(parameters).zip(self.filter_route(parameters))
-        else {
-            return;
-        };
+        let Some((name, _)) = self.filter_of(parameters) else { return };
+        let Some(route) = self.filter_route(parameters) else { return };
+
         let start = format!("nexthop {}", quoted(&format!("filter_{acl}")));
         if !self.out.filter_routers.iter().any(|router| router.contains(&start)) {
             let mut conditions = property("personality", acl);
@@ -283,7 +297,7 @@ impl<'a> Site<'a> {
         } else if !parameters.text("content_filter").is_empty() {
             self.review_filter(parameters);
             self.review_aliases(parameters);
-            self.filter_router(parameters, "local", "");
+            self.add_filter_router(parameters, "local", "");
         } else if self.runs("pickup") && skips_aliases(parameters) {
             self.report_skipped_aliases(parameters);
         }

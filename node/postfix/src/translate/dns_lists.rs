@@ -1,23 +1,18 @@
 //! Translates DNS lists, including those of postscreen.
 
 use super::{
-    output::{comment, property, refusal},
+    output::{accept_hosts, comment, property, refusal},
     restrictions::is_final,
     site::{Role, Site, cite},
-    tables::missing,
 };
-use crate::read::{
-    parameters::Parameters,
-    table::{self, Key, Syntax},
-    text::first_word,
-};
+use crate::read::{parameters::Parameters, table::Key, text::first_word};
 
 /// Maximum number of lists in a rule.
 const LISTS_MAX: usize = 16;
 
 impl Site<'_> {
-    /// Returns the rule that refuses what the list `site` contains. A site that words this reply itself
-    /// may do so to hide the subscription key in the list's name.
+    /// Returns the rule that refuses what the DNS list `site` contains. A custom reply may be meant
+    /// to hide a subscription key in the name of the list, so then the rule hides that name too.
     pub(super) fn listed_refusal(
         &self,
         parameters: Parameters<'_>,
@@ -25,26 +20,14 @@ impl Site<'_> {
         conditions: &str,
     ) -> String {
         let name = "rbl_reply_maps";
-        let origin = parameters.origin(name);
-        let mut entries = Vec::new();
-        for spec in parameters.words(name) {
-            match table::load(&spec, Syntax::Map, &origin, self.directory, self.report) {
-                Ok(table) => entries.extend(table.entries),
-                Err(error) => {
-                    self.report.attention(&origin, &missing(name, &spec, &error), error.advice())
-                }
+        let entries = self.entries_of(parameters, name);
+        for entry in &entries {
+            if matches!(entry.key, Key::Pattern(_)) && entry.value.starts_with('4') {
+                let advice = "Change `deny` to `defer` in the rule for its DNS list.";
+                self.report.attention(&entry.origin, "this reply code was not translated", advice);
             }
         }
-        for entry in entries
-            .iter()
-            .filter(|it| matches!(it.key, Key::Pattern(_)) && it.value.starts_with('4'))
-        {
-            self.report.attention(
-                &entry.origin,
-                "this reply code was not translated",
-                "Change `deny` to `defer` in the rule for its DNS list.",
-            );
-        }
+
         let usual = parameters.unexpanded_text("default_rbl_reply");
         let own = entries.iter().find(|entry| entry.key == Key::Text(site.to_lowercase()));
         let template = own.map_or(&usual, |entry| &entry.value);
@@ -56,66 +39,75 @@ impl Site<'_> {
 
     /// Translates the tests of postscreen that refuse a client, and returns the name of their ACL.
     pub(super) fn postscreen(&mut self, parameters: Parameters<'_>) -> Option<String> {
-        let enforces = |name: &str| ["enforce", "drop"].contains(&parameters.text(name).as_str());
-        let denies =
-            enforces("postscreen_denylist_action") | enforces("postscreen_blacklist_action");
+        // Both names of the parameter are read, so that neither is reported as a leftover.
+        let by_new_name = enforces(parameters, "postscreen_denylist_action");
+        let by_old_name = enforces(parameters, "postscreen_blacklist_action");
+        let role = if by_new_name || by_old_name { Role::Access } else { Role::Unenforced };
+
         let origin = parameters.origin("postscreen_access_list");
         let mut rules = Vec::new();
         for item in parameters.words("postscreen_access_list") {
             match item.as_str() {
                 "permit_mynetworks" => {
                     let hosts = self.mynetworks(parameters);
-                    rules.extend(hosts.map(|hosts| format!("accept{}", property("hosts", &hosts))));
+                    rules.extend(hosts.as_deref().map(accept_hosts));
                 }
                 "permit" => return Some(self.postscreen_acl(parameters, rules)),
                 "dunno" => break,
-                spec => {
-                    let table = self.access_table(
-                        spec,
-                        if denies { Role::Access } else { Role::Unenforced },
-                        "postscreen_access_list",
-                        &origin,
-                    );
-                    rules.push(table.map_or_else(
-                        |rule| rule,
-                        |table| format!("check{}", property("client-access", &table)),
-                    ));
-                }
+                spec => match self.access_table(spec, role, "postscreen_access_list", &origin) {
+                    Ok(table) => rules.push(format!("check{}", property("client-access", &table))),
+                    Err(stand_in) => rules.push(stand_in.rule),
+                },
             }
         }
+        self.add_postscreen_lists(parameters, &mut rules);
+
+        if rules.iter().all(|rule| rule.starts_with("accept")) {
+            return None;
+        }
+        Some(self.postscreen_acl(parameters, rules))
+    }
+
+    /// Adds the rule for the weighted DNS lists of postscreen, if it enforces them.
+    fn add_postscreen_lists(&self, parameters: Parameters<'_>, rules: &mut Vec<String>) {
         let origin = parameters.origin("postscreen_dnsbl_sites");
         let mut sites = parameters.words("postscreen_dnsbl_sites");
         let threshold = parameters.number("postscreen_dnsbl_threshold");
-        if enforces("postscreen_dnsbl_action") && !sites.is_empty() {
-            if sites.len() > LISTS_MAX {
-                let what = format!("postscreen_dnsbl_sites has more than {LISTS_MAX} entries");
-                let advice = format!(
-                    "These were left out: {}. Choose the most useful ones.",
-                    sites.split_off(LISTS_MAX).join(" ")
-                );
-                self.report.attention(&origin, &what, &advice);
-            }
-            let lists = sites.join(" ");
-            let hides = !parameters.text("postscreen_dnsbl_reply_map").is_empty();
-            let conditions = format!("{} threshold={threshold}", property("dnslists", &lists));
-            rules.push(comment(&cite(parameters, "postscreen_dnsbl_sites")));
-            rules.push(refusal(
-                550,
-                "7.1",
-                &conditions,
-                &format!("Service unavailable; client [{{client}}] {}", blocked(hides)),
-            ));
+        if !enforces(parameters, "postscreen_dnsbl_action") || sites.is_empty() {
+            return;
         }
-        let decides = rules.iter().any(|rule| !rule.starts_with("accept"));
-        decides.then(|| self.postscreen_acl(parameters, rules))
+        if sites.len() > LISTS_MAX {
+            let what = format!("postscreen_dnsbl_sites has more than {LISTS_MAX} entries");
+            let advice = format!(
+                "These were left out: {}. Choose the most useful ones.",
+                sites.split_off(LISTS_MAX).join(" ")
+            );
+            self.report.attention(&origin, &what, &advice);
+        }
+
+        let lists = sites.join(" ");
+        let hides = !parameters.text("postscreen_dnsbl_reply_map").is_empty();
+        let conditions = format!("{} threshold={threshold}", property("dnslists", &lists));
+        rules.push(comment(&cite(parameters, "postscreen_dnsbl_sites")));
+        rules.push(refusal(
+            550,
+            "7.1",
+            &conditions,
+            &format!("Service unavailable; client [{{client}}] {}", blocked(hides)),
+        ));
     }
 
     fn postscreen_acl(&mut self, parameters: Parameters<'_>, mut rules: Vec<String>) -> String {
         if !rules.last().is_some_and(|rule| is_final(rule)) {
             rules.push("accept".to_owned());
         }
-        self.acl("postscreen", &cite(parameters, "postscreen_access_list"), &rules)
+        self.define_acl("postscreen", &cite(parameters, "postscreen_access_list"), &rules)
     }
+}
+
+/// Whether the action in a parameter of postscreen refuses the client.
+fn enforces(parameters: Parameters<'_>, name: &str) -> bool {
+    matches!(parameters.text(name).as_str(), "enforce" | "drop")
 }
 
 const fn blocked(hides_list: bool) -> &'static str {

@@ -7,14 +7,33 @@ use crate::read::{
     table::{self, Key, Syntax},
 };
 
+/// The beginnings of the parameters for logins at next hops.
+const CLIENT_LOGIN_PREFIXES: [&str; 3] =
+    ["smtp_sasl_", "send_cyrus_sasl_", "smtp_send_dummy_mail_auth"];
+
 /// Whether a restriction tests client certificates, although none can match.
 pub(super) fn is_about_absent_certificates(restriction: &str, server: Parameters<'_>) -> bool {
-    let asks = || server.yes("smtpd_tls_ask_ccert") || server.yes("smtpd_tls_req_ccert");
     match restriction {
-        "permit_tls_clientcerts" => !asks() || server.text("relay_clientcerts").is_empty(),
-        "permit_tls_all_clientcerts" | "check_ccert_access" => !asks(),
+        "permit_tls_clientcerts" => {
+            !asks_for_certificates(server) || server.text("relay_clientcerts").is_empty()
+        }
+        "permit_tls_all_clientcerts" | "check_ccert_access" => !asks_for_certificates(server),
         _ => false,
     }
+}
+
+fn asks_for_certificates(server: Parameters<'_>) -> bool {
+    server.is_yes("smtpd_tls_ask_ccert") || server.is_yes("smtpd_tls_req_ccert")
+}
+
+fn has_prefix(name: &str, prefixes: &[&str]) -> bool {
+    prefixes.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// Whether a list of hosts has an item that is neither an address nor a network.
+fn has_host_names(list: &str) -> bool {
+    let mut items = list.split([' ', '\t', ',']).filter(|item| !item.is_empty());
+    items.any(|item| cidr::network(item.trim_start_matches('!')).is_none())
 }
 
 impl Site<'_> {
@@ -24,18 +43,19 @@ impl Site<'_> {
         name: &str,
         parameters: Parameters<'_>,
     ) -> Option<&'static str> {
-        let begins = |starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
         let (has_effect, reason) = match name {
-            _ if begins(&["address_verify_", "unverified_"]) => {
+            _ if has_prefix(name, &["address_verify_", "unverified_"]) => {
                 (self.has_callouts, "no restriction verifies addresses")
             }
-            _ if begins(&["postscreen_"]) => (self.runs("postscreen"), "postscreen does not run"),
-            _ if begins(&["qmqpd_"]) => (self.runs("qmqpd"), "qmqpd does not run"),
-            _ if begins(&["tlsproxy_"]) => (self.runs("tlsproxy"), "tlsproxy does not run"),
-            _ if begins(&["smtpd_sasl_"]) => {
+            _ if name.starts_with("postscreen_") => {
+                (self.runs("postscreen"), "postscreen does not run")
+            }
+            _ if name.starts_with("qmqpd_") => (self.runs("qmqpd"), "qmqpd does not run"),
+            _ if name.starts_with("tlsproxy_") => (self.runs("tlsproxy"), "tlsproxy does not run"),
+            _ if name.starts_with("smtpd_sasl_") => {
                 (self.is_on_anywhere("smtpd_sasl_auth_enable"), "no service offers logins")
             }
-            _ if begins(&["smtp_sasl_", "send_cyrus_sasl_", "smtp_send_dummy_mail_auth"]) => {
+            _ if has_prefix(name, &CLIENT_LOGIN_PREFIXES) => {
                 (self.is_on_anywhere("smtp_sasl_auth_enable"), "Postfix logs in nowhere")
             }
             "disable_dns_lookups"
@@ -93,7 +113,7 @@ impl Site<'_> {
             ),
             _ => (!self.names_empty_tables(name, parameters), "its tables are empty"),
         };
-        (!has_effect).then_some(reason)
+        if has_effect { None } else { Some(reason) }
     }
 
     /// Whether a parameter that is empty by default names only tables without entries.
@@ -126,6 +146,7 @@ impl Site<'_> {
         self.values(name).iter().any(|value| !value.eq_ignore_ascii_case("no"))
     }
 
+    /// Whether one of these parameters has a value in `main.cf` or in any service.
     fn has_any(&self, names: &[&str]) -> bool {
         names.iter().flat_map(|name| self.values(name)).any(|value| !value.is_empty())
     }
@@ -151,12 +172,9 @@ impl Site<'_> {
 
     fn may_use_client_names(&self) -> bool {
         let uses = ["client-access", "_client", "client_name", "reverse_name", "policy-service"];
-        let has_names = |list: &String| {
-            let mut items = list.split([' ', '\t', ',']).filter(|item| !item.is_empty());
-            items.any(|item| cidr::network(item.trim_start_matches('!')).is_none())
-        };
         uses.iter().any(|word| self.out.mentions(word))
             || self.has_any(&["smtpd_milters"])
-            || self.main.is_set("mynetworks") && self.values("mynetworks").iter().any(has_names)
+            || self.main.is_set("mynetworks")
+                && self.values("mynetworks").iter().any(|list| has_host_names(list))
     }
 }

@@ -29,7 +29,7 @@ impl Site<'_> {
 
     /// Adds the routers for the labels. Returns the labels whose mail skips `content_filter`, although
     /// it goes to no other filter.
-    pub(super) fn label_routers(&mut self) -> String {
+    pub(super) fn add_label_routers(&mut self) -> String {
         let mut routers = Vec::new();
         let mut labels = Vec::new();
         for filter in self.labels.filters(None) {
@@ -45,7 +45,7 @@ impl Site<'_> {
                 labels.push(filter.label);
             }
         }
-        let at = self.resolver_at;
+        let at = self.label_routers_at;
         self.out.routers.splice(at..at, routers);
         labels.join(" ")
     }
@@ -66,7 +66,7 @@ impl Site<'_> {
                 self.report.note(origin, &what, advice);
                 self.fixed_next_hop(&name, &conditions, &transport, &hop)
             }
-            other => self.undelivered(&name, &conditions, other),
+            other => self.non_delivery_router(&name, &conditions, other),
         }
     }
 

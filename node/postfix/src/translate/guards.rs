@@ -1,4 +1,4 @@
-//! Copies the guards with which Postfix limits what an address or a table entry can do.
+//! Reproduces the safety rules with which Postfix limits what an address or a table entry can do.
 
 use super::{
     output::{commented, property, refusal},
@@ -38,7 +38,7 @@ impl Site<'_> {
     pub(super) fn early_action(&mut self, entry: &Entry) -> String {
         let word = first_word(&entry.value).0;
         if !MESSAGE_ACTIONS.iter().any(|action| word.eq_ignore_ascii_case(action)) {
-            return self.action(entry);
+            return self.translate_action(entry);
         }
         let what = format!(
             "Postfix skips {word} in client and HELO restrictions, because smtpd_delay_reject is off"
@@ -49,30 +49,32 @@ impl Site<'_> {
 
     /// Whether an address may begin with a hyphen, which a program could take for an option.
     pub(super) fn allows_hyphens(&self) -> bool {
-        self.main.yes(HYPHENS)
+        self.main.is_yes(HYPHENS)
     }
 
-    /// Adds the rules that refuse such senders and recipients, even from trusted clients.
-    pub(super) fn hyphen_rules(&self, stages: &mut Stages) {
+    /// Adds the rules that refuse addresses with a leading hyphen, even from trusted clients.
+    pub(super) fn add_hyphen_rules(&self, stages: &mut Stages) {
         if self.allows_hyphens() {
             return;
         }
+        let citation = cite(self.main, HYPHENS);
+
         // In rules, `-*` would miss a local part that needs its quotes.
-        for (stage, status, condition, text) in [
-            ("mail", "1.7", property("senders", "^\"?-"), "Bad sender address syntax"),
-            ("rcpt", "1.3", property("local-parts", "^-"), "Bad recipient address syntax"),
-        ] {
-            let rule = refusal(501, status, &condition, text);
-            stages.add(stage, commented(&cite(self.main, HYPHENS), &rule));
-        }
+        let senders = property("senders", "^\"?-");
+        let rule = refusal(501, "1.7", &senders, "Bad sender address syntax");
+        stages.add("mail", commented(&citation, &rule));
+
+        let recipients = property("local-parts", "^-");
+        let rule = refusal(501, "1.3", &recipients, "Bad recipient address syntax");
+        stages.add("rcpt", commented(&citation, &rule));
     }
 
-    /// Adds the router that fails such an address if an alias or rewriting has made it.
-    pub(super) fn hyphen_router(&mut self) {
+    /// Adds the router that fails an address that got a leading hyphen from an alias or rewriting.
+    pub(super) fn add_hyphen_router(&mut self) {
         if !self.allows_hyphens() {
             let router =
                 r#"fail "leading_hyphen" local-parts="-*" message="5.1.3 Bad address syntax""#;
-            self.router(HYPHENS, router);
+            self.add_router(HYPHENS, router);
         }
     }
 }

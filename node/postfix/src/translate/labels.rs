@@ -1,8 +1,10 @@
 //! Keeps track of the targets of `FILTER`, their labels, and the SMTP servers that can choose them.
+//!
+//! In the policy, a table sets a label instead, and a router sends the labelled mail to the target.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::output::plain;
+use super::output::safe_name;
 use crate::{
     read::{
         table::{Entry, Table},
@@ -36,14 +38,14 @@ pub(super) struct Labels {
 /// Returns the argument of an entry that has this action.
 pub(super) fn argument_of<'e>(entry: &'e Entry, action: &str) -> Option<&'e str> {
     let (word, argument) = first_word(&entry.value);
-    word.eq_ignore_ascii_case(action).then_some(argument)
+    if word.eq_ignore_ascii_case(action) { Some(argument) } else { None }
 }
 
 impl Labels {
     /// Returns the label for a `transport:nexthop`.
     pub(super) fn label_of(&mut self, target: &str, origin: &Origin) -> &str {
         let transport = target.split(':').next().unwrap_or_default();
-        let label = format!("{}_{}", plain(transport), self.filters.len() + 1);
+        let label = format!("{}_{}", safe_name(transport), self.filters.len() + 1);
         let new = Filter { target: target.to_owned(), label, origin: origin.clone() };
         &self.filters.entry(target.to_owned()).or_insert(new).label
     }
@@ -63,8 +65,10 @@ impl Labels {
 
     /// Returns the entries that the server on a port can find, or that any server can.
     pub(super) fn reachable(&self, port: Option<u16>) -> impl Iterator<Item = &Entry> {
-        let servers =
-            self.searched.iter().filter(move |(own, _)| port.is_none_or(|it| it == **own));
+        let servers = self
+            .searched
+            .iter()
+            .filter(move |(server_port, _)| port.is_none_or(|port| port == **server_port));
         let tables = servers.flat_map(|(_, tables)| tables);
         tables.filter_map(|table| self.entries.get(table)).flatten()
     }

@@ -63,5 +63,5 @@ fn joined<'a>(head: &Line<'a>, only: &Line<'a>) -> Option<Line<'a>> {
     }
     let comment = if head.comment.is_empty() { only.comment } else { head.comment };
     let line = Line { code: format!("{} {statement} }}", head.code), comment };
-    (line.text().len() <= LINE_BYTES_MAX).then_some(line)
+    if line.text().len() <= LINE_BYTES_MAX { Some(line) } else { None }
 }

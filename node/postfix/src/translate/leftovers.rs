@@ -27,26 +27,43 @@ fn is_same(one: &str, other: &str) -> bool {
     is_same_time || words(&one.to_lowercase()) == words(&other.to_lowercase())
 }
 
+/// A setting that the translation has not read.
+struct Leftover<'a> {
+    /// The service that has it as an option, or `None` for `main.cf`.
+    service: Option<&'a Service>,
+    name: &'a str,
+    setting: &'a Setting,
+}
+
 impl Site<'_> {
-    pub(super) fn leftovers(&self, main: &Settings) {
+    /// Reports all unread settings and unknown programs. This must be the last step.
+    pub(super) fn report_leftovers(&self, main: &Settings) {
         let overrides = self.services.iter().map(|service| (Some(service), &service.overrides));
-        let mut left = Vec::new();
+        // Reporting reads further settings, so the unread ones are collected first.
+        let mut leftovers = Vec::new();
         for (service, settings) in std::iter::once((None, main)).chain(overrides) {
             let unread = settings.0.iter().filter(|(_, setting)| !setting.read.get());
-            left.extend(unread.map(|(name, setting)| (service, name, setting)));
+            leftovers.extend(unread.map(|(name, setting)| Leftover { service, name, setting }));
         }
+
         let mut unknown = Vec::new();
-        for (service, name, setting) in left {
+        for Leftover { service, name, setting } in leftovers {
             match self.review(name, &setting.value) {
-                Some(review) => self.leftover(service, name, setting, review),
+                Some(review) => self.report_leftover(service, name, setting, review),
                 None => unknown.push((name, setting)),
             }
         }
-        for (name, setting) in unknown.into_iter().filter(|(_, setting)| !setting.referenced.get())
-        {
-            self.unknown(name, setting);
+        for (name, setting) in unknown {
+            if !setting.referenced.get() {
+                self.report_unknown_parameter(name, setting);
+            }
         }
-        self.active_defaults();
+
+        self.report_different_defaults();
+        self.report_unknown_programs();
+    }
+
+    fn report_unknown_programs(&self) {
         for service in self.services {
             if service.kind != "inet"
                 && !PROGRAMS.split_whitespace().any(|known| known == service.program)
@@ -66,17 +83,31 @@ impl Site<'_> {
 
     /// Finds the review of a parameter. Each service of `master.cf` adds some that begin with its name.
     fn review(&self, name: &str, value: &str) -> Option<Review> {
-        catalogue::review(name, value).or_else(|| {
-            let services = self.services.iter().map(|service| service.name.as_str());
-            let mut ends = services
-                .filter_map(|service| name.strip_prefix(service))
-                .chain(name.find("_destination_").map(|at| &name[at..]))
-                .chain(name.ends_with("_time_limit").then_some("_time_limit"));
-            ends.find_map(|end| catalogue::review(&format!("SERVICE{end}"), value))
-        })
+        if let Some(review) = catalogue::review(name, value) {
+            return Some(review);
+        }
+
+        let mut suffixes = Vec::new();
+        for service in self.services {
+            suffixes.extend(name.strip_prefix(service.name.as_str()));
+        }
+        if let Some(start) = name.find("_destination_") {
+            suffixes.push(&name[start..]);
+        }
+        if name.ends_with("_time_limit") {
+            suffixes.push("_time_limit");
+        }
+        suffixes.iter().find_map(|suffix| catalogue::review(&format!("SERVICE{suffix}"), value))
     }
 
-    fn leftover(&self, service: Option<&Service>, name: &str, setting: &Setting, review: Review) {
+    /// Reports an unread setting, unless it only repeats the value that would apply without it.
+    fn report_leftover(
+        &self,
+        service: Option<&Service>,
+        name: &str,
+        setting: &Setting,
+        review: Review,
+    ) {
         let parameters = service.map_or(self.main, |service| self.main.with(&service.overrides));
         // Some values have macros of their own, which must not be expanded.
         parameters.mark_references(&setting.value);
@@ -93,39 +124,49 @@ impl Site<'_> {
         {
             return;
         }
+
         let what = format!("{name} was not translated");
-        let note = |advice: &str| self.report.note(&setting.origin, &what, advice);
-        let attention = |advice: &str| self.report.attention(&setting.origin, &what, advice);
+        let origin = &setting.origin;
+        if self.is_idle(service, name, setting) {
+            self.report.note(origin, &what, "It affects no mail that ppswitch handles.");
+            return;
+        }
         match review.class {
-            _ if self.is_idle(service, name, setting) => {
-                note("It affects no mail that ppswitch handles.")
-            }
             Class::Translated if service.is_some() && !name.ends_with("_mandatory_protocols") => {
-                attention(
-                    "The value of main.cf applies to all services. Check whether this one needs its own.",
-                )
+                let advice = "The value of main.cf applies to all services. Check whether this one needs its own.";
+                self.report.attention(origin, &what, advice);
             }
-            Class::Translated | Class::Harmless => note(review.text),
-            Class::Different => note(&format!("See \"{}\" under {DIFFERENCES}.", review.text)),
+            Class::Translated | Class::Harmless => self.report.note(origin, &what, review.text),
+            Class::Different => {
+                let advice = format!("See \"{}\" under {DIFFERENCES}.", review.text);
+                self.report.note(origin, &what, &advice);
+            }
             Class::Attention => match self.lack_of_effect(name, parameters) {
-                Some(reason) => note(&format!("It has no effect, because {reason}.")),
-                None => attention(review.text),
+                Some(reason) => {
+                    self.report.note(origin, &what, &format!("It has no effect, because {reason}."))
+                }
+                None => self.report.attention(origin, &what, review.text),
             },
         }
     }
 
+    /// Whether the policy has a transport for a delivery agent.
+    fn is_used(&self, agent: &Service) -> bool {
+        self.transports.keys().any(|key| key.split('/').next() == Some(agent.name.as_str()))
+    }
+
     /// Whether a setting is one for a program that gets no mail, or that ignores it.
     fn is_idle(&self, service: Option<&Service>, name: &str, setting: &Setting) -> bool {
-        let is_used = |service: &Service| {
-            self.transports.keys().any(|key| key.split('/').next() == Some(service.name.as_str()))
-        };
         let Some(service) = service else {
             return name.starts_with("lmtp_")
-                && !self.services.iter().any(|it| it.program == "lmtp" && is_used(it));
+                && !self
+                    .services
+                    .iter()
+                    .any(|agent| agent.program == "lmtp" && self.is_used(agent));
         };
         match service.program.as_str() {
-            "smtp" => !is_used(service) || name.starts_with("lmtp_"),
-            "lmtp" => !is_used(service) || name.starts_with("smtp_"),
+            "smtp" => !self.is_used(service) || name.starts_with("lmtp_"),
+            "lmtp" => !self.is_used(service) || name.starts_with("smtp_"),
             "smtpd" => name.starts_with("smtp_") || name == "non_smtpd_milters",
             "pickup" => true,
             // The SMTP server has applied its lower limit already.
@@ -138,7 +179,7 @@ impl Site<'_> {
     }
 
     /// Names the differences that concern parameters which no line sets.
-    fn active_defaults(&self) {
+    fn report_different_defaults(&self) {
         let active = catalogue::entries()
             .filter(|(name, review)| review.class == Class::Different && !self.main.is_set(name));
         let subjects: BTreeSet<_> = active.map(|(_, review)| review.text).collect();
@@ -149,7 +190,7 @@ impl Site<'_> {
         self.report.note(&Origin::new("main.cf", 0), &what, &format!("See {DIFFERENCES}."));
     }
 
-    fn unknown(&self, name: &str, setting: &Setting) {
+    fn report_unknown_parameter(&self, name: &str, setting: &Setting) {
         if self.main.has_word("smtpd_restriction_classes", name) {
             let what = format!("the restriction class {name} is not used");
             return self.report.note(&setting.origin, &what, "It was left out.");

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use super::{
     output::{Kind, block, quoted},
     site::{Classes, Relaying, Role, Site, cite},
-    tables::missing,
+    tables::describe_missing,
 };
 use crate::read::{
     cidr,
@@ -22,6 +22,8 @@ const PREFIX_BITS_MIN: u8 = 7;
 const SUSPECT_BITS: u8 = 16;
 /// Maximum length of a list that is written on one line.
 const LINE_BYTES_MAX: usize = 100;
+/// The prefix length of `::ffff:0:0/96`, the IPv4-mapped addresses.
+const IPV4_MAPPED_BITS: u8 = 96;
 
 /// The way in which a name in a list matches subdomains.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,7 +45,8 @@ enum Member {
 impl Member {
     /// Whether another item matches everything that this one does.
     fn is_within(&self, other: &Self) -> bool {
-        let (Self::Text(own), Self::Text(other)) = (self, other) else { return false };
+        let Self::Text(own) = self else { return false };
+        let Self::Text(other) = other else { return false };
         match (cidr::network(own), cidr::network(other)) {
             (Some(own), Some(other)) => other.contains(&own),
             _ => own == other || other.strip_prefix('*').is_some_and(|end| own.ends_with(end)),
@@ -63,17 +66,15 @@ impl Site<'_> {
     }
 
     /// Defines a list for each address class.
-    pub(super) fn address_classes(&mut self) {
+    pub(super) fn define_address_classes(&mut self) {
         // The domain lists may refer to these tables.
-        self.tables_of(self.main, "virtual_alias_maps", Role::VirtualAliases);
-        let relay = self.subdomains("relay_domains");
-        let [local, virtual_alias, virtual_mailbox, relay] = [
-            ("mydestination", Subdomains::Never),
-            ("virtual_alias_domains", Subdomains::Never),
-            ("virtual_mailbox_domains", Subdomains::Never),
-            ("relay_domains", relay),
-        ]
-        .map(|(name, subdomains)| self.list(self.main, Kind::Domains, name, subdomains));
+        self.translate_tables(self.main, "virtual_alias_maps", Role::VirtualAliases);
+        let relay_subdomains = self.subdomains("relay_domains");
+        let local = self.domain_list("mydestination", Subdomains::Never);
+        let virtual_alias = self.domain_list("virtual_alias_domains", Subdomains::Never);
+        let virtual_mailbox = self.domain_list("virtual_mailbox_domains", Subdomains::Never);
+        let relay = self.domain_list("relay_domains", relay_subdomains);
+
         let members = [&local, &virtual_alias, &virtual_mailbox, &relay].into_iter().flatten();
         let members: Vec<_> = members.collect();
         let all = if members.len() > 1 {
@@ -86,17 +87,21 @@ impl Site<'_> {
         self.classes = Classes { local, virtual_alias, virtual_mailbox, relay, all };
     }
 
+    fn domain_list(&mut self, name: &str, subdomains: Subdomains) -> Option<String> {
+        self.define_list(self.main, Kind::Domains, name, subdomains)
+    }
+
     /// Returns a reference to the list of trusted clients, unless there are none.
     pub(super) fn mynetworks(&mut self, parameters: Parameters<'_>) -> Option<String> {
         if parameters.is_set("mynetworks") {
-            parameters.text("mynetworks_style");
-            return self.hosts(parameters, "mynetworks");
+            parameters.mark_translated("mynetworks_style");
+            return self.host_list(parameters, "mynetworks");
         }
+
         let style = parameters.text("mynetworks_style");
-        let is_loopback = |word: &String| {
-            matches!(word.as_str(), "loopback-only" | "localhost" | "127.0.0.1" | "[::1]" | "::1")
-        };
-        if style != "host" && self.main.words("inet_interfaces").iter().all(is_loopback) {
+        if style != "host"
+            && self.main.words("inet_interfaces").iter().all(|word| is_loopback(word))
+        {
             let comment = "mynetworks (default): the networks of inet_interfaces";
             let name =
                 self.out.define(Kind::Hosts, "mynetworks", comment, r#" "127.0.0.0/8" "::1""#);
@@ -108,43 +113,43 @@ impl Site<'_> {
                           Add the networks that `postconf mynetworks` prints to the list mynetworks.";
             self.report.attention(&parameters.origin("mynetworks_style"), what, advice);
         }
-        let (comment, body) =
-            ("mynetworks (default): the machine itself", r#" "127.0.0.1" "::1" "@[]""#);
+        let comment = "mynetworks (default): the machine itself";
+        let body = r#" "127.0.0.1" "::1" "@[]""#;
         Some(format!("+{}", self.out.define(Kind::Hosts, "mynetworks", comment, body)))
     }
 
-    pub(super) fn hosts(&mut self, parameters: Parameters<'_>, name: &str) -> Option<String> {
-        self.list(parameters, Kind::Hosts, name, self.subdomains(name))
+    pub(super) fn host_list(&mut self, parameters: Parameters<'_>, name: &str) -> Option<String> {
+        self.define_list(parameters, Kind::Hosts, name, self.subdomains(name))
     }
 
     pub(super) fn local_parts(&mut self, name: &str) -> Option<String> {
-        self.list(self.main, Kind::LocalParts, name, Subdomains::Never)
+        self.define_list(self.main, Kind::LocalParts, name, Subdomains::Never)
     }
 
     /// Whether a network is too wide to be that of one site.
     fn admits_strangers(&self, net: IpNet) -> bool {
-        let is_private = |address| match address {
-            IpAddr::V4(address) => address.is_private() || address.is_loopback(),
-            IpAddr::V6(address) => address.is_unique_local() || address.is_unicast_link_local(),
-        };
         let is_public = !is_private(net.network()) || !is_private(net.broadcast());
-        let is_open = !matches!(self.corrections.relaying, Relaying::AsConfigured);
-        is_public && net.prefix_len() < if is_open { SUSPECT_BITS } else { PREFIX_BITS_MIN }
+        let prefix_bits_min = match self.corrections.relaying {
+            Relaying::AsConfigured => PREFIX_BITS_MIN,
+            _ => SUSPECT_BITS,
+        };
+        is_public && net.prefix_len() < prefix_bits_min
     }
 
     fn subdomains(&self, feature: &str) -> Subdomains {
         if self.matches_subdomains(feature) { Subdomains::Bare } else { Subdomains::Dotted }
     }
 
-    /// Defines a list with the name of a parameter, and returns `+NAME`. `None`: it matches nothing.
-    fn list(
+    /// Defines a list with the name of a parameter. Returns `+NAME`, unless it matches nothing.
+    fn define_list(
         &mut self,
         parameters: Parameters<'_>,
         kind: Kind,
         name: &str,
         subdomains: Subdomains,
     ) -> Option<String> {
-        let (text, origin) = (parameters.text(name), parameters.origin(name));
+        let text = parameters.text(name);
+        let origin = parameters.origin(name);
         let mut members: Vec<(bool, Member)> = Vec::new();
         let items = list::items(&text, &origin, self.directory, self.report);
         let has_exceptions = items.iter().any(|item| item.negated);
@@ -166,24 +171,13 @@ impl Site<'_> {
                 }
             }
         }
+
         // In a policy, a list that ends with an exception contains everything else.
         while members.pop_if(|(negated, _)| *negated).is_some() {}
         if members.is_empty() {
             return None;
         }
-        let signed = |negated: bool, text: &str| {
-            quoted(&format!("{}{text}", if negated { "!" } else { "" }))
-        };
-        let short = members.iter().map(|(negated, member)| match member {
-            Member::Text(text) => Some(format!(" {}", signed(*negated, text))),
-            Member::Table(..) => None,
-        });
-        let long = members.iter().map(|(negated, member)| match member {
-            Member::Text(text) => format!("item {}", signed(*negated, text)),
-            Member::Table(table, options) => format!("table {}{options}", signed(*negated, table)),
-        });
-        let short = short.collect::<Option<String>>().filter(|line| line.len() <= LINE_BYTES_MAX);
-        let body = short.unwrap_or_else(|| block(&long.collect::<Vec<_>>()));
+        let body = members_on_one_line(&members).unwrap_or_else(|| members_in_block(&members));
         Some(format!("+{}", self.out.define(kind, name, &cite(parameters, name), &body)))
     }
 
@@ -195,11 +189,15 @@ impl Site<'_> {
         subdomains: Subdomains,
     ) -> Option<Member> {
         let role = if kind == Kind::Hosts { Role::Hosts } else { Role::Members };
-        let table = self.table(&item.text, role, name, &item.origin);
-        let report = |error| {
-            self.report.blocker(&item.origin, &missing(name, &item.text, &error), error.advice())
+        let table = match self.translate_table(&item.text, role, name, &item.origin) {
+            Ok(table) => table,
+            Err(error) => {
+                let what = describe_missing(name, &item.text, &error);
+                self.report.blocker(&item.origin, &what, error.advice());
+                return None;
+            }
         };
-        let table = table.map_err(report).ok()?;
+
         let is_cidr = type_and_name(&item.text).0 == "cidr";
         let options = match (kind, subdomains) {
             (_, Subdomains::Never) => "",
@@ -212,6 +210,7 @@ impl Site<'_> {
         Some(Member::Table(table, options))
     }
 
+    /// Translates an item that is a name or a network. An unusable one is reported and left out.
     fn text_members(
         &self,
         item: &Item,
@@ -220,7 +219,9 @@ impl Site<'_> {
         subdomains: Subdomains,
     ) -> Vec<Member> {
         let text = item.text.to_lowercase();
-        if let Some(net) = cidr::network(&text).filter(|_| kind == Kind::Hosts) {
+        if kind == Kind::Hosts
+            && let Some(net) = cidr::network(&text)
+        {
             if name == "mynetworks" && !item.negated && self.admits_strangers(net) {
                 let what =
                     format!("mynetworks contains {text}, which lets a part of the Internet relay");
@@ -231,8 +232,7 @@ impl Site<'_> {
                 );
                 return Vec::new();
             }
-            if matches!(net, IpNet::V6(net) if net.prefix_len() >= 96 && net.addr().to_ipv4_mapped().is_some())
-            {
+            if is_ipv4_mapped(net) {
                 let what = format!("{name}: Postfix never matches {text}");
                 self.report.note(
                     &item.origin,
@@ -241,46 +241,96 @@ impl Site<'_> {
                 );
                 return Vec::new();
             }
-            return vec![Member::Text(cidr::shown(net))];
+            return vec![Member::Text(cidr::to_text(net))];
         }
+
         let is_literal = kind == Kind::Domains && text.starts_with('[') && text.ends_with(']');
-        let is_name = |c: char| c.is_alphanumeric() || matches!(c, '.' | '-' | '_');
+        let is_name = text.chars().all(|c| c.is_alphanumeric() || matches!(c, '.' | '-' | '_'));
         let is_number = kind == Kind::Hosts && !text.contains(char::is_alphabetic);
-        if text.is_empty() || is_number || !is_literal && !text.chars().all(is_name) {
-            if kind == Kind::Domains {
-                let what = format!("{name}: Postfix never matches {text:?}, which is not a domain");
-                self.report.note(&item.origin, &what, "It was left out.");
-                return Vec::new();
-            }
-            let expected = if kind == Kind::Hosts {
-                "a name, or a network whose host bits are zero"
-            } else {
-                "a name"
-            };
-            let what = format!("{name}: expected {expected}, found {text:?}");
-            let advice = "Correct it, and import again.";
-            // Without an exception, the list would contain more than it should.
-            if item.negated {
-                self.report.blocker(&item.origin, &what, advice);
-            } else {
-                self.report.attention(&item.origin, &what, advice);
-            }
+        if text.is_empty() || is_number || !is_literal && !is_name {
+            self.report_invalid_item(item, kind, name, &text);
             return Vec::new();
         }
-        match (text.starts_with('.'), subdomains) {
-            (true, Subdomains::Dotted) => vec![Member::Text(format!("*{text}"))],
-            (true, _) => {
-                let what = format!("{name}: Postfix never matches {text}");
-                let advice =
-                    format!("It was left out. For its subdomains, add \"*{text}\" to the list.");
-                self.report.note(&item.origin, &what, &advice);
-                Vec::new()
+
+        if text.starts_with('.') {
+            if subdomains == Subdomains::Dotted {
+                return vec![Member::Text(format!("*{text}"))];
             }
-            (false, Subdomains::Bare) if !is_literal => {
-                let below = Member::Text(format!("*.{text}"));
-                vec![Member::Text(text), below]
-            }
-            (false, _) => vec![Member::Text(text)],
+            let what = format!("{name}: Postfix never matches {text}");
+            let advice =
+                format!("It was left out. For its subdomains, add \"*{text}\" to the list.");
+            self.report.note(&item.origin, &what, &advice);
+            return Vec::new();
+        }
+        if subdomains == Subdomains::Bare && !is_literal {
+            let wildcard = Member::Text(format!("*.{text}"));
+            return vec![Member::Text(text), wildcard];
+        }
+        vec![Member::Text(text)]
+    }
+
+    fn report_invalid_item(&self, item: &Item, kind: Kind, name: &str, text: &str) {
+        if kind == Kind::Domains {
+            let what = format!("{name}: Postfix never matches {text:?}, which is not a domain");
+            self.report.note(&item.origin, &what, "It was left out.");
+            return;
+        }
+        let expected = if kind == Kind::Hosts {
+            "a name, or a network whose host bits are zero"
+        } else {
+            "a name"
+        };
+        let what = format!("{name}: expected {expected}, found {text:?}");
+        let advice = "Correct it, and import again.";
+        // Without an exception, the list would contain more than it should.
+        if item.negated {
+            self.report.blocker(&item.origin, &what, advice);
+        } else {
+            self.report.attention(&item.origin, &what, advice);
         }
     }
+}
+
+/// Writes the members as arguments, unless one is a table or the line would be too long.
+fn members_on_one_line(members: &[(bool, Member)]) -> Option<String> {
+    let mut line = String::new();
+    for (negated, member) in members {
+        let Member::Text(text) = member else { return None };
+        line.push(' ');
+        line.push_str(&quoted_item(*negated, text));
+    }
+    if line.len() <= LINE_BYTES_MAX { Some(line) } else { None }
+}
+
+fn members_in_block(members: &[(bool, Member)]) -> String {
+    let mut statements = Vec::new();
+    for (negated, member) in members {
+        statements.push(match member {
+            Member::Text(text) => format!("item {}", quoted_item(*negated, text)),
+            Member::Table(table, options) => {
+                format!("table {}{options}", quoted_item(*negated, table))
+            }
+        });
+    }
+    block(&statements)
+}
+
+fn quoted_item(negated: bool, text: &str) -> String {
+    if negated { quoted(&format!("!{text}")) } else { quoted(text) }
+}
+
+fn is_loopback(interface: &str) -> bool {
+    matches!(interface, "loopback-only" | "localhost" | "127.0.0.1" | "[::1]" | "::1")
+}
+
+fn is_private(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => address.is_private() || address.is_loopback(),
+        IpAddr::V6(address) => address.is_unique_local() || address.is_unicast_link_local(),
+    }
+}
+
+fn is_ipv4_mapped(net: IpNet) -> bool {
+    let IpNet::V6(net) = net else { return false };
+    net.prefix_len() >= IPV4_MAPPED_BITS && net.addr().to_ipv4_mapped().is_some()
 }

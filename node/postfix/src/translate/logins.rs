@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     read::{
-        master::{Service, port_number},
+        master::{SUBMISSION_PORT, SUBMISSIONS_PORT, Service, port_number},
         parameters::Parameters,
         source,
     },
@@ -45,20 +45,22 @@ const SIGNS_OF_USERS: [&str; 8] = [
 const USUAL_SOCKET: &str = "/run/saslauthd/mux";
 
 impl Site<'_> {
-    pub(super) fn login_server(&mut self, parameters: Parameters<'_>) {
+    /// Adds the option for the password server of an SMTP server. A policy can have only one.
+    pub(super) fn translate_login_server(&mut self, parameters: Parameters<'_>) {
         let kind = parameters.text("smtpd_sasl_type");
         let path = parameters.text("smtpd_sasl_path");
-        if !parameters.yes("smtpd_sasl_auth_enable") {
+        if !parameters.is_yes("smtpd_sasl_auth_enable") {
             return;
         }
         let origin = parameters.origin("smtpd_sasl_auth_enable");
         let statement = if kind == "dovecot" {
-            let server = self.server(&path, &parameters.origin("smtpd_sasl_path"));
+            let server = self.server_address(&path, &parameters.origin("smtpd_sasl_path"));
             Some(format!("dovecot_auth {}", quoted(&server)))
         } else {
             self.saslauthd(parameters, &path, &origin)
         };
         let Some(statement) = statement else { return };
+
         match &self.login_server {
             None => {
                 self.out.options.push(commented(&cite(parameters, "smtpd_sasl_path"), &statement));
@@ -98,16 +100,7 @@ impl Site<'_> {
 
     /// Whether anything besides `smtpd_sasl_auth_enable` in `main.cf` shows that clients log in.
     fn expects_users(&self) -> bool {
-        let has_setting = |server: &Parameters<'_>| {
-            SIGNS_OF_USERS.iter().any(|name| server.is_set(name))
-                || server.origin("smtpd_sasl_auth_enable").file != "main.cf"
-                    && server.yes("smtpd_sasl_auth_enable")
-        };
-        let is_submission = |service: &Service| {
-            let port = service.name.rsplit(':').next().and_then(port_number);
-            service.kind == "inet" && matches!(port, Some(465 | 587))
-        };
-        self.smtp_servers().iter().any(has_setting)
+        self.smtp_servers().into_iter().any(has_user_settings)
             || self.services.iter().any(is_submission)
             || CYRUS_DATABASES.iter().any(|path| self.directory.has(path))
     }
@@ -117,31 +110,34 @@ impl Site<'_> {
         let own = parameters.text("cyrus_sasl_config_path");
         let realm = parameters.text("smtpd_sasl_local_domain");
         let mut folders = own.split(':').filter(|folder| !folder.is_empty()).chain(CYRUS_FOLDERS);
-        let open =
-            |folder: &str| source::open(self.directory, &format!("{folder}/{name}.conf")).ok();
-        let Some(file) = folders.find_map(open) else {
+        let file = folders
+            .find_map(|folder| source::open(self.directory, &format!("{folder}/{name}.conf")).ok());
+        let Some(file) = file else {
             self.report_unconfigured_cyrus(name, origin);
             return None;
         };
-        let setting = |wanted: &str| {
-            let mut all = file.text.lines().filter_map(|line| line.split_once(':'));
-            all.find(|(key, _)| key.trim().eq_ignore_ascii_case(wanted)).map(|(_, it)| it.trim())
-        };
+
         let origin = &Origin::new(&file.name, 0);
-        let method = setting("pwcheck_method").unwrap_or("auxprop");
+        let method = cyrus_setting(&file.text, "pwcheck_method").unwrap_or("auxprop");
         if method != "saslauthd" {
             let what = format!("pwcheck_method is {method}, but ppswitch can ask only saslauthd");
             let advice = "Nobody can log in until you add `saslauthd`, `dovecot_auth` or the table users/passwd.";
             self.report.attention(origin, &what, advice);
             return None;
         }
-        let mechanisms = setting("mech_list").unwrap_or_default().to_ascii_uppercase();
-        for other in mechanisms.split_whitespace().filter(|it| !matches!(*it, "PLAIN" | "LOGIN")) {
+
+        let mechanisms =
+            cyrus_setting(&file.text, "mech_list").unwrap_or_default().to_ascii_uppercase();
+        for other in
+            mechanisms.split_whitespace().filter(|name| !matches!(*name, "PLAIN" | "LOGIN"))
+        {
             let what = format!("the mechanism {other} is not offered any more");
             self.report.attention(origin, &what, "Check that all clients can use PLAIN or LOGIN.");
         }
-        let socket =
-            setting("saslauthd_path").filter(|it| it.starts_with('/')).unwrap_or(USUAL_SOCKET);
+
+        let socket = cyrus_setting(&file.text, "saslauthd_path")
+            .filter(|path| path.starts_with('/'))
+            .unwrap_or(USUAL_SOCKET);
         let what = format!("passwords are checked by saslauthd at {socket}");
         let advice = "Run it there on each node, outside the chroot of Postfix, and let ppswd use its socket.";
         self.report.note(origin, &what, advice);
@@ -150,11 +146,8 @@ impl Site<'_> {
         if realm.is_empty() {
             return Some(statement);
         }
-        let lists = ["client", "helo", "sender", "relay", "recipient"];
-        let has_access_table = |list: &&str| {
-            parameters.has_word(&format!("smtpd_{list}_restrictions"), "check_sasl_access")
-        };
-        if parameters.is_set("smtpd_sender_login_maps") || lists.iter().any(has_access_table) {
+
+        if parameters.is_set("smtpd_sender_login_maps") || checks_sasl_access(parameters) {
             let what = format!("the names of users no longer end with @{realm}");
             let origin = parameters.origin("smtpd_sasl_local_domain");
             self.report.attention(
@@ -165,4 +158,32 @@ impl Site<'_> {
         }
         Some(format!("{statement}\nsaslauthd_realm {}", quoted(&realm)))
     }
+}
+
+/// Whether a server has one of the [`SIGNS_OF_USERS`], or turns on logins in `master.cf`.
+fn has_user_settings(server: Parameters<'_>) -> bool {
+    if SIGNS_OF_USERS.iter().any(|name| server.is_set(name)) {
+        return true;
+    }
+    let name = "smtpd_sasl_auth_enable";
+    server.origin(name).file != "main.cf" && server.is_yes(name)
+}
+
+fn is_submission(service: &Service) -> bool {
+    let (_, port) = service.host_and_port();
+    service.kind == "inet" && matches!(port_number(port), Some(SUBMISSION_PORT | SUBMISSIONS_PORT))
+}
+
+fn checks_sasl_access(server: Parameters<'_>) -> bool {
+    let lists = ["client", "helo", "sender", "relay", "recipient"];
+    lists
+        .iter()
+        .any(|list| server.has_word(&format!("smtpd_{list}_restrictions"), "check_sasl_access"))
+}
+
+/// Finds a line `name: value` in a configuration file of Cyrus SASL, and returns the value.
+fn cyrus_setting<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    let mut settings = text.lines().filter_map(|line| line.split_once(':'));
+    let (_, value) = settings.find(|(key, _)| key.trim().eq_ignore_ascii_case(name))?;
+    Some(value.trim())
 }

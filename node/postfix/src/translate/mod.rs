@@ -52,37 +52,39 @@ use crate::{
     report::{Origin, Report},
 };
 
+/// Translates a configuration once. Fails only if `main.cf` cannot be read.
 pub(crate) fn translate(
     directory: &Tree<'_>,
     choices: Choices<'_>,
     corrections: &Corrections,
     report: &Report,
 ) -> Result<Output, Unreadable> {
-    let settings = Settings::of_main_cf(&source::open(directory, "main.cf")?.text, report);
+    let settings = Settings::from_main_cf(&source::open(directory, "main.cf")?.text, report);
     let master_cf = source::open(directory, "master.cf");
     if let Err(error) = &master_cf {
-        let (origin, what) = (Origin::new("master.cf", 0), error.to_string());
+        let origin = Origin::new("master.cf", 0);
         if error.source.kind() == ErrorKind::NotFound {
             let advice = "The services of a new installation are assumed. \
                           If yours differ, copy the file into the directory, and import again.";
             report.note(&origin, "there is no master.cf", advice);
         } else {
-            report.blocker(&origin, &what, "Make it readable, and import again.");
+            report.blocker(&origin, &error.to_string(), "Make it readable, and import again.");
         }
     }
     let text = master_cf.as_ref().map_or(master::STOCK, |file| file.text.as_str());
     let services = master::services("master.cf", text, report);
+
     let main = Parameters::new(&settings, report);
     let mut site =
         Site::new(main, &services, master_cf.is_ok(), directory, choices, corrections, report);
-    site.options();
-    site.dropped_fields();
-    site.address_classes();
-    site.srs();
-    site.rewriting();
-    site.routers();
-    site.services();
-    site.tables_of_keys();
-    site.leftovers(&settings);
+    site.translate_options();
+    site.translate_dropped_fields();
+    site.define_address_classes();
+    site.translate_srs();
+    site.translate_rewriting();
+    site.translate_routing();
+    site.translate_services();
+    site.write_key_tables();
+    site.report_leftovers(&settings);
     Ok(site.out)
 }

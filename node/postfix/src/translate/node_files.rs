@@ -1,7 +1,7 @@
 //! Collects the files that stay outside the policy, and that each node reads itself.
 
-use super::{output::unused, site::Site};
-use crate::{read::source::last_name, report::Origin};
+use super::{output::unused_name, site::Site};
+use crate::{read::source::base_name, report::Origin};
 
 const ADVICE: &str = "Put the file there on each node, readable only by ppswd.";
 
@@ -11,7 +11,7 @@ impl Site<'_> {
         if !self.directory.is_original()
             && let Ok((_, content)) = self.directory.read(path)
         {
-            return self.new_node_file(parameter, origin, last_name(path), content);
+            return self.new_node_file(parameter, origin, base_name(path), content);
         }
         self.report.note(origin, &format!("{parameter} is read from {path}"), ADVICE);
         self.report.need(&format!("The file {path}, for {parameter}."));
@@ -27,7 +27,7 @@ impl Site<'_> {
         content: Vec<u8>,
     ) -> String {
         let files = &mut self.out.node_files;
-        let name = unused(name, "", |name| files.get(name).is_some_and(|old| *old != content));
+        let name = unused_name(name, "", |name| files.get(name).is_some_and(|old| *old != content));
         let path = format!("{}/{name}", self.choices.node_directory.trim_end_matches('/'));
         files.insert(name, content);
         let advice = format!("{ADVICE} --node-files chooses the directory.");

@@ -14,14 +14,25 @@ const INTERVAL_MAX: u64 = 86_400;
 const SESSIONS_UNLIMITED: u64 = 10_000;
 
 impl Site<'_> {
-    pub(super) fn option(&mut self, parameter: &str, statement: &str) {
+    /// Adds a global option with a comment that cites its parameter, unless it is there already.
+    pub(super) fn add_option(&mut self, parameter: &str, statement: &str) {
         let statement = commented(&cite(self.main, parameter), statement);
         if !self.out.options.contains(&statement) {
             self.out.options.push(statement);
         }
     }
 
-    pub(super) fn options(&mut self) {
+    pub(super) fn translate_options(&mut self) {
+        self.translate_names();
+        self.translate_limits();
+        let literals = "Postfix delivers to addresses such as user@[192.0.2.1].";
+        self.out.options.push(commented(literals, "allow_domain_literals #true"));
+        self.translate_lifetimes();
+        self.translate_soft_bounce();
+        self.review_notify_classes();
+    }
+
+    fn translate_names(&mut self) {
         let main = self.main;
         if !main.is_set("myhostname") {
             let what = "myhostname is not set, so Postfix uses the name of its machine";
@@ -29,37 +40,42 @@ impl Site<'_> {
                 "Add the line that `postconf myhostname` prints to main.cf, and import again.";
             self.report.attention(&main.origin("myhostname"), what, advice);
         }
-        main.text("compatibility_level");
-        main.text("mydomain");
+
+        main.mark_translated("compatibility_level");
+        main.mark_translated("mydomain");
         self.mydestination = main.words("mydestination");
         self.myorigin = self.origin_domain();
-        self.option("myorigin", &format!("qualify_domain {}", quoted(&self.myorigin)));
+        self.add_option("myorigin", &format!("qualify_domain {}", quoted(&self.myorigin)));
         let delimiter = main.text("recipient_delimiter");
         if !delimiter.is_empty() {
-            self.option(
+            self.add_option(
                 "recipient_delimiter",
                 &format!("recipient_delimiter {}", quoted(&delimiter)),
             );
         }
-        self.option(
+    }
+
+    fn translate_limits(&mut self) {
+        let main = self.main;
+        self.add_option(
             "message_size_limit",
             &format!("message_size_limit {}", quoted(&size_limit(main))),
         );
         let name = "smtpd_client_connection_count_limit";
         if main.is_set(name) {
-            let limit = Some(main.number(name)).filter(|limit| *limit > 0);
-            self.option(
-                name,
-                &format!("smtp_accept_max_per_host {}", limit.unwrap_or(SESSIONS_UNLIMITED)),
-            );
+            let limit = match main.number(name) {
+                0 => SESSIONS_UNLIMITED,
+                limit => limit,
+            };
+            self.add_option(name, &format!("smtp_accept_max_per_host {limit}"));
         }
         if let Some(hosts) = self.mynetworks(main) {
-            self.option("mynetworks", &format!("smtp_reserve_hosts {}", quoted(&hosts)));
+            self.add_option("mynetworks", &format!("smtp_reserve_hosts {}", quoted(&hosts)));
         }
-        let literals = "Postfix delivers to addresses such as user@[192.0.2.1].";
-        self.out.options.push(commented(literals, "allow_domain_literals #true"));
-        self.lifetimes();
-        self.soft_bounce();
+    }
+
+    fn review_notify_classes(&self) {
+        let main = self.main;
         for class in ["bounce", "2bounce", "delay"] {
             if main.has_word("notify_classes", class) {
                 let what =
@@ -71,10 +87,10 @@ impl Site<'_> {
         }
     }
 
-    fn soft_bounce(&mut self) {
+    fn translate_soft_bounce(&mut self) {
         let name = "soft_bounce";
-        if self.main.yes(name) {
-            self.option(name, "soft_bounce #true");
+        if self.main.is_yes(name) {
+            self.add_option(name, "soft_bounce #true");
             let what = "with soft_bounce, no mail is refused for good, bounces or expires";
             let advice = "Remove the option from the policy when your tests are over.";
             self.report.note(&self.main.origin(name), what, advice);
@@ -101,11 +117,13 @@ impl Site<'_> {
         }
     }
 
-    fn lifetimes(&mut self) {
+    fn translate_lifetimes(&mut self) {
         let main = self.main;
         let shortest = main.seconds("minimal_backoff_time").clamp(1, INTERVAL_MAX);
         let longest = main.seconds("maximal_backoff_time").clamp(shortest, INTERVAL_MAX);
         let lifetime = main.seconds("maximal_queue_lifetime").max(shortest);
+
+        // The intervals first double (`G`), and are then fixed (`F`).
         let mut steps = Vec::new();
         if shortest < longest && longest < lifetime {
             steps.push(format!("G,{},{},2", duration(longest), duration(shortest)));
@@ -125,7 +143,8 @@ impl Site<'_> {
                 self.out.options.push(commented(comment, &format!("delay_warning \"{never}\"")));
             }
             time => {
-                self.option("delay_warning_time", &format!("delay_warning \"{}\"", duration(time)))
+                let statement = format!("delay_warning \"{}\"", duration(time));
+                self.add_option("delay_warning_time", &statement);
             }
         }
     }

@@ -9,6 +9,9 @@ use crate::report::Origin;
 
 const HEAD: &str = "// Imported from Postfix; see IMPORT.md. docs/reference/policy.md and routing.md describe the language.\n";
 
+/// Maximum length of a name that is derived from a text of the configuration.
+const NAME_CHARS_MAX: usize = 48;
+
 /// The path of a translated table, and the index of an entry in its source.
 pub(crate) type EntryId = (String, usize);
 
@@ -59,6 +62,7 @@ struct Definition {
 /// The lines of a table, each with the index of the entry that it translates.
 pub(super) type TableLines = Vec<(String, Option<usize>)>;
 
+/// The parts of the policy directory that have been translated so far.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     definitions: Vec<Definition>,
@@ -78,23 +82,31 @@ impl Output {
     /// Adds a named statement, and returns its name. Services often share a setting, so an equal
     /// statement is written once. A different one gets a number after its name.
     pub(super) fn define(&mut self, kind: Kind, wanted: &str, comment: &str, body: &str) -> String {
-        let peers = || self.definitions.iter().filter(|old| old.kind.keyword() == kind.keyword());
-        if let Some(old) = peers().find(|old| old.wanted == wanted && old.body == body) {
+        if let Some(old) = self.namespace(kind).find(|old| old.wanted == wanted && old.body == body)
+        {
             return old.name.clone();
         }
-        // The ACL `local` has a meaning of its own.
-        let is_reserved = |name: &str| kind == Kind::Acl && name == "local";
-        let name = unused(&plain(wanted), "", |name| {
-            is_reserved(name) || peers().any(|old| old.name == name)
-        });
+
+        let name = unused_name(&safe_name(wanted), "", |name| self.is_taken(kind, name));
         let [wanted, comment, body] = [wanted, comment, body].map(str::to_owned);
         self.definitions.push(Definition { kind, wanted, name: name.clone(), comment, body });
         name
     }
 
+    /// Returns the definitions whose names must differ from that of a new one of this kind.
+    fn namespace(&self, kind: Kind) -> impl Iterator<Item = &Definition> {
+        self.definitions.iter().filter(move |old| old.kind.keyword() == kind.keyword())
+    }
+
+    fn is_taken(&self, kind: Kind, name: &str) -> bool {
+        // The ACL `local` is reserved for the mail of programs on the nodes.
+        let is_reserved = kind == Kind::Acl && name == "local";
+        is_reserved || self.namespace(kind).any(|old| old.name == name)
+    }
+
     /// Reserves a file for a table, and returns its path.
     pub(super) fn new_table(&mut self, folder: &str, stem: &str, extension: &str) -> String {
-        let path = unused(&format!("{folder}/{}", plain(stem)), extension, |path| {
+        let path = unused_name(&format!("{folder}/{}", safe_name(stem)), extension, |path| {
             path == "tables/addrparams" || self.tables.contains_key(path)
         });
         self.tables.insert(path.clone(), Vec::new());
@@ -116,51 +128,63 @@ impl Output {
     /// Finds the entry that a line of a translated table came from.
     pub(crate) fn entry_at(&self, place: &Origin) -> Option<EntryId> {
         let (path, lines) = self.tables.get_key_value(&place.file)?;
-        Some((path.clone(), lines.get(place.line.checked_sub(1)?)?.1?))
+        let (_, entry_index) = lines.get(place.line.checked_sub(1)?)?;
+        entry_index.map(|index| (path.clone(), index))
     }
 
     pub(crate) fn files(&self) -> BTreeMap<String, Vec<u8>> {
-        let text = |lines: &TableLines| -> String {
-            lines.iter().flat_map(|(line, _)| [line.as_str(), "\n"]).collect()
-        };
-        let tables = self.tables.iter().map(|(path, lines)| (path.clone(), text(lines)));
-        let files = tables.chain([(POLICY.to_owned(), self.policy())]);
-        files.map(|(path, text)| (path, text.into_bytes())).collect()
+        let mut files = BTreeMap::new();
+        for (path, lines) in &self.tables {
+            files.insert(path.clone(), table_text(lines).into_bytes());
+        }
+        files.insert(POLICY.to_owned(), self.policy().into_bytes());
+        files
     }
 
     fn policy(&self) -> String {
-        let wrapped = |name: &str, lines: &[String]| {
-            if lines.is_empty() { String::new() } else { format!("{name}{}", block(lines)) }
-        };
         let sections = [
             self.statements(&[Kind::Hosts, Kind::Domains, Kind::LocalParts]).join("\n"),
             self.options.join("\n"),
             self.personalities.join("\n"),
-            wrapped("filters", &self.statements(&[Kind::Milter, Kind::Spamd])),
+            named_block("filters", &self.statements(&[Kind::Milter, Kind::Spamd])),
             self.statements(&[Kind::Service, Kind::Acl]).join("\n\n"),
-            wrapped("rewrite", &self.rewriting),
+            named_block("rewrite", &self.rewriting),
             self.statements(&[Kind::Rewrite]).join("\n\n"),
-            wrapped(
+            named_block(
                 "routers",
                 &[&self.table_sets[..], &self.filter_routers, &self.routers].concat(),
             ),
-            wrapped("transports", &self.statements(&[Kind::Smtp, Kind::Lmtp, Kind::Pipe])),
-            wrapped("retry", &self.retry),
+            named_block("transports", &self.statements(&[Kind::Smtp, Kind::Lmtp, Kind::Pipe])),
+            named_block("retry", &self.retry),
         ];
-        let sections = sections.iter().filter(|section| !section.is_empty());
-        layout::compact(
-            &sections.fold(HEAD.to_owned(), |text, section| format!("{text}\n{section}\n")),
-        )
+
+        let mut text = HEAD.to_owned();
+        for section in sections.iter().filter(|section| !section.is_empty()) {
+            text.push_str(&format!("\n{section}\n"));
+        }
+        layout::compact(&text)
     }
 
     fn statements(&self, kinds: &[Kind]) -> Vec<String> {
-        let of = |kind: Kind| self.definitions.iter().filter(move |one| one.kind == kind);
-        let statement = |one: &Definition| {
-            let text = format!("{} {}{}", one.kind.keyword(), quoted(&one.name), one.body);
-            commented(&one.comment, &text)
-        };
-        kinds.iter().copied().flat_map(of).map(statement).collect()
+        let mut statements = Vec::new();
+        for kind in kinds {
+            for definition in self.definitions.iter().filter(|other| other.kind == *kind) {
+                let Definition { name, comment, body, .. } = definition;
+                let text = format!("{} {}{body}", kind.keyword(), quoted(name));
+                statements.push(commented(comment, &text));
+            }
+        }
+        statements
     }
+}
+
+/// Writes `name { … }`, or nothing if there are no statements.
+fn named_block(name: &str, statements: &[String]) -> String {
+    if statements.is_empty() { String::new() } else { format!("{name}{}", block(statements)) }
+}
+
+pub(super) fn table_text(lines: &TableLines) -> String {
+    lines.iter().flat_map(|(line, _)| [line.as_str(), "\n"]).collect()
 }
 
 /// Returns the name by which the policy knows a table.
@@ -172,16 +196,19 @@ pub(super) fn table_path(name: &str) -> String {
     if name.contains('/') { name.to_owned() } else { format!("tables/{name}") }
 }
 
-pub(super) fn unused(stem: &str, extension: &str, is_taken: impl Fn(&str) -> bool) -> String {
+/// Returns the first of the names `stem`, `stem_2`, `stem_3`, … that is free with this extension.
+pub(super) fn unused_name(stem: &str, extension: &str, is_taken: impl Fn(&str) -> bool) -> String {
     let numbered = (2..).map(|number: u32| format!("{stem}_{number}{extension}"));
     let mut names = std::iter::once(format!("{stem}{extension}")).chain(numbered);
     names.find(|name| !is_taken(name)).unwrap_or_default()
 }
 
 /// Reduces a text to the characters that every name may have.
-pub(super) fn plain(text: &str) -> String {
-    let keep = |c: char| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' };
-    let name: String = text.to_ascii_lowercase().chars().map(keep).take(48).collect();
+pub(super) fn safe_name(text: &str) -> String {
+    let mut name = String::new();
+    for c in text.to_ascii_lowercase().chars().take(NAME_CHARS_MAX) {
+        name.push(if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' });
+    }
     match name.trim_matches(['_', '-']) {
         "" => "unnamed".to_owned(),
         name => name.to_owned(),
@@ -202,13 +229,21 @@ pub(super) fn literal(text: &str) -> String {
     text.replace('{', "{{").replace('}', "}}")
 }
 
+/// Replaces `${name}`, `$(name)` and `$name` in a text whose braces [`literal`] has doubled.
+pub(super) fn replace_macro(text: &str, name: &str, value: &str) -> String {
+    text.replace(&format!("${{{{{name}}}}}"), value)
+        .replace(&format!("$({name})"), value)
+        .replace(&format!("${name}"), value)
+}
+
 /// Replaces the characters that end a line in KDL, or that it forbids.
 fn printable(text: &str) -> String {
-    let is_odd = |c: char| {
-        c.is_control()
-            || matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
-    };
-    text.replace(is_odd, " ")
+    text.replace(is_unprintable, " ")
+}
+
+fn is_unprintable(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}')
 }
 
 pub(super) fn comment(text: &str) -> String {
@@ -232,12 +267,27 @@ pub(super) fn property(name: &str, value: &str) -> String {
     if value.is_empty() { String::new() } else { format!(" {name}={}", quoted(value)) }
 }
 
+/// Writes the condition that excludes these clients, or nothing if there are none.
+pub(super) fn except_hosts(hosts: Option<&str>) -> String {
+    match hosts {
+        Some(hosts) => property("hosts", &format!("!{hosts}")),
+        None => String::new(),
+    }
+}
+
+/// Writes the rule that accepts these clients.
+pub(super) fn accept_hosts(hosts: &str) -> String {
+    format!("accept{}", property("hosts", hosts))
+}
+
 /// Writes a duration in its largest whole unit.
 pub(super) fn duration(seconds: u64) -> String {
-    let mut units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')].into_iter();
-    let (length, unit) =
-        units.find(|(length, _)| seconds.is_multiple_of(*length)).unwrap_or((1, 's'));
-    format!("{}{unit}", seconds / length)
+    for (length, unit) in [(86_400, 'd'), (3_600, 'h'), (60, 'm')] {
+        if seconds.is_multiple_of(length) {
+            return format!("{}{unit}", seconds / length);
+        }
+    }
+    format!("{seconds}s")
 }
 
 /// Writes a rule that refuses with a reply code, which decides its verb, and a status such as `7.1`.

@@ -6,7 +6,7 @@ use super::{content_filter::skips_aliases, options::size_limit, site::Site};
 use crate::{
     read::{
         cidr,
-        master::{Service, port_number},
+        master::{SMTP_PORT, Service, port_number},
         parameters::Parameters,
         text::words,
     },
@@ -46,16 +46,16 @@ impl<'a> Site<'a> {
     /// Returns the service of `master.cf` that a `transport:nexthop` connects to.
     pub(super) fn own_server(&self, target: &str) -> Option<&'a Service> {
         let (name, hop) = target.split_once(':')?;
-        let agent = self.agent(name).filter(|it| matches!(&*it.program, "smtp" | "lmtp"))?;
+        let agent = self.agent(name).filter(|agent| agent.is_client())?;
         let client = self.main.with(&agent.overrides);
         let hop = hop.trim().trim_start_matches("inet:");
-        let (host, port) = match hop.rsplit_once(':').filter(|_| !hop.ends_with(']')) {
-            Some((host, port)) => (host, port_number(port)?),
-            None => (hop, port_number(&client.text(&format!("{}_tcp_port", agent.program)))?),
+        let (host, port) = match hop.rsplit_once(':') {
+            Some((host, port)) if !hop.ends_with(']') => (host, port_number(port)?),
+            _ => (hop, port_number(&client.text(&format!("{}_tcp_port", agent.program)))?),
         };
-        let all: &'a [Service] = self.services;
-        all.iter().find(|service| {
-            let (bound, own_port) = service.name.rsplit_once(':').unwrap_or(("", &service.name));
+
+        self.services.iter().find(|service| {
+            let (bound, own_port) = service.host_and_port();
             service.kind == "inet"
                 && matches!(&*service.program, "smtpd" | "postscreen")
                 && port_number(own_port) == Some(port)
@@ -86,12 +86,15 @@ impl<'a> Site<'a> {
         let target = self.with_default_hop(target);
         let Some(service) = self.own_server(&target) else { return false };
         let (name, hop) = target.split_once(':').unwrap_or_default();
-        let Some(agent) = self.agent(name).filter(|it| it.program == "smtp") else { return false };
+        let Some(agent) = self.agent(name).filter(|agent| agent.program == "smtp") else {
+            return false;
+        };
+
         let client = self.main.with(&agent.overrides);
         let (host, port) = hop.rsplit_once(':').unwrap_or_default();
         let changes = ["smtp_header_checks", "smtp_body_checks", "smtp_generic_maps"];
         // On port 25, Postfix recognizes itself and bounces the mail.
-        port_number(port).is_some_and(|port| port != 25)
+        port_number(port).is_some_and(|port| port != SMTP_PORT)
             && address_of(host) == Some(LOOPBACK)
             && changes.iter().all(|name| client.peek(name).is_empty())
             && service.program == "smtpd"
@@ -106,10 +109,12 @@ impl<'a> Site<'a> {
             && checks.iter().any(|name| !cleanup.text(name).is_empty());
         let has_milters = !server.has_word("receive_override_options", "no_milters")
             && !server.text("smtpd_milters").is_empty();
-        let skipping = self.smtp_servers().into_iter().filter(|it| skips_aliases(*it)).count();
+        let skipping =
+            self.smtp_servers().into_iter().filter(|other| skips_aliases(*other)).count();
         let loses_aliases = skips_aliases(server) && skipping > 1;
         let needs_tls = server.text("smtpd_tls_security_level") == "encrypt"
-            || server.yes("smtpd_tls_wrappermode");
+            || server.is_yes("smtpd_tls_wrappermode");
+
         !(checks_content || has_milters || loses_aliases || needs_tls)
             && server.text("content_filter").is_empty()
             && server.text("smtpd_proxy_filter").is_empty()

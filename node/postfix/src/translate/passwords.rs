@@ -4,7 +4,7 @@ use super::{output::property, site::Site};
 use crate::{
     read::{
         parameters::Parameters,
-        source,
+        source::{self, Unreadable},
         table::{INDEXED, type_and_name},
         text::{assignment, first_word, logical_lines, unbraced, words},
     },
@@ -14,19 +14,35 @@ use crate::{
 /// The file that the postmaster must write if the passwords cannot be imported.
 const MISSING_FILE: &str = "/etc/ppswd/sasl_passwd";
 
+/// The reason why a table of passwords cannot be imported.
+#[derive(Debug, thiserror::Error)]
+enum PasswordTableError {
+    #[error("a table has no type")]
+    NoType,
+    #[error("only text files, inline: and static: can be imported")]
+    UnsupportedType,
+    #[error("expected entries of the form KEY=USER:PASSWORD")]
+    InlineEntry,
+    #[error(transparent)]
+    File(#[from] Unreadable),
+}
+
 impl Site<'_> {
     /// Returns the options of a transport for its logins.
-    pub(super) fn login(&mut self, parameters: Parameters<'_>, protocol: &str) -> Option<String> {
-        let name = |suffix: &str| format!("{protocol}_{suffix}");
-        if !parameters.yes(&name("sasl_auth_enable")) {
+    pub(super) fn login_options(
+        &mut self,
+        parameters: Parameters<'_>,
+        protocol: &str,
+    ) -> Option<String> {
+        if !parameters.is_yes(&format!("{protocol}_sasl_auth_enable")) {
             return None;
         }
         let mechanism = self.mechanism(parameters, protocol);
-        let maps = name("sasl_password_maps");
+        let maps = format!("{protocol}_sasl_password_maps");
         let path = mechanism.and_then(|_| self.password_file(parameters, &maps));
         let options = property("auth", mechanism.unwrap_or("plain"))
             + &property("auth-credentials-file", path.as_deref().unwrap_or(MISSING_FILE));
-        let by_sender = parameters.yes(&name("sender_dependent_authentication"));
+        let by_sender = parameters.is_yes(&format!("{protocol}_sender_dependent_authentication"));
         Some(options + if by_sender { " auth-by-sender=#true" } else { "" })
     }
 
@@ -35,26 +51,21 @@ impl Site<'_> {
         let security = format!("{protocol}_sasl_tls_security_options");
         let is_chosen = parameters.is_set(&security)
             || parameters.is_set(&format!("{protocol}_sasl_security_options"));
-        let forbids = |option: &String| !option.eq_ignore_ascii_case("noanonymous");
-        if parameters.words(&security).iter().any(forbids) && is_chosen {
+        let options = parameters.words(&security);
+        if is_chosen && options.iter().any(|option| !option.eq_ignore_ascii_case("noanonymous")) {
             let what =
                 format!("{security} excludes PLAIN and LOGIN, which ppswitch uses within TLS");
             let advice = "Mail waits. If they will do, set it to noanonymous, and import again.";
             self.report.attention(&parameters.origin(&security), &what, advice);
             return None;
         }
+
         let name = format!("{protocol}_sasl_mechanism_filter");
         let text = parameters.text(&name).to_ascii_lowercase();
         let filter = words(&text);
-        let allows = |mechanism: &&str| {
-            let first = filter.iter().find(|word| {
-                word.trim_start_matches('!') == *mechanism || word.contains("static:")
-            });
-            first.map_or(filter.is_empty(), |word| !word.starts_with('!'))
-        };
         let has_tokens = filter.iter().any(|word| matches!(*word, "xoauth2" | "oauthbearer"));
-        let found = ["plain", "login"].into_iter().find(allows).filter(|_| !has_tokens);
-        if found.is_none() {
+        let allowed = ["plain", "login"].into_iter().find(|mechanism| allows(&filter, mechanism));
+        if allowed.is_none() || has_tokens {
             let advice = if has_tokens {
                 "Mail waits. Give the transport auth=\"xoauth2\" and a grant (docs/guides/microsoft-365-and-google-workspace.md)."
             } else {
@@ -65,8 +76,9 @@ impl Site<'_> {
                 &format!("{name} = {text} was not translated"),
                 advice,
             );
+            return None;
         }
-        found
+        allowed
     }
 
     /// Joins the tables of passwords, and returns the path of the result on the nodes.
@@ -96,11 +108,11 @@ impl Site<'_> {
     }
 
     /// Returns a table in the format of `auth-credentials-file`.
-    fn passwords(&self, spec: &str, origin: &Origin) -> Result<String, String> {
+    fn passwords(&self, spec: &str, origin: &Origin) -> Result<String, PasswordTableError> {
         let mut file_name = None;
         let text = match type_and_name(spec) {
             // Without a type, the word may be the rest of a password that contains a comma.
-            _ if !spec.contains(':') => return Err("a table has no type".to_owned()),
+            _ if !spec.contains(':') => return Err(PasswordTableError::NoType),
             ("static", pair) => {
                 if self.main.text("relayhost").is_empty()
                     || !self.main.text("transport_maps").is_empty()
@@ -112,26 +124,22 @@ impl Site<'_> {
                 }
                 format!("* {}", unbraced(pair))
             }
-            ("inline", entries) => {
-                let line = |entry| {
-                    assignment(unbraced(entry)).map(|(key, pair)| format!("{key} {pair}\n"))
-                };
-                let lines: Option<String> =
-                    words(unbraced(entries)).into_iter().map(line).collect();
-                lines.ok_or("expected entries of the form KEY=USER:PASSWORD")?
-            }
+            ("inline", entries) => inline_passwords(entries)?,
             (kind, path) if INDEXED.contains(&kind) => {
-                let file = source::open(self.directory, path).map_err(|error| error.to_string())?;
+                let file = source::open(self.directory, path)?;
                 file_name = Some(file.name);
                 file.text
             }
-            _ => return Err("only text files, inline: and static: can be imported".to_owned()),
+            _ => return Err(PasswordTableError::UnsupportedType),
         };
+
         for line in logical_lines(&text).iter().filter(|line| !line.is_comment()) {
-            if first_word(&line.text).1.split_once(':').is_none_or(|(user, _)| user.is_empty()) {
-                let place = file_name
-                    .as_ref()
-                    .map_or_else(|| origin.clone(), |name| Origin::new(name, line.number));
+            let (_, credentials) = first_word(&line.text);
+            if credentials.split_once(':').is_none_or(|(user, _)| user.is_empty()) {
+                let place = match &file_name {
+                    Some(name) => Origin::new(name, line.number),
+                    None => origin.clone(),
+                };
                 let advice =
                     "Mail that needs this entry waits. Correct or remove it, and import again.";
                 self.report.attention(
@@ -143,4 +151,24 @@ impl Site<'_> {
         }
         Ok(text)
     }
+}
+
+/// Whether the words of a `sasl_mechanism_filter` allow a mechanism. The first match decides.
+fn allows(filter: &[&str], mechanism: &str) -> bool {
+    for word in filter {
+        if word.trim_start_matches('!') == mechanism || word.contains("static:") {
+            return !word.starts_with('!');
+        }
+    }
+    filter.is_empty()
+}
+
+/// Turns the entries of an `inline:` table into lines.
+fn inline_passwords(entries: &str) -> Result<String, PasswordTableError> {
+    let mut lines = String::new();
+    for entry in words(unbraced(entries)) {
+        let (key, pair) = assignment(unbraced(entry)).ok_or(PasswordTableError::InlineEntry)?;
+        lines.push_str(&format!("{key} {pair}\n"));
+    }
+    Ok(lines)
 }

@@ -1,7 +1,7 @@
 //! Translates the delivery agents that run a program.
 
 use super::{
-    output::{Kind, literal, property},
+    output::{Kind, literal, property, replace_macro},
     site::Site,
     transports::Target,
 };
@@ -23,36 +23,43 @@ const TEMPORARY_ERRORS: &str = "71 75";
 
 /// Whether a program gets the same message and the same arguments as from Postfix.
 fn is_exact(attributes: &[String], command: &[String]) -> bool {
-    let is_plain = |word: &String| word.starts_with("user=") || word == "flags=";
-    let has_macro =
-        |word: &String| word.contains('$') && word != "${recipient}" && word != "$recipient";
-    attributes.iter().all(is_plain) && !command.iter().any(has_macro)
+    let has_plain_attributes =
+        attributes.iter().all(|word| word.starts_with("user=") || word == "flags=");
+    let has_other_macros = command.iter().any(|word| word.contains('$') && !is_recipient(word));
+    has_plain_attributes && !has_other_macros
+}
+
+fn is_recipient(word: &str) -> bool {
+    word == "${recipient}" || word == "$recipient"
 }
 
 /// Whether an argument begins with the recipient where the program still expects options.
 fn may_take_recipient_for_option(command: &[String]) -> bool {
     let mut options = command.iter().take_while(|word| *word != "--");
-    options.any(|word| word == "${recipient}" || word == "$recipient")
+    options.any(|word| is_recipient(word))
+}
+
+/// Replaces the macros in a word of a command by placeholders, and quotes the word if necessary.
+fn translate_word(word: &str, hop: &str) -> String {
+    let hop = literal(hop);
+    let mut text = literal(word.strip_prefix("argv=").unwrap_or(word));
+    for (name, placeholder) in MACROS {
+        let value = if name == "nexthop" && !hop.is_empty() { &hop } else { placeholder };
+        text = replace_macro(&text, name, value);
+    }
+    if text.contains([' ', '\'']) { format!("\"{text}\"") } else { text }
 }
 
 impl Site<'_> {
-    pub(super) fn pipe(&mut self, service: &Service, hop: &str) -> Target {
+    /// Defines the transport for a `pipe` service with this next hop, which may be empty.
+    pub(super) fn define_pipe(&mut self, service: &Service, hop: &str) -> Target {
         let arguments = &service.arguments;
         let start = arguments.iter().position(|word| word.starts_with("argv="));
         let (attributes, command) = arguments.split_at(start.unwrap_or(arguments.len()));
         let is_exact = is_exact(attributes, command);
-        let word = |word: &String| {
-            let mut text = literal(word.strip_prefix("argv=").unwrap_or(word));
-            for (name, placeholder) in MACROS {
-                let hop = literal(hop);
-                let value = if name == "nexthop" && !hop.is_empty() { &hop } else { placeholder };
-                for form in [format!("${{{{{name}}}}}"), format!("$({name})"), format!("${name}")] {
-                    text = text.replace(&form, value);
-                }
-            }
-            if text.contains([' ', '\'']) { format!("\"{text}\"") } else { text }
-        };
-        let command = command.iter().map(word).collect::<Vec<_>>().join(" ");
+
+        let words: Vec<_> = command.iter().map(|word| translate_word(word, hop)).collect();
+        let command = words.join(" ");
         if !command.starts_with('/') || command.contains('$') {
             let what = format!(
                 "the command of {} has no full path, or a macro without an equivalent",
@@ -63,6 +70,7 @@ impl Site<'_> {
             self.report.attention(&service.origin, &what, advice);
             return Target::unfinished();
         }
+
         let program = command.split(' ').next().unwrap_or_default();
         if is_exact {
             let what = format!("the transport {} runs {program}", service.name);
@@ -88,7 +96,8 @@ impl Site<'_> {
                 "If the program understands `--`, put that before the recipient, and import again.";
             self.report.attention(&service.origin, &what, advice);
         }
-        self.main.text(&format!("{}_destination_recipient_limit", service.name));
+
+        self.main.mark_translated(&format!("{}_destination_recipient_limit", service.name));
         let user = attributes.iter().find_map(|word| word.strip_prefix("user=")?.split(':').next());
         let user = user.unwrap_or_default();
         self.report.need(&format!(

@@ -2,21 +2,21 @@
 
 use super::{
     effects::is_about_absent_certificates,
-    output::{comment, commented, duration, literal, property, refusal},
+    output::{accept_hosts, comment, commented, duration, literal, property, refusal},
     routers::search,
     site::{Role, Site, UNFINISHED, cite},
-    tables::missing,
+    tables::describe_missing,
     tolerance::strict,
 };
 use crate::{
     read::{
         parameters::{Parameters, seconds},
-        text::{assignment, unbraced, words},
+        text::{attribute, unbraced, words},
     },
     report::Origin,
 };
 
-/// The steps of a session. A restriction does nothing before the step that tells what it tests.
+/// The steps of a session. A restriction does nothing until the client has sent what it tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Step {
     Connect,
@@ -95,6 +95,15 @@ const LOGIN_MISMATCHES: [(&str, &str); 4] = [
     ("reject_unauthenticated_sender_login_mismatch", "unauthenticated"),
 ];
 
+/// The default of `smtpd_policy_service_timeout` in seconds, which needs no option in the policy.
+const SERVICE_TIMEOUT_DEFAULT: u64 = 100;
+
+/// Takes the place of an access table that cannot be read.
+pub(super) struct StandIn {
+    /// Defers all mail that reaches it.
+    pub(super) rule: String,
+}
+
 /// A list of restrictions that is being translated.
 #[derive(Clone, Copy)]
 pub(super) struct Context<'c> {
@@ -125,7 +134,11 @@ impl Context<'_> {
 
 impl Site<'_> {
     /// Translates restrictions. The rules may end without a decision.
-    pub(super) fn rules(&mut self, text: &str, context: Context<'_>) -> Vec<String> {
+    pub(super) fn translate_restrictions(
+        &mut self,
+        text: &str,
+        context: Context<'_>,
+    ) -> Vec<String> {
         let mut rules: Vec<String> = Vec::new();
         let mut has_relay_control = false;
         let mut rest = words(text).into_iter().peekable();
@@ -135,6 +148,7 @@ impl Site<'_> {
                 self.report.note(context.origin, &what, "They were left out.");
                 break;
             }
+
             let warns = word.eq_ignore_ascii_case("warn_if_reject");
             if warns {
                 word = rest.next().unwrap_or(word);
@@ -143,11 +157,11 @@ impl Site<'_> {
                 rules.push(comment("Trusted clients that do not wait for replies are not logged."));
                 continue;
             }
-            let is_permit = |word: &str| word.to_ascii_lowercase().starts_with("permit");
+
             // A class that permits ends its caller too, but a list permits at its end anyway.
             let is_last = context.name.starts_with("smtpd_") && rest.clone().all(is_permit);
             if UNSUPPORTED_PERMITS.contains(&word) && is_last {
-                self.without_effect(word, "the list permits the same mail without it", context);
+                self.report_no_effect(word, "the list permits the same mail without it", context);
                 continue;
             }
             has_relay_control |= !warns && word.ends_with("_unauth_destination");
@@ -155,83 +169,87 @@ impl Site<'_> {
                 // Only mail for our own domains gets here, and it permits all of that.
                 word = "permit_auth_destination";
             }
+
             let (name, argument) = if word.contains(':') {
                 (context.implied.to_owned(), word)
             } else {
                 let name = word.to_ascii_lowercase();
-                let takes_one = name.starts_with("check_")
-                    && (name.ends_with("_access") || name.ends_with("_service"))
-                    || name == "sleep"
-                    || DNS_LISTS.iter().any(|list| list.0 == name);
-                let argument = rest.next_if(|_| takes_one).unwrap_or_default();
+                let argument = rest.next_if(|_| takes_argument(&name)).unwrap_or_default();
                 (name, argument)
             };
             if is_about_absent_certificates(&name, context.parameters) {
-                self.without_effect(
+                self.report_no_effect(
                     word,
                     "no client has a certificate that it could match",
                     context,
                 );
                 continue;
             }
-            let translated = self
-                .lookup(&name, argument, context)
-                .or_else(|| self.test(&name, argument, context))
-                .or_else(|| {
-                    self.restriction_class(word, context)
-                        .map(|acl| vec![format!("check action=\"{acl}\"")])
-                })
-                .unwrap_or_else(|| vec![self.unsupported(word, context)]);
-            rules.extend(
-                translated.into_iter().map(|rule| if warns { warning(&rule) } else { rule }),
-            );
+
+            for rule in self.translate_restriction(word, &name, argument, context) {
+                rules.push(if warns { warning(&rule) } else { rule });
+            }
         }
         rules
     }
 
-    /// Translates a restriction that asks a table, a DNS list or a server. `None`: it is another one.
-    fn lookup(&mut self, name: &str, argument: &str, context: Context<'_>) -> Option<Vec<String>> {
-        let Context { parameters, origin, .. } = context;
+    /// Translates the restriction `name`, which the list spells as `word`.
+    fn translate_restriction(
+        &mut self,
+        word: &str,
+        name: &str,
+        argument: &str,
+        context: Context<'_>,
+    ) -> Vec<String> {
+        if let Some(rules) = self.translate_lookup(name, argument, context) {
+            return rules;
+        }
+        if let Some(rules) = self.translate_test(name, argument, context) {
+            return rules;
+        }
+        match self.restriction_class(word, context) {
+            Some(acl) => vec![format!("check action=\"{acl}\"")],
+            None => vec![self.unsupported(word, context)],
+        }
+    }
+
+    /// Translates a restriction that asks a table, a DNS list or a server. Returns `None` for others.
+    fn translate_lookup(
+        &mut self,
+        name: &str,
+        argument: &str,
+        context: Context<'_>,
+    ) -> Option<Vec<String>> {
+        let parameters = context.parameters;
         if let Some((_, mismatch)) = LOGIN_MISMATCHES.iter().find(|known| known.0 == name) {
-            let tables = self.tables_of(parameters, "smtpd_sender_login_maps", Role::Plain);
+            let tables = self.translate_tables(parameters, "smtpd_sender_login_maps", Role::Plain);
             let applies = context.knows(Step::Mail)
-                && parameters.yes("smtpd_sasl_auth_enable")
+                && parameters.is_yes("smtpd_sasl_auth_enable")
                 && !tables.is_empty();
             let rule =
                 format!("check{} mismatch=\"{mismatch}\"", property("sender-logins", &tables));
-            return Some(applies.then_some(rule).into_iter().collect());
+            return Some(if applies { vec![rule] } else { Vec::new() });
         }
         if name == "reject_maps_rbl" {
             let mut rules = Vec::new();
             for list in parameters.words("maps_rbl_domains") {
-                rules.extend(self.lookup("reject_rbl_client", &list, context)?);
+                rules.extend(self.translate_lookup("reject_rbl_client", &list, context)?);
             }
             return Some(rules);
         }
+
         if argument.is_empty() {
             return None;
         }
         if let Some((_, keyword, step)) = ACCESS.iter().find(|known| known.0 == name) {
             if *step > context.step {
-                return Some(self.too_early(name, context));
+                return Some(self.skip_too_early(name, context));
             }
-            let dotted =
-                if self.matches_subdomains("smtpd_access_maps") || name == "check_sasl_access" {
-                    ""
-                } else {
-                    " dotted=#true"
-                };
-            let code = context.code("access_map_reject_code");
-            let role = if context.step < Step::Mail { Role::EarlyAccess } else { Role::Access };
-            let table = self.access_table(argument, role, name, origin);
-            return Some(vec![table.map_or_else(
-                |rule| rule,
-                |table| format!("check{}{dotted}{code}", property(keyword, &table)),
-            )]);
+            return Some(vec![self.access_rule(name, keyword, argument, context)]);
         }
         if let Some((_, subject, step)) = DNS_LISTS.iter().find(|known| known.0 == name) {
             if !context.knows(*step) {
-                return Some(self.too_early(name, context));
+                return Some(self.skip_too_early(name, context));
             }
             let list = property("dnslists", &(literal(argument) + subject));
             if name.starts_with("reject") {
@@ -243,31 +261,52 @@ impl Site<'_> {
             } else {
                 Some(String::new())
             };
-            return Some(
-                destination
-                    .map(|destination| format!("accept{destination}{list}"))
-                    .into_iter()
-                    .collect(),
-            );
+            let rule = destination.map(|destination| format!("accept{destination}{list}"));
+            return Some(Vec::from_iter(rule));
         }
+
         if name != "check_policy_service" {
             return None;
         }
         match self.spf_service(argument) {
-            Some(_) if !context.knows(Step::Mail) => Some(self.too_early(name, context)),
+            Some(_) if !context.knows(Step::Mail) => Some(self.skip_too_early(name, context)),
             Some(service) => Some(vec![self.spf_rule(service)]),
             None => Some(vec![self.policy_service(argument, context)]),
         }
     }
 
-    /// Translates a restriction that tests the session or the envelope. `None`: it is another one.
-    fn test(&mut self, name: &str, argument: &str, context: Context<'_>) -> Option<Vec<String>> {
+    /// Returns the rule that searches the access table `spec` for the restriction `name`.
+    fn access_rule(
+        &mut self,
+        name: &str,
+        keyword: &str,
+        spec: &str,
+        context: Context<'_>,
+    ) -> String {
+        let is_undotted =
+            self.matches_subdomains("smtpd_access_maps") || name == "check_sasl_access";
+        let dotted = if is_undotted { "" } else { " dotted=#true" };
+        let code = context.code("access_map_reject_code");
+        let role = if context.step < Step::Mail { Role::EarlyAccess } else { Role::Access };
+        match self.access_table(spec, role, name, context.origin) {
+            Ok(table) => format!("check{}{dotted}{code}", property(keyword, &table)),
+            Err(stand_in) => stand_in.rule,
+        }
+    }
+
+    /// Translates a restriction that tests the session or the envelope. Returns `None` for others.
+    fn translate_test(
+        &mut self,
+        name: &str,
+        argument: &str,
+        context: Context<'_>,
+    ) -> Option<Vec<String>> {
         let Context { parameters, origin, .. } = context;
         let name =
             if name == "reject_unknown_address" { "reject_unknown_sender_domain" } else { name };
         if let Some((_, code, step)) = BUILT_IN.iter().find(|known| known.0 == name) {
             if !context.knows(*step) {
-                return Some(self.too_early(name, context));
+                return Some(self.skip_too_early(name, context));
             }
             // Postfix does not look up the domains for which it is the final destination.
             let classes =
@@ -281,24 +320,19 @@ impl Site<'_> {
             };
             return Some(vec![format!("check{condition} action=\"{name}\"{}", context.code(code))]);
         }
-        let is_about = |word: &str| name.ends_with(word) && !name.starts_with("permit_mx");
-        if ["_destination", "_recipient", "_recipient_maps", "_relay_domains"]
-            .into_iter()
-            .any(is_about)
-            && !context.knows(Step::Rcpt)
-            || is_about("_sender") && !context.knows(Step::Mail)
-        {
-            return Some(self.too_early(name, context));
+        if step_by_suffix(name).is_some_and(|step| !context.knows(step)) {
+            return Some(self.skip_too_early(name, context));
         }
-        let accept = |hosts: String| format!("accept{}", property("hosts", &hosts));
+
         let rule = match name {
             "permit" => "accept".to_owned(),
             "reject" => refusal(parameters.number("reject_code"), "7.1", "", "Access denied"),
             "defer" => refusal(parameters.number("defer_code"), "3.2", "", "Try again later"),
             "permit_mynetworks" => {
-                return Some(self.mynetworks(parameters).map(accept).into_iter().collect());
+                let hosts = self.mynetworks(parameters);
+                return Some(Vec::from_iter(hosts.as_deref().map(accept_hosts)));
             }
-            "permit_inet_interfaces" => accept("@[]".to_owned()),
+            "permit_inet_interfaces" => accept_hosts("@[]"),
             "permit_sasl_authenticated" => r#"accept authenticated="*""#.to_owned(),
             "permit_tls_all_clientcerts" => {
                 let what = "permit_tls_all_clientcerts trusts the CAs of smtpd_tls_CAfile";
@@ -321,22 +355,8 @@ impl Site<'_> {
             "check_relay_domains" => return Some(self.old_relay_control(context)),
             "reject_unlisted_recipient" | "check_recipient_maps" => self.listed_recipient(),
             "reject_unlisted_sender" => self.listed_sender(parameters),
-            "reject_unverified_recipient" | "reject_unverified_sender" => {
-                self.has_callouts = true;
-                let address = name.trim_start_matches("reject_unverified_");
-                let code = parameters.number(&format!("unverified_{address}_reject_code"));
-                // A site sets this to keep the replies of its inner servers to itself.
-                let reason =
-                    literal(&parameters.text(&format!("unverified_{address}_reject_reason")));
-                let reason = if reason.is_empty() { "{reason}" } else { &reason };
-                let status = if address == "sender" { "1.7" } else { "1.1" };
-                refusal(
-                    code,
-                    status,
-                    &format!(" verify=\"!{address}\" callout=\"\""),
-                    &format!("Undeliverable address: {reason}"),
-                )
-            }
+            "reject_unverified_recipient" => self.callout_rule(parameters, "recipient"),
+            "reject_unverified_sender" => self.callout_rule(parameters, "sender"),
             "reject_unauth_pipelining" => strict("", "sync"),
             "sleep" => format!("warn delay=\"{}\"", duration(argument.parse().ok()?)),
             _ => return None,
@@ -344,12 +364,25 @@ impl Site<'_> {
         Some(vec![rule])
     }
 
-    fn without_effect(&self, word: &str, reason: &str, context: Context<'_>) {
+    /// Returns the rule that asks the next hop about `address`, which is `sender` or `recipient`.
+    fn callout_rule(&mut self, parameters: Parameters<'_>, address: &str) -> String {
+        self.has_callouts = true;
+        let code = parameters.number(&format!("unverified_{address}_reject_code"));
+        // A site sets this to keep the replies of its inner servers to itself.
+        let reason = literal(&parameters.text(&format!("unverified_{address}_reject_reason")));
+        let reason = if reason.is_empty() { "{reason}" } else { &reason };
+        let status = if address == "sender" { "1.7" } else { "1.1" };
+        let conditions = format!(" verify=\"!{address}\" callout=\"\"");
+        refusal(code, status, &conditions, &format!("Undeliverable address: {reason}"))
+    }
+
+    fn report_no_effect(&self, word: &str, reason: &str, context: Context<'_>) {
         let what = format!("{}: {word} has no effect, because {reason}", context.name);
         self.report.note(context.origin, &what, "It was left out.");
     }
 
-    fn too_early(&self, name: &str, context: Context<'_>) -> Vec<String> {
+    /// Reports a restriction that cannot work at the step of its list, and returns no rules.
+    fn skip_too_early(&self, name: &str, context: Context<'_>) -> Vec<String> {
         let what = format!(
             "{}: {name} tests something that is not known at this step of a session",
             context.name
@@ -391,41 +424,44 @@ impl Site<'_> {
         role: Role,
         name: &str,
         origin: &Origin,
-    ) -> Result<String, String> {
-        let table = self.table(spec, role, name, origin);
-        table.inspect(|table| self.labels.add_search(table)).map_err(|error| {
-            let what = missing(name, spec, &error);
-            self.report.attention(
-                origin,
-                &what,
-                &format!("Mail that reaches it is deferred. {}", error.advice()),
-            );
-            unfinished(&what)
-        })
+    ) -> Result<String, StandIn> {
+        match self.translate_table(spec, role, name, origin) {
+            Ok(table) => {
+                self.labels.add_search(&table);
+                Ok(table)
+            }
+            Err(error) => {
+                let what = describe_missing(name, spec, &error);
+                let advice = format!("Mail that reaches it is deferred. {}", error.advice());
+                self.report.attention(origin, &what, &advice);
+                Err(StandIn { rule: unfinished(&what) })
+            }
+        }
     }
 
     fn policy_service(&mut self, argument: &str, context: Context<'_>) -> String {
         self.has_policy_service = true;
         let parameters = context.parameters;
-        let found = words(unbraced(argument));
-        let setting = |name: &str| {
-            let general = parameters.text(&format!("smtpd_policy_service_{name}"));
-            let mut own = found.iter().filter_map(|word| assignment(unbraced(word)));
-            own.find(|(key, _)| *key == name).map_or(general, |(_, value)| value.to_owned())
-        };
-        let server = self.server(found.first().unwrap_or(&""), context.origin);
-        let timeout =
-            seconds(&setting("timeout"), 's').filter(|timeout| *timeout != 100).map(duration);
-        let action =
-            Some(setting("default_action")).filter(|action| !action.starts_with("451 4.3.5"));
-        let options = property("timeout", &timeout.unwrap_or_default())
-            + &property("default-action", &action.unwrap_or_default())
-            + &property("context", &setting("policy_context"));
+        let words = words(unbraced(argument));
+        let server = self.server_address(words.first().unwrap_or(&""), context.origin);
+
+        let mut options = String::new();
+        let timeout = seconds(&service_setting(parameters, &words, "timeout"), 's');
+        if let Some(timeout) = timeout
+            && timeout != SERVICE_TIMEOUT_DEFAULT
+        {
+            options += &property("timeout", &duration(timeout));
+        }
+        let action = service_setting(parameters, &words, "default_action");
+        if !action.starts_with("451 4.3.5") {
+            options += &property("default-action", &action);
+        }
+        options += &property("context", &service_setting(parameters, &words, "policy_context"));
         format!("check{}{options}", property("policy-service", &server))
     }
 
     /// Defines the ACLs that a policy service may name in its answers.
-    pub(super) fn service_answers(&mut self) {
+    pub(super) fn define_service_answers(&mut self) {
         if !self.has_policy_service {
             return;
         }
@@ -454,7 +490,10 @@ impl Site<'_> {
         if let Some(known) = self.restriction_classes.get(name) {
             return known.clone();
         }
-        main.words("smtpd_restriction_classes").iter().find(|class| *class == name)?;
+        if !main.words("smtpd_restriction_classes").iter().any(|class| class == name) {
+            return None;
+        }
+
         // Until it is translated, a class that refers to itself is not known.
         self.restriction_classes.insert(name.to_owned(), None);
         let origin = main.origin(name);
@@ -487,11 +526,11 @@ impl Site<'_> {
 
     /// Defines an ACL whose caller goes on if no rule decides.
     fn open_acl(&mut self, name: &str, comment: &str, text: &str, context: Context<'_>) -> String {
-        let mut rules = self.rules(text, context);
+        let mut rules = self.translate_restrictions(text, context);
         if rules.iter().all(|rule| is_comment(rule)) {
             rules.push(r#"check action="DUNNO""#.to_owned());
         }
-        self.acl(name, comment, &rules)
+        self.define_acl(name, comment, &rules)
     }
 
     /// Returns the conditions for recipients that anybody may send to, if there are any.
@@ -502,11 +541,10 @@ impl Site<'_> {
 
     /// Returns the rules for `reject_unauth_destination`.
     fn relay_control(&self, code: u64) -> Vec<String> {
-        let rule = |conditions: &str| refusal(code, "7.1", conditions, "Relay access denied");
-        let Some(domains) = self.classes.all.clone() else { return vec![rule("")] };
+        let Some(domains) = &self.classes.all else { return vec![relay_refusal(code, "")] };
         vec![
-            rule(&format!(" domains=\"!{domains}\"")),
-            rule(&property("local-parts", &ROUTED.join(" "))),
+            relay_refusal(code, &format!(" domains=\"!{domains}\"")),
+            relay_refusal(code, &property("local-parts", &ROUTED.join(" "))),
         ]
     }
 
@@ -520,7 +558,7 @@ impl Site<'_> {
         }
         let mut rules = Vec::from_iter(self.own_destination().map(|own| format!("accept{own}")));
         let code = context.parameters.number("relay_domains_reject_code");
-        rules.push(refusal(code, "7.1", "", "Relay access denied"));
+        rules.push(relay_refusal(code, ""));
         rules
     }
 
@@ -538,7 +576,9 @@ impl Site<'_> {
             (&self.classes.relay, "unknown_relay_recipient_reject_code"),
         ] {
             let code = self.main.number(name);
-            if let Some(domains) = domains.as_ref().filter(|_| code != 550) {
+            if let Some(domains) = domains
+                && code != 550
+            {
                 let conditions = format!("{} verify=\"!recipient\"", property("domains", domains));
                 rules.push(commented(
                     &cite(self.main, name),
@@ -552,19 +592,56 @@ impl Site<'_> {
         }
         rules.extend([verify, "accept".to_owned()]);
         let comment = "reject_unlisted_recipient: the routers must know the address.";
-        format!("require acl=\"{}\"", self.acl("listed_recipient", comment, &rules))
+        format!("require acl=\"{}\"", self.define_acl("listed_recipient", comment, &rules))
     }
 
+    /// Returns the rule that refuses unknown senders.
     pub(super) fn listed_sender(&mut self, server: Parameters<'_>) -> String {
-        let by_sender = self.tables_of(self.main, "sender_canonical_maps", Role::Plain);
+        let by_sender = self.translate_tables(self.main, "sender_canonical_maps", Role::Plain);
         let tables = format!("{by_sender} {}", self.canonical_recipients);
-        let lookup = Some(tables.trim()).filter(|tables| !tables.is_empty());
-        let lookup = lookup.map(|tables| format!("!{}", search("address", tables, "sender")));
-        let conditions = self.unless_from_account(server)
-            + &property("lookup", &lookup.unwrap_or_default())
-            + " verify=\"!sender\"";
+        let tables = tables.trim();
+
+        let mut conditions = self.unless_from_account(server);
+        if !tables.is_empty() {
+            conditions += &property("lookup", &format!("!{}", search("address", tables, "sender")));
+        }
+        conditions += " verify=\"!sender\"";
         refusal(550, "1.0", &conditions, "Sender address rejected: User unknown")
     }
+}
+
+fn is_permit(word: &str) -> bool {
+    word.to_ascii_lowercase().starts_with("permit")
+}
+
+fn takes_argument(name: &str) -> bool {
+    let is_lookup =
+        name.starts_with("check_") && (name.ends_with("_access") || name.ends_with("_service"));
+    is_lookup || name == "sleep" || DNS_LISTS.iter().any(|(list, ..)| *list == name)
+}
+
+/// Returns the step that a restriction needs, if its name shows that it tests the envelope.
+fn step_by_suffix(name: &str) -> Option<Step> {
+    let recipient_suffixes = ["_destination", "_recipient", "_recipient_maps", "_relay_domains"];
+    if name.starts_with("permit_mx") {
+        None
+    } else if recipient_suffixes.iter().any(|suffix| name.ends_with(suffix)) {
+        Some(Step::Rcpt)
+    } else if name.ends_with("_sender") {
+        Some(Step::Mail)
+    } else {
+        None
+    }
+}
+
+/// Returns a setting from the words in a policy service's braces, or else from its parameter.
+fn service_setting(parameters: Parameters<'_>, words: &[&str], name: &str) -> String {
+    let general = parameters.text(&format!("smtpd_policy_service_{name}"));
+    attribute(words, name).map_or(general, str::to_owned)
+}
+
+fn relay_refusal(code: u64, conditions: &str) -> String {
+    refusal(code, "7.1", conditions, "Relay access denied")
 }
 
 pub(super) fn is_comment(rule: &str) -> bool {

@@ -5,7 +5,7 @@ use super::{
     output::{Kind, block, commented, literal, property, quoted},
     session::Stages,
     site::{Role, Site, cite},
-    tables::missing,
+    tables::describe_missing,
 };
 use crate::read::{parameters::Parameters, table::type_and_name};
 
@@ -25,6 +25,7 @@ const CLASSES: [(&str, &str); 4] = [
 struct Scope {
     sender: bool,
     recipients: bool,
+    /// The kind of client whose header is rewritten, or `None` if the header stays as it is.
     header: Option<Client>,
 }
 
@@ -38,40 +39,49 @@ enum Client {
 impl Scope {
     const RECIPIENTS: Self = Self { sender: false, recipients: true, header: None };
 
-    const fn of_client(header: Option<Client>) -> Self {
+    const fn for_client(header: Option<Client>) -> Self {
         Self { sender: true, recipients: false, header }
     }
 
     /// Returns the flags for those of the selected classes that are in this scope.
     fn flags(self, is_selected: impl Fn(&str) -> bool) -> String {
-        let applies = |(class, _): &(&str, &str)| {
-            is_selected(class)
-                && match *class {
-                    "envelope_sender" => self.sender,
-                    "envelope_recipient" => self.recipients,
-                    _ => self.header.is_some(),
-                }
-        };
-        CLASSES.into_iter().filter(applies).map(|(_, flags)| flags).collect()
+        let mut flags = String::new();
+        for (class, class_flags) in CLASSES {
+            if is_selected(class) && self.contains(class) {
+                flags.push_str(class_flags);
+            }
+        }
+        flags
+    }
+
+    fn contains(self, class: &str) -> bool {
+        match class {
+            "envelope_sender" => self.sender,
+            "envelope_recipient" => self.recipients,
+            _ => self.header.is_some(),
+        }
     }
 }
 
 impl Site<'_> {
     /// Writes the rules for all recipients, and for the mail of clients that are not local.
-    pub(super) fn rewriting(&mut self) {
+    pub(super) fn translate_rewriting(&mut self) {
         let scope = Scope { recipients: true, ..self.remote_scope() };
         self.out.rewriting = self.rewriting_rules(self.main, scope);
         let tables = ["recipient_canonical_maps", "canonical_maps"]
-            .map(|name| self.tables_of(self.main, name, Role::Plain));
+            .map(|name| self.translate_tables(self.main, name, Role::Plain));
         self.canonical_recipients = tables.join(" ").trim().to_owned();
     }
 
     /// Adds the rules that choose how the mail of the clients of an SMTP server is rewritten and
     /// completed.
-    pub(super) fn client_rewriting(&mut self, server: Parameters<'_>, stages: &mut Stages) {
-        if !server.yes("smtpd_sasl_authenticated_header") && server.yes("smtpd_sasl_auth_enable") {
+    pub(super) fn add_client_rewriting(&mut self, server: Parameters<'_>, stages: &mut Stages) {
+        if !server.is_yes("smtpd_sasl_authenticated_header")
+            && server.is_yes("smtpd_sasl_auth_enable")
+        {
             self.hide_users();
         }
+
         let cleanup = self.cleanup_of(server);
         let service = "cleanup_service_name";
         if self.rewriting_rules(cleanup, Scope::RECIPIENTS)
@@ -81,6 +91,7 @@ impl Site<'_> {
             let advice = "The rules of main.cf apply to all recipients. Use a router with `personality` for the others.";
             self.report.attention(&server.origin(service), what, advice);
         }
+
         let remote = self.remote_scope();
         let rules = self.rewriting_rules(cleanup, remote);
         if rules != self.rewriting_rules(self.main, remote) {
@@ -92,15 +103,17 @@ impl Site<'_> {
             );
             stages.add("mail", format!("warn control=\"client-rewriting\" rules=\"{name}\""));
         }
+
         let completes = r#"control="submission" sender-retain=#true"#;
-        if cleanup.yes("always_add_missing_headers") || remote.header.is_some() {
+        if cleanup.is_yes("always_add_missing_headers") || remote.header.is_some() {
             let name =
                 if remote.header.is_some() { REMOTE_DOMAIN } else { "always_add_missing_headers" };
             let comment =
                 format!("{}: adds a missing Date, From or Message-ID.", cite(cleanup, name));
             stages.add("mail", commented(&comment, &format!("warn {completes}")));
         }
-        let rules = block(&self.rewriting_rules(cleanup, Scope::of_client(Some(Client::Local))));
+
+        let rules = block(&self.rewriting_rules(cleanup, Scope::for_client(Some(Client::Local))));
         for condition in self.local_clients(server) {
             let cited = cite(server, LOCAL_CLIENTS);
             let name = self.out.define(Kind::Rewrite, "local_clients", &cited, &rules);
@@ -121,30 +134,30 @@ impl Site<'_> {
         let tables = self.header_tables(parameters, &name);
         self.review_later_checks(parameters, &name, &tables);
         let checks = property("header-checks", &tables);
-        let spared =
-            |name: &str| format!("{name} do not change fields that a DKIM signature covers");
         if !checks.is_empty() {
             self.report.note(
                 &parameters.origin(&name),
-                &spared(&name),
+                &signed_fields_finding(&name),
                 "Postfix breaks the signature.",
             );
         }
+
         let name = format!("{protocol}_generic_maps");
-        let tables = self.tables_of(parameters, &name, Role::Plain);
+        let tables = self.translate_tables(parameters, &name, Role::Plain);
         if tables.is_empty() {
             return checks;
         }
         if self.main.text("smtpd_milters").is_empty() {
             self.report.note(
                 &parameters.origin(&name),
-                &spared(&name),
+                &signed_fields_finding(&name),
                 "Postfix breaks the signature.",
             );
         } else {
             let advice = "If a milter signs mail whose From is in these tables, let ppswitch sign it instead (docs/reference/signing.md).";
-            self.report.attention(&parameters.origin(&name), &spared(&name), advice);
+            self.report.attention(&parameters.origin(&name), &signed_fields_finding(&name), advice);
         }
+
         let rule = format!("map {} repeat=#false{}", quoted(&tables), self.keep_suffix("generic"));
         let name =
             self.out.define(Kind::Rewrite, "generic", &cite(parameters, &name), &block(&[rule]));
@@ -152,7 +165,8 @@ impl Site<'_> {
     }
 
     fn remote_scope(&self) -> Scope {
-        Scope::of_client((!self.main.text(REMOTE_DOMAIN).is_empty()).then_some(Client::Remote))
+        let keeps_header = self.main.text(REMOTE_DOMAIN).is_empty();
+        Scope::for_client(if keeps_header { None } else { Some(Client::Remote) })
     }
 
     /// Returns the condition for each kind of client whose header Postfix rewrites.
@@ -175,12 +189,12 @@ impl Site<'_> {
                     self.report.attention(&origin, &what, advice);
                 }
                 _ if type_and_name(&word).0 == "static" => return vec![String::new()],
-                _ => match self.table(&word, Role::Hosts, LOCAL_CLIENTS, &origin) {
+                _ => match self.translate_table(&word, Role::Hosts, LOCAL_CLIENTS, &origin) {
                     Ok(table) => conditions
                         .push(property("lookup", &format!("{{search:exact:{table}:{{client}}}}"))),
                     Err(error) => self.report.blocker(
                         &origin,
-                        &missing(LOCAL_CLIENTS, &word, &error),
+                        &describe_missing(LOCAL_CLIENTS, &word, &error),
                         error.advice(),
                     ),
                 },
@@ -208,14 +222,14 @@ impl Site<'_> {
         let main = self.main;
         let is_remote = scope.header == Some(Client::Remote);
         let mut rules = Vec::new();
-        if main.yes("append_at_myorigin") && scope.header.is_some() {
+        if main.is_yes("append_at_myorigin") && scope.header.is_some() {
             let domain = if is_remote { main.text(REMOTE_DOMAIN) } else { self.myorigin.clone() };
             rules.push(format!("qualify {}", quoted(&domain)));
         }
         for (name, for_remote) in [("mydomain", false), (REMOTE_DOMAIN, true)] {
             let flags =
                 scope.flags(|class| (is_remote && class.starts_with("header")) == for_remote);
-            if main.yes("append_dot_mydomain") && !flags.is_empty() {
+            if main.is_yes("append_dot_mydomain") && !flags.is_empty() {
                 let to = quoted(&format!("{{1}}@{{2}}.{}", literal(&main.text(name))));
                 let rule = format!(r##"address #"^(.+)@([^.@\[]+)$"# to={to} flags="{flags}""##);
                 rules.push(commented(&cite(main, "append_dot_mydomain"), &rule));
@@ -225,7 +239,7 @@ impl Site<'_> {
         for (name, route, to) in
             [("allow_percent_hack", '%', "{1}@{2}"), ("swap_bangpath", '!', "{2}@{1}")]
         {
-            if main.yes(name)
+            if main.is_yes(name)
                 && scope.recipients
                 && let Some(local) = &self.classes.local
             {
@@ -241,7 +255,7 @@ impl Site<'_> {
         let mut rules = Vec::new();
         for prefix in ["sender_", "recipient_", ""] {
             let name = format!("{prefix}canonical_maps");
-            let tables = self.tables_of(cleanup, &name, Role::Plain);
+            let tables = self.translate_tables(cleanup, &name, Role::Plain);
             let classes = format!("{prefix}canonical_classes");
             let flags = scope.flags(|class| cleanup.has_word(&classes, class));
             if !tables.is_empty() && !flags.is_empty() {
@@ -257,4 +271,8 @@ impl Site<'_> {
         let keeps = self.main.has_word("propagate_unmatched_extensions", feature);
         if keeps { "" } else { " keep-suffix=#false" }
     }
+}
+
+fn signed_fields_finding(name: &str) -> String {
+    format!("{name} do not change fields that a DKIM signature covers")
 }

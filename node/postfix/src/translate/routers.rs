@@ -18,7 +18,7 @@ pub(super) const VIRTUAL_ALIASES: &str = "virtual_aliases";
 
 /// An address class, or the addresses of no class.
 #[derive(Clone, Copy)]
-pub(super) struct Class<'c> {
+pub(super) struct AddressClass<'c> {
     pub(super) name: &'c str,
     /// Conditions of its routers.
     pub(super) conditions: &'c str,
@@ -26,131 +26,153 @@ pub(super) struct Class<'c> {
     pub(super) parameter: &'c str,
 }
 
+/// The parameters of an address class whose recipients are listed in tables.
+struct ListedClass {
+    /// What the reply to an unknown recipient calls those tables.
+    table_title: &'static str,
+    recipient_maps: &'static str,
+    reject_code: &'static str,
+    transport: &'static str,
+}
+
+const VIRTUAL_MAILBOX_CLASS: ListedClass = ListedClass {
+    table_title: "virtual mailbox",
+    recipient_maps: "virtual_mailbox_maps",
+    reject_code: "unknown_virtual_mailbox_reject_code",
+    transport: "virtual_transport",
+};
+
+const RELAY_CLASS: ListedClass = ListedClass {
+    table_title: "relay recipient",
+    recipient_maps: "relay_recipient_maps",
+    reject_code: "unknown_relay_recipient_reject_code",
+    transport: "relay_transport",
+};
+
 impl Site<'_> {
-    pub(super) fn router(&mut self, parameter: &str, statement: &str) {
+    /// Adds a router with a comment that cites its parameter.
+    pub(super) fn add_router(&mut self, parameter: &str, statement: &str) {
         self.out.routers.push(commented(&cite(self.main, parameter), statement));
     }
 
-    pub(super) fn routers(&mut self) {
+    pub(super) fn translate_routing(&mut self) {
         let main = self.main;
         if let Some(local) = self.classes.local.clone() {
-            self.option("mydestination", &format!("local_domains {}", quoted(&local)));
+            self.add_option("mydestination", &format!("local_domains {}", quoted(&local)));
         }
-        self.copies();
+        self.add_bcc_routers();
+
         if !main.is_set("virtual_alias_maps") {
             // The default of that parameter is its old name.
-            main.text("virtual_maps");
+            main.mark_translated("virtual_maps");
         }
-        let aliases = self.tables_of(main, "virtual_alias_maps", Role::VirtualAliases);
+        let aliases = self.translate_tables(main, "virtual_alias_maps", Role::VirtualAliases);
         if !aliases.is_empty() {
             let options = property("tables", &aliases) + self.keep_suffix("virtual");
-            self.router(
+            self.add_router(
                 "virtual_alias_maps",
                 &format!("aliases \"{VIRTUAL_ALIASES}\"{options} verify-targets=#false"),
             );
         }
-        self.hyphen_router();
-        self.resolver_at = self.out.routers.len();
-        let moved = self.tables_of(main, "relocated_maps", Role::Plain);
+        self.add_hyphen_router();
+
+        self.label_routers_at = self.out.routers.len();
+        let moved = self.translate_tables(main, "relocated_maps", Role::Plain);
         if !moved.is_empty() {
-            self.router(
+            self.add_router(
                 "relocated_maps",
                 &format!("relocated \"relocated\"{}", property("tables", &moved)),
             );
         }
-        self.local_routers();
+
+        self.add_local_routers();
         if let Some(domains) = self.classes.virtual_alias.clone() {
-            let text = self.unknown_user("unknown_virtual_alias_reject_code", "virtual alias");
+            let text =
+                self.unknown_user_message("unknown_virtual_alias_reject_code", "virtual alias");
             let conditions = property("domains", &domains);
-            self.router(
+            self.add_router(
                 "virtual_alias_domains",
                 &format!("fail \"unknown_alias\"{conditions}{text}"),
             );
         }
-        for (name, domains, recipients, code, parameter) in [
-            (
-                "virtual mailbox",
-                self.classes.virtual_mailbox.clone(),
-                "virtual_mailbox_maps",
-                "unknown_virtual_mailbox_reject_code",
-                "virtual_transport",
-            ),
-            (
-                "relay recipient",
-                self.classes.relay.clone(),
-                "relay_recipient_maps",
-                "unknown_relay_recipient_reject_code",
-                "relay_transport",
-            ),
-        ] {
-            let Some(domains) = domains else {
-                self.unused(&[recipients, parameter], "its address class has no domains");
-                continue;
-            };
-            let conditions = property("domains", &domains);
-            let class = Class {
-                name: parameter.trim_end_matches("_transport"),
-                conditions: &conditions,
-                parameter,
-            };
-            let tables = self.tables_of(main, recipients, Role::Members);
-            let text = self.unknown_user(code, name);
-            self.unlisted(class, recipients, &tables, &text);
-            self.deliver(class);
-        }
-        self.deliver(Class { name: "default", conditions: "", parameter: "default_transport" });
-        self.reserved_routers();
+        self.route_listed_class(&VIRTUAL_MAILBOX_CLASS, self.classes.virtual_mailbox.clone());
+        self.route_listed_class(&RELAY_CLASS, self.classes.relay.clone());
+        self.add_delivery_routers(AddressClass {
+            name: "default",
+            conditions: "",
+            parameter: "default_transport",
+        });
+        self.add_reserved_routers();
     }
 
-    fn copies(&mut self) {
+    /// Adds the routers that refuse the unknown recipients of a class and deliver to the others.
+    fn route_listed_class(&mut self, listed: &ListedClass, domains: Option<String>) {
+        let ListedClass { table_title, recipient_maps, reject_code, transport } = *listed;
+        let Some(domains) = domains else {
+            self.report_unused(&[recipient_maps, transport], "its address class has no domains");
+            return;
+        };
+
+        let conditions = property("domains", &domains);
+        let name = transport.trim_end_matches("_transport");
+        let class = AddressClass { name, conditions: &conditions, parameter: transport };
+        let tables = self.translate_tables(self.main, recipient_maps, Role::Members);
+        let message = self.unknown_user_message(reject_code, table_title);
+        self.refuse_unlisted(class, recipient_maps, &tables, &message);
+        self.add_delivery_routers(class);
+    }
+
+    fn add_bcc_routers(&mut self) {
         let always = self.main.text("always_bcc");
         if !always.is_empty() {
-            self.router(
+            self.add_router(
                 "always_bcc",
                 &format!("bcc \"always_bcc\"{}", property("to", &literal(&always))),
             );
         }
         for (name, key) in [("sender_bcc", "sender"), ("recipient_bcc", "address")] {
             let parameter = format!("{name}_maps");
-            let tables = self.tables_of(self.main, &parameter, Role::Plain);
+            let tables = self.translate_tables(self.main, &parameter, Role::Plain);
             if !tables.is_empty() {
                 let to = property("to", &search("address", &tables, key));
-                self.router(&parameter, &format!("bcc \"{name}\"{to}"));
+                self.add_router(&parameter, &format!("bcc \"{name}\"{to}"));
             }
         }
     }
 
     /// Returns the `message` for an address that a table lacks.
-    pub(super) fn unknown_user(&self, code: &str, table: &str) -> String {
-        // The ACL chooses between a permanent and a temporary refusal.
+    pub(super) fn unknown_user_message(&self, code: &str, table: &str) -> String {
+        // This only marks the code as translated. The ACL uses it to choose the kind of refusal.
         self.main.number(code);
-        let shows_table = self.main.yes("show_user_unknown_table_name");
+        let shows_table = self.main.is_yes("show_user_unknown_table_name");
         let place = if shows_table { format!(" in {table} table") } else { String::new() };
         property("message", &format!("5.1.1 User unknown{place}"))
     }
 
     /// Refuses the recipients of a class that its tables lack. Like Postfix, it lets the targets of
     /// aliases through.
-    pub(super) fn unlisted(
+    pub(super) fn refuse_unlisted(
         &mut self,
-        class: Class<'_>,
+        class: AddressClass<'_>,
         parameter: &str,
         tables: &str,
         message: &str,
     ) {
         if !tables.is_empty() {
             let lookup = property("lookup", &format!("!{}", search("address", tables, "address")));
-            let Class { name, conditions, .. } = class;
-            self.router(parameter, &format!("fail \"{name}_unlisted\"{conditions} verify-only=#true \\\n   {lookup}{message}"));
+            let AddressClass { name, conditions, .. } = class;
+            self.add_router(parameter, &format!("fail \"{name}_unlisted\"{conditions} verify-only=#true \\\n   {lookup}{message}"));
         }
     }
 
     /// Adds the routers that take all remaining addresses of a class.
-    pub(super) fn deliver(&mut self, class: Class<'_>) {
-        let Class { name, conditions, parameter } = class;
+    pub(super) fn add_delivery_routers(&mut self, class: AddressClass<'_>) {
+        let AddressClass { name, conditions, parameter } = class;
         let origin = self.main.origin(parameter);
         let target = match self.target_of(&self.main.text(parameter), &origin) {
-            Target::Transport(transport, hop) => return self.next_hop(class, &transport, &hop),
+            Target::Transport(transport, hop) => {
+                return self.add_next_hop_router(class, &transport, &hop);
+            }
             Target::Local => {
                 let what = format!("{parameter} asks for local delivery outside mydestination");
                 self.report.attention(
@@ -163,19 +185,24 @@ impl Site<'_> {
             other => other,
         };
         if name != "mailboxes" {
-            self.exceptions(class);
+            self.add_exceptions_router(class);
         }
-        let statement = self.undelivered(name, conditions, target);
-        self.router(parameter, &statement);
+        let statement = self.non_delivery_router(name, conditions, target);
+        self.add_router(parameter, &statement);
     }
 
     /// Returns the router for a target that fails, defers or discards its mail.
-    pub(super) fn undelivered(&mut self, name: &str, conditions: &str, target: Target) -> String {
+    pub(super) fn non_delivery_router(
+        &mut self,
+        name: &str,
+        conditions: &str,
+        target: Target,
+    ) -> String {
         match target {
             Target::Fail(text) => {
                 format!("fail \"{name}\"{conditions}{}", property("message", &literal(&text)))
             }
-            Target::Defer(text) => self.deferring(name, conditions, &text),
+            Target::Defer(text) => self.deferring_router(name, conditions, &text),
             _ => format!("discard \"{name}\"{conditions}"),
         }
     }
@@ -192,12 +219,12 @@ impl Site<'_> {
         let options = property("transport", transport)
             + &property("relayhost", hop)
             + &property("tls-tables", &self.table_set("smtp_tls_policy_maps", &levels));
-        let own = self.own_host(false);
+        let own = self.own_host_action(false);
         format!("nexthop \"{name}\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{own}\"")
     }
 
     /// Adds a router for the addresses of a class to which a table gives another transport.
-    pub(super) fn exceptions(&mut self, class: Class<'_>) {
+    pub(super) fn add_exceptions_router(&mut self, class: AddressClass<'_>) {
         let main = self.main;
         let parameters = ["transport_maps", "sender_dependent_default_transport_maps"];
         let parameters = if class.name == "default" { &parameters[..] } else { &parameters[..1] };
@@ -205,28 +232,30 @@ impl Site<'_> {
         for name in parameters.iter().filter(|name| !main.text(name).is_empty()) {
             cited.push(cite(main, name));
         }
-        let has_routes = !self.tables_of(main, "transport_maps", Role::Transports).is_empty();
+        let has_routes =
+            !self.translate_tables(main, "transport_maps", Role::Transports).is_empty();
         if !has_routes && self.sender_transports(class).is_empty() {
             return;
         }
+
         let options = self.plain_smtp() + &self.tables_of_next_hops(class) + " tables-only=#true";
-        // A router that passes leads to the next one, which is local only in that class.
-        let own = self.own_host(class.name == "local");
-        let Class { name, conditions, .. } = class;
+        // Only in the local class does the next router deliver locally if this one passes.
+        let own = self.own_host_action(class.name == "local");
+        let AddressClass { name, conditions, .. } = class;
         let statement = format!(
             "nexthop \"{name}_exceptions\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{own}\""
         );
         self.out.routers.push(commented(&cited.join(", "), &statement));
     }
 
-    fn next_hop(&mut self, class: Class<'_>, transport: &str, hop: &str) {
+    fn add_next_hop_router(&mut self, class: AddressClass<'_>, transport: &str, hop: &str) {
         let main = self.main;
         let mut options = property("transport", transport);
         let mut comment = cite(main, class.parameter);
         if matches!(class.name, "default" | "relay") {
             let relayhost = main.text("relayhost");
             let by_sender =
-                self.tables_of(main, "sender_dependent_relayhost_maps", Role::RelayHosts);
+                self.translate_tables(main, "sender_dependent_relayhost_maps", Role::RelayHosts);
             if hop.is_empty() {
                 options += &(property("relayhost", &relayhost)
                     + &property("sender-relayhosts", &by_sender));
@@ -239,8 +268,9 @@ impl Site<'_> {
         }
         options += &property("relayhost", hop);
         options += &self.tables_of_next_hops(class);
-        let Class { name, conditions, .. } = class;
-        let own = self.own_host(true);
+
+        let AddressClass { name, conditions, .. } = class;
+        let own = self.own_host_action(true);
         let statement = format!(
             "nexthop \"{name}\"{conditions}{options} \\\n    {NEXT_HOP_OPTIONS} self=\"{own}\""
         );
@@ -248,16 +278,16 @@ impl Site<'_> {
         if own == "pass" {
             let to =
                 property("to", &format!("{{local_part}}@{}", literal(&main.text("myhostname"))));
-            self.router(
+            self.add_router(
                 "best_mx_transport",
                 &format!("redirect \"{name}_best_mx\"{conditions}{to}"),
             );
         }
     }
 
-    /// Returns the option `self`, for the mail whose best host is the server itself. `may_pass`: a
-    /// later router can deliver that mail locally.
-    fn own_host(&self, may_pass: bool) -> &'static str {
+    /// Returns the option `self`, for the mail whose best host is the server itself. `may_pass`
+    /// says that a later router can deliver that mail locally.
+    fn own_host_action(&self, may_pass: bool) -> &'static str {
         let best = self.main.text("best_mx_transport");
         if best.is_empty() {
             return "fail";
@@ -274,8 +304,8 @@ impl Site<'_> {
         "defer"
     }
 
-    fn tables_of_next_hops(&mut self, class: Class<'_>) -> String {
-        let routes = self.tables_of(self.main, "transport_maps", Role::Transports);
+    fn tables_of_next_hops(&mut self, class: AddressClass<'_>) -> String {
+        let routes = self.translate_tables(self.main, "transport_maps", Role::Transports);
         let levels = self.tls_tables();
         let mut options = property("tables", &self.table_set("transport_maps", &routes));
         if !routes.is_empty() && self.matches_subdomains("transport_maps") {
@@ -300,20 +330,24 @@ impl Site<'_> {
         format!("+{parameter}")
     }
 
-    fn sender_transports(&mut self, class: Class<'_>) -> String {
+    fn sender_transports(&mut self, class: AddressClass<'_>) -> String {
         if class.name != "default" {
             return String::new();
         }
-        self.tables_of(self.main, "sender_dependent_default_transport_maps", Role::Transports)
+        self.translate_tables(
+            self.main,
+            "sender_dependent_default_transport_maps",
+            Role::Transports,
+        )
     }
 
     /// Returns the option `transport` for a router whose tables name the real ones.
     fn plain_smtp(&mut self) -> String {
-        property("transport", &self.client(Kind::Smtp, "smtp", self.agent("smtp")))
+        property("transport", &self.define_client(Kind::Smtp, "smtp", self.agent("smtp")))
     }
 
     /// Returns a router that defers its addresses.
-    pub(super) fn deferring(&mut self, name: &str, conditions: &str, text: &str) -> String {
+    pub(super) fn deferring_router(&mut self, name: &str, conditions: &str, text: &str) -> String {
         let lines = vec![
             format!("# The router {name} defers all its addresses."),
             format!("*  retry:{text}"),
@@ -323,23 +357,24 @@ impl Site<'_> {
     }
 
     /// Adds the routers for the reserved domains that aliases lead to.
-    fn reserved_routers(&mut self) {
+    fn add_reserved_routers(&mut self) {
         let mut routers = Vec::new();
         if self.reserved_domains.contains(DISCARDED) {
             let router = format!("discard \"dev_null\"{}", property("domains", DISCARDED));
             routers.push(commented("Aliases for /dev/null lead here.", &router));
         }
         if self.reserved_domains.contains(WAITING) {
-            let router = self.deferring("unfinished", &property("domains", WAITING), UNFINISHED);
+            let router =
+                self.deferring_router("unfinished", &property("domains", WAITING), UNFINISHED);
             routers.push(commented("TODO: aliases that were not translated lead here.", &router));
         }
-        let at = self.resolver_at;
-        self.resolver_at += routers.len();
+        let at = self.label_routers_at;
+        self.label_routers_at += routers.len();
         self.out.routers.splice(at..at, routers);
     }
 
     /// Reports those of these parameters that have a value, but no effect.
-    pub(super) fn unused(&self, parameters: &[&str], reason: &str) {
+    pub(super) fn report_unused(&self, parameters: &[&str], reason: &str) {
         for name in parameters {
             if self.main.is_set(name) && !self.main.text(name).is_empty() {
                 let what = format!("{name} has no effect, because {reason}");

@@ -12,14 +12,11 @@ use super::{
 use crate::{
     read::{
         cidr,
-        master::{Service, port_number},
+        master::{SMTP_PORT, SUBMISSION_PORT, SUBMISSIONS_PORT, Service, USUAL_PORTS, port_number},
         parameters::Parameters,
     },
     report::Origin,
 };
-
-/// The ports of the services `smtp`, `submission` and `submissions`.
-const USUAL_PORTS: [u16; 3] = [25, 587, 465];
 
 /// The relay restrictions that keep a server from being an open relay.
 const RELAY_GUARD: &str = "permit_mynetworks, permit_sasl_authenticated, reject_unauth_destination";
@@ -38,6 +35,54 @@ const RELAY_CONTROLS: [&str; 6] = [
     "check_relay_domains",
 ];
 
+/// One of the parameters `smtpd_SUBJECT_restrictions`.
+struct RestrictionList {
+    subject: &'static str,
+    /// The restriction that a bare table in this list stands for.
+    implied: &'static str,
+    /// The stage of the ACL that applies the list.
+    stage: &'static str,
+    step: Step,
+}
+
+impl RestrictionList {
+    const fn new(
+        subject: &'static str,
+        implied: &'static str,
+        stage: &'static str,
+        step: Step,
+    ) -> Self {
+        Self { subject, implied, stage, step }
+    }
+
+    /// Returns the lists in the order in which a server applies them.
+    fn all(server: Parameters<'_>) -> Vec<Self> {
+        let mut lists = vec![
+            Self::new("client", "check_client_access", "connect", Step::Connect),
+            Self::new("helo", "check_helo_access", "helo", Step::Helo),
+            Self::new("sender", "check_sender_access", "mail", Step::Mail),
+        ];
+        if server.is_yes("smtpd_delay_reject") {
+            for list in &mut lists {
+                list.stage = "rcpt";
+                list.step = Step::Rcpt;
+            }
+        }
+
+        let recipient = Self::new("recipient", "check_recipient_access", "rcpt", Step::Rcpt);
+        let relay = Self::new("relay", "check_recipient_access", "rcpt", Step::Rcpt);
+        if server.is_yes("smtpd_relay_before_recipient_restrictions") {
+            lists.extend([relay, recipient]);
+        } else {
+            lists.extend([recipient, relay]);
+        }
+
+        lists.push(Self::new("data", "", "predata", Step::Data));
+        lists.push(Self::new("end_of_data", "", "data", Step::Data));
+        lists
+    }
+}
+
 /// An SMTP server of Postfix.
 struct Server<'a> {
     parameters: Parameters<'a>,
@@ -51,13 +96,14 @@ struct Server<'a> {
 
 impl Server<'_> {
     fn is_submission(&self) -> bool {
-        self.parameters.yes("smtpd_tls_wrappermode") || matches!(self.port, 587 | 465)
+        self.parameters.is_yes("smtpd_tls_wrappermode")
+            || matches!(self.port, SUBMISSION_PORT | SUBMISSIONS_PORT)
     }
 
     fn acl_name(&self) -> String {
         match self.port {
-            25 => "mx".to_owned(),
-            587 | 465 => "submit".to_owned(),
+            SMTP_PORT => "mx".to_owned(),
+            SUBMISSION_PORT | SUBMISSIONS_PORT => "submit".to_owned(),
             port => format!("port_{port}"),
         }
     }
@@ -67,29 +113,32 @@ impl Server<'_> {
     fn selectors(&self, all: &[Self]) -> String {
         let has_other_ports = all.iter().any(|other| !USUAL_PORTS.contains(&other.port));
         let port = match self.port {
-            25 if !has_other_ports => property("service", "smtp"),
-            587 => property("service", "submission"),
-            465 => property("service", "submissions"),
+            SMTP_PORT if !has_other_ports => property("service", "smtp"),
+            SUBMISSION_PORT => property("service", "submission"),
+            SUBMISSIONS_PORT => property("service", "submissions"),
             port => format!(" ports={port}"),
         };
         let last = all.iter().rfind(|other| other.port == self.port);
         let is_last = last.is_some_and(|last| std::ptr::eq(last, self));
-        port + &property(
-            "servers",
-            self.address.as_deref().filter(|_| !is_last).unwrap_or_default(),
-        )
+        match &self.address {
+            Some(address) if !is_last => port + &property("servers", address),
+            _ => port,
+        }
     }
 }
 
 impl<'a> Site<'a> {
-    pub(super) fn services(&mut self) {
+    pub(super) fn translate_services(&mut self) {
         let servers = self.servers();
         let translated: Vec<Stages> = servers.iter().map(|server| self.stages(server)).collect();
-        self.needs_of_servers(&servers);
-        let unfiltered = self.label_routers();
-        servers.iter().for_each(|server| self.review_aliases(server.parameters));
+        self.report_server_needs(&servers);
+        let unfiltered = self.add_label_routers();
+        for server in &servers {
+            self.review_aliases(server.parameters);
+        }
         self.filter_local_mail();
-        self.local_milters();
+        self.add_local_milters();
+
         // Only now is it known whether anything essential is missing.
         if let Relaying::Stopped(example) = &self.corrections.relaying {
             let what = format!("the configuration is an open relay: {example}");
@@ -99,26 +148,26 @@ impl<'a> Site<'a> {
                 "Restrict mynetworks and the lists of domains.",
             );
         }
+
         // These come first, because a refusal that rests on a missing table would bounce good mail.
         let blockers: Vec<_> = self.report.blockers().iter().map(|what| unfinished(what)).collect();
         let has_logins =
-            servers.iter().any(|server| server.parameters.yes("smtpd_sasl_auth_enable"));
+            servers.iter().any(|server| server.parameters.is_yes("smtpd_sasl_auth_enable"));
         for (index, (server, stages)) in servers.iter().zip(translated).enumerate() {
             let acl =
                 self.out.define(Kind::Service, &server.acl_name(), "", &stages.block(&blockers));
-            self.filter_router(server.parameters, &acl, &unfiltered);
+            self.add_filter_router(server.parameters, &acl, &unfiltered);
             let selectors =
                 if servers.len() == 1 { String::new() } else { server.selectors(&servers) };
-            self.extensions(server.parameters, &selectors, has_logins);
-            if index + 1 < servers.len() {
-                self.personality(server, &acl, &selectors, &server.comment);
-                continue;
-            }
-            self.personality(server, &acl, "", &server.comment);
+            self.hide_extensions(server.parameters, &selectors, has_logins);
+
+            // The last personality takes all remaining sessions.
+            let selectors = if index + 1 < servers.len() { selectors.as_str() } else { "" };
+            self.add_personality(server, &acl, selectors, &server.comment);
         }
     }
 
-    fn needs_of_servers(&self, servers: &[Server<'_>]) {
+    fn report_server_needs(&self, servers: &[Server<'_>]) {
         let ports: BTreeSet<u16> = servers.iter().map(|server| server.port).collect();
         let ports: Vec<_> = ports.iter().map(u16::to_string).collect();
         self.report.need(&format!(
@@ -134,72 +183,67 @@ impl<'a> Site<'a> {
         }
     }
 
-    /// Returns the SMTP servers. The last one is on port 25, and serves all sessions that remain.
-    fn servers(&self) -> Vec<Server<'a>> {
-        let all: &'a [Service] = self.services;
-        let mut servers = Vec::new();
-        for service in all.iter().filter(|service| service.kind == "inet") {
-            let own = self.main.with(&service.overrides);
-            let (parameters, postscreen) = match service.program.as_str() {
-                "smtpd" => (own, None),
-                "postscreen" => {
-                    let name = own.text("smtpd_service_name");
-                    let behind =
-                        all.iter().find(|other| other.kind == "pass" && other.name == name);
-                    (
-                        behind.map_or(self.main, |behind| self.main.with(&behind.overrides)),
-                        Some(own),
-                    )
-                }
-                program => {
-                    let what = format!(
-                        "the service {} runs {program}, which has no equivalent",
-                        service.name
-                    );
-                    self.report.attention(
-                        &service.origin,
-                        &what,
-                        "Run it outside ppswitch, or do without it.",
-                    );
-                    continue;
-                }
-            };
-            let (host, port) = service.name.rsplit_once(':').unwrap_or(("", &service.name));
-            let Some(port) = port_number(port) else {
-                let what = format!("the port of the service {} is not known", service.name);
+    /// Returns the SMTP server of an `inet` service, if it has one that needs a personality.
+    fn server_of(&self, service: &'a Service) -> Option<Server<'a>> {
+        let own = self.main.with(&service.overrides);
+        let (parameters, postscreen) = match service.program.as_str() {
+            "smtpd" => (own, None),
+            "postscreen" => {
+                let name = own.text("smtpd_service_name");
+                let behind =
+                    self.services.iter().find(|other| other.kind == "pass" && other.name == name);
+                (behind.map_or(self.main, |behind| self.main.with(&behind.overrides)), Some(own))
+            }
+            program => {
+                let what =
+                    format!("the service {} runs {program}, which has no equivalent", service.name);
                 self.report.attention(
                     &service.origin,
                     &what,
-                    "Write its number, and import again.",
+                    "Run it outside ppswitch, or do without it.",
                 );
-                continue;
-            };
-            if !USUAL_PORTS.contains(&port) {
-                let what = format!(
-                    "the service {} applies to listeners on port {port}{}",
-                    service.name,
-                    if parameters.yes("smtpd_tls_wrappermode") {
-                        " with the service submissions"
-                    } else {
-                        ""
-                    }
-                );
-                self.report.note(
-                    &service.origin,
-                    &what,
-                    "Add such a listener to ppswd.toml if you still need it.",
-                );
+                return None;
             }
-            let address = listening_address(host);
-            if !self.is_distinct(service, host, port) {
-                continue;
-            }
-            let place =
-                if self.has_master_cf { service.origin.to_string() } else { "default".to_owned() };
-            let comment = format!("The service {} ({place})", service.name);
-            servers.push(Server { parameters, postscreen, address, port, comment });
+        };
+
+        let (host, port) = service.host_and_port();
+        let Some(port) = port_number(port) else {
+            let what = format!("the port of the service {} is not known", service.name);
+            self.report.attention(&service.origin, &what, "Write its number, and import again.");
+            return None;
+        };
+        if !USUAL_PORTS.contains(&port) {
+            let what = format!(
+                "the service {} applies to listeners on port {port}{}",
+                service.name,
+                if parameters.is_yes("smtpd_tls_wrappermode") {
+                    " with the service submissions"
+                } else {
+                    ""
+                }
+            );
+            self.report.note(
+                &service.origin,
+                &what,
+                "Add such a listener to ppswd.toml if you still need it.",
+            );
         }
-        if servers.iter().all(|server| server.port != 25) {
+
+        let address = listening_address(host);
+        if !self.is_distinct(service, host, port) {
+            return None;
+        }
+        let place =
+            if self.has_master_cf { service.origin.to_string() } else { "default".to_owned() };
+        let comment = format!("The service {} ({place})", service.name);
+        Some(Server { parameters, postscreen, address, port, comment })
+    }
+
+    /// Returns the SMTP servers. The last one is on port 25, and serves all sessions that remain.
+    fn servers(&self) -> Vec<Server<'a>> {
+        let listeners = self.services.iter().filter(|service| service.kind == "inet");
+        let mut servers: Vec<_> = listeners.filter_map(|service| self.server_of(service)).collect();
+        if servers.iter().all(|server| server.port != SMTP_PORT) {
             let comment =
                 "master.cf has no service on port 25, so all other listeners follow main.cf."
                     .to_owned();
@@ -207,10 +251,11 @@ impl<'a> Site<'a> {
                 parameters: self.main,
                 postscreen: None,
                 address: None,
-                port: 25,
+                port: SMTP_PORT,
                 comment,
             });
         }
+
         // The last server of a port also serves other addresses, so it must not be one for loopback.
         servers.sort_by_key(|server| {
             let is_loopback = server
@@ -218,7 +263,7 @@ impl<'a> Site<'a> {
                 .as_ref()
                 .is_some_and(|address| address.starts_with("127.") || address == "::1");
             (
-                server.port == 25,
+                server.port == SMTP_PORT,
                 USUAL_PORTS.contains(&server.port),
                 server.address.is_none(),
                 !is_loopback,
@@ -230,19 +275,12 @@ impl<'a> Site<'a> {
     /// Whether a service needs a personality of its own. Reports one whose sessions cannot be told from
     /// those of an earlier one, because only the machine of Postfix knows the address of a name.
     fn is_distinct(&self, service: &Service, host: &str, port: u16) -> bool {
-        let is_rival = |other: &&Service| {
-            let (other_host, other_port) = other.name.rsplit_once(':').unwrap_or(("", &other.name));
-            other.kind == "inet"
-                && port_number(other_port) == Some(port)
-                && listening_address(other_host) == listening_address(host)
-        };
-        let first = self.services.iter().find(is_rival);
+        let first = self.services.iter().find(|other| listens_on(other, host, port));
         let Some(first) = first.filter(|first| first.name != service.name) else { return true };
-        let settings = |of: &Service| -> Vec<_> {
-            let all = of.overrides.0.iter().filter(|(name, _)| *name != "syslog_name");
-            all.map(|(name, setting)| (name.clone(), setting.value.clone())).collect()
-        };
-        if first.program != service.program || settings(first) != settings(service) {
+
+        if first.program != service.program
+            || significant_overrides(first) != significant_overrides(service)
+        {
             let what = format!(
                 "the services {} and {} differ, but their addresses are not known",
                 first.name, service.name
@@ -253,7 +291,9 @@ impl<'a> Site<'a> {
                 "Write the IP addresses that the nodes will have for them, and import again.",
             );
         }
-        service.overrides.0.values().for_each(|setting| setting.read.set(true));
+        for setting in service.overrides.0.values() {
+            setting.read.set(true);
+        }
         false
     }
 
@@ -268,12 +308,15 @@ impl<'a> Site<'a> {
         let mut lists = self.main.words("smtpd_restriction_classes");
         lists.retain(|class| parameters.has_word(recipient, class));
         lists.push(recipient.to_owned());
-        let controls =
-            |list: &String| RELAY_CONTROLS.iter().any(|word| parameters.has_word(list, word));
-        if lists.iter().any(controls) { text } else { OLD_RELAY_DEFAULT.to_owned() }
+        for list in &lists {
+            if RELAY_CONTROLS.iter().any(|word| parameters.has_word(list, word)) {
+                return text;
+            }
+        }
+        OLD_RELAY_DEFAULT.to_owned()
     }
 
-    fn personality(&mut self, server: &Server<'_>, acl: &str, selectors: &str, comment: &str) {
+    fn add_personality(&mut self, server: &Server<'_>, acl: &str, selectors: &str, comment: &str) {
         let parameters = server.parameters;
         let mut options = property("name", &parameters.text("myhostname"));
         if size_limit(parameters) != size_limit(self.main) {
@@ -296,71 +339,29 @@ impl<'a> Site<'a> {
         self.labels.port = server.port;
         let mut stages = Stages::default();
         let is_mandatory = parameters.text("smtpd_tls_security_level") == "encrypt"
-            || parameters.yes("smtpd_tls_wrappermode")
-            || parameters.yes("smtpd_enforce_tls");
+            || parameters.is_yes("smtpd_tls_wrappermode")
+            || parameters.is_yes("smtpd_enforce_tls");
         self.review_versions(parameters, "smtpd", is_mandatory);
-        self.session_rules(parameters, &mut stages);
-        self.hyphen_rules(&mut stages);
-        let call = |acl: String| format!("require acl=\"{acl}\"");
-        // Only the verb `check` can ask for a later deferral.
-        let mut may_defer = false;
+        self.add_session_rules(parameters, &mut stages);
+        self.add_hyphen_rules(&mut stages);
+
         if let Some(acl) = server.postscreen.and_then(|postscreen| self.postscreen(postscreen)) {
-            stages.add("rcpt", call(acl));
+            stages.add("rcpt", require_acl(&acl));
         }
         let postmaster = r#"accept bare-recipient=#true local-parts="postmaster""#;
         stages
             .add("rcpt", commented("Postfix applies no restrictions to <postmaster>.", postmaster));
-        let delays = parameters.yes("smtpd_delay_reject");
-        let early = |stage, step| if delays { ("rcpt", Step::Rcpt) } else { (stage, step) };
-        let mut lists = [
-            ("client", "check_client_access", early("connect", Step::Connect)),
-            ("helo", "check_helo_access", early("helo", Step::Helo)),
-            ("sender", "check_sender_access", early("mail", Step::Mail)),
-            ("recipient", "check_recipient_access", ("rcpt", Step::Rcpt)),
-            ("relay", "check_recipient_access", ("rcpt", Step::Rcpt)),
-            ("data", "", ("predata", Step::Data)),
-            ("end_of_data", "", ("data", Step::Data)),
-        ];
-        if parameters.yes("smtpd_relay_before_recipient_restrictions") {
-            lists.swap(3, 4);
-        }
-        if let Some(acl) = self.relay_guard(parameters) {
-            stages.add("rcpt", call(acl));
-        }
-        for (subject, implied, (stage, step)) in lists {
-            let name = format!("smtpd_{subject}_restrictions");
-            let context = Context {
-                parameters,
-                name: &name,
-                origin: &parameters.origin(&name),
-                step,
-                implied,
-            };
-            let rules = self.rules(&self.restriction_list(parameters, &name), context);
-            may_defer |= step != Step::Data && rules.iter().any(|rule| rule.starts_with("check"));
-            if let Some(acl) =
-                self.closed_acl(&format!("{subject}_restrictions"), &cite(parameters, &name), rules)
-            {
-                stages.add(stage, call(acl));
-            }
-            if subject == "sender" && parameters.yes("smtpd_reject_unlisted_sender") {
-                stages.add(
-                    stage,
-                    commented(
-                        &cite(parameters, "smtpd_reject_unlisted_sender"),
-                        &self.listed_sender(parameters),
-                    ),
-                );
-            }
-        }
+        let may_defer = self.add_restrictions(parameters, &mut stages);
+
         for rule in self.spf_rules.values().flatten() {
             stages.add("data", rule.clone());
         }
         for rule in self.content_rules(parameters) {
             stages.add("data", rule);
         }
+
         let skips = parameters.has_word("receive_override_options", "no_unknown_recipient_checks");
-        let last = if parameters.yes("smtpd_reject_unlisted_recipient") && !skips {
+        let last = if parameters.is_yes("smtpd_reject_unlisted_recipient") && !skips {
             if may_defer {
                 let comment = "A pending defer_if_permit turns this into a deferral.";
                 stages.add("rcpt", commented(comment, "accept deferral-pending=#true"));
@@ -368,8 +369,8 @@ impl<'a> Site<'a> {
             self.listed_recipient()
         } else {
             // The service may also empty these, to the same effect.
-            parameters.text("local_recipient_maps");
-            parameters.text("relay_recipient_maps");
+            parameters.mark_translated("local_recipient_maps");
+            parameters.mark_translated("relay_recipient_maps");
             comment(
                 "smtpd_reject_unlisted_recipient is off, so mail for unknown users bounces later.",
             )
@@ -378,7 +379,36 @@ impl<'a> Site<'a> {
         stages
     }
 
-    /// Defines an ACL that accepts what no rule refuses. `None`: it would accept everything.
+    /// Adds the lists of restrictions. Returns whether they can leave a `defer_if_permit` pending.
+    fn add_restrictions(&mut self, parameters: Parameters<'_>, stages: &mut Stages) -> bool {
+        let lists = RestrictionList::all(parameters);
+        if let Some(acl) = self.relay_guard(parameters) {
+            stages.add("rcpt", require_acl(&acl));
+        }
+
+        let mut may_defer = false;
+        for RestrictionList { subject, implied, stage, step } in lists {
+            let name = format!("smtpd_{subject}_restrictions");
+            let origin = parameters.origin(&name);
+            let context = Context { parameters, name: &name, origin: &origin, step, implied };
+            let rules =
+                self.translate_restrictions(&self.restriction_list(parameters, &name), context);
+            // Only the verb `check` can ask for a later deferral.
+            may_defer |= step != Step::Data && rules.iter().any(|rule| rule.starts_with("check"));
+
+            let acl_name = format!("{subject}_restrictions");
+            if let Some(acl) = self.closed_acl(&acl_name, &cite(parameters, &name), rules) {
+                stages.add(stage, require_acl(&acl));
+            }
+            if subject == "sender" && parameters.is_yes("smtpd_reject_unlisted_sender") {
+                let citation = cite(parameters, "smtpd_reject_unlisted_sender");
+                stages.add(stage, commented(&citation, &self.listed_sender(parameters)));
+            }
+        }
+        may_defer
+    }
+
+    /// Defines an ACL that accepts what no rule refuses, unless it would accept everything.
     fn closed_acl(&mut self, name: &str, comment: &str, mut rules: Vec<String>) -> Option<String> {
         if rules.iter().all(|rule| is_comment(rule) || rule.starts_with("accept")) {
             return None;
@@ -386,7 +416,7 @@ impl<'a> Site<'a> {
         if !rules.last().is_some_and(|rule| is_final(rule)) {
             rules.push("accept".to_owned());
         }
-        Some(self.acl(name, comment, &rules))
+        Some(self.define_acl(name, comment, &rules))
     }
 
     /// Returns the ACL with the usual relay restrictions, if those of the configuration are not enough.
@@ -401,7 +431,7 @@ impl<'a> Site<'a> {
         let what = format!("{name} would make an open relay: {example}");
         let advice = "The ACL relay_guard now lets only mynetworks and users relay. Correct the restrictions, and import again.";
         self.report.attention(&origin, &what, advice);
-        let rules = self.rules(
+        let rules = self.translate_restrictions(
             RELAY_GUARD,
             Context { parameters, name, origin: &origin, step: Step::Rcpt, implied: "" },
         );
@@ -413,6 +443,23 @@ impl<'a> Site<'a> {
     }
 }
 
+fn require_acl(acl: &str) -> String {
+    format!("require acl=\"{acl}\"")
+}
+
+fn listens_on(service: &Service, host: &str, port: u16) -> bool {
+    let (own_host, own_port) = service.host_and_port();
+    service.kind == "inet"
+        && port_number(own_port) == Some(port)
+        && listening_address(own_host) == listening_address(host)
+}
+
+/// Returns the names and values of a service's options, apart from its name in the log.
+fn significant_overrides(service: &Service) -> Vec<(&String, &String)> {
+    let overrides = service.overrides.0.iter().filter(|(name, _)| *name != "syslog_name");
+    overrides.map(|(name, setting)| (name, &setting.value)).collect()
+}
+
 /// Returns the address of a service, unless it listens on all or on that of an unknown name.
 fn listening_address(host: &str) -> Option<String> {
     let host = match host {
@@ -420,5 +467,5 @@ fn listening_address(host: &str) -> Option<String> {
         "ip6-localhost" | "ipv6-localhost" => "[::1]",
         other => other,
     };
-    cidr::network(host).filter(|net| !net.addr().is_unspecified()).map(cidr::shown)
+    cidr::network(host).filter(|net| !net.addr().is_unspecified()).map(cidr::to_text)
 }

@@ -3,17 +3,13 @@
 
 use std::collections::BTreeSet;
 
+use ipnet::IpNet;
+
 use super::{
-    output::{block, commented, duration, property, quoted, refusal},
+    output::{block, commented, duration, except_hosts, property, quoted, refusal},
     site::{Site, cite},
-    tables::missing,
 };
-use crate::read::{
-    cidr,
-    parameters::Parameters,
-    table::{self, Key, Syntax},
-    text::words,
-};
+use crate::read::{cidr, parameters::Parameters, table::Key, text::words};
 
 /// The EHLO keywords that a policy can hide. ppswitch never offers the others.
 const KEYWORDS: [&str; 10] = [
@@ -32,6 +28,10 @@ const KEYWORDS: [&str; 10] = [
 /// The stages of an ACL, in the order of a session.
 const STAGES: [&str; 7] = ["connect", "helo", "auth", "mail", "rcpt", "predata", "data"];
 
+/// The stages with a rate limit, and the event that names its parameter.
+const RATE_LIMITS: [(&str, &str); 4] =
+    [("connect", "connection"), ("auth", "auth"), ("mail", "message"), ("rcpt", "recipient")];
+
 /// The rules of an ACL, each with its stage.
 #[derive(Default)]
 pub(super) struct Stages(Vec<(&'static str, String)>);
@@ -43,121 +43,113 @@ impl Stages {
 
     /// Writes the block of the ACL. Each stage accepts what its rules have not refused.
     pub(super) fn block(&self, first_of_rcpt: &[String]) -> String {
-        let stage = |name: &str| {
-            let own = self.0.iter().filter(|(stage, _)| *stage == name).map(|(_, rule)| rule);
-            let first = first_of_rcpt.iter().filter(|_| name == "rcpt");
-            let rules: Vec<_> = first.chain(own).cloned().chain(["accept".to_owned()]).collect();
-            (rules.len() > 1 || name == "rcpt").then(|| format!("{name}{}", block(&rules)))
-        };
-        block(&STAGES.into_iter().filter_map(stage).collect::<Vec<_>>())
+        let mut blocks = Vec::new();
+        for name in STAGES {
+            let mut rules = if name == "rcpt" { first_of_rcpt.to_vec() } else { Vec::new() };
+            for (stage, rule) in &self.0 {
+                if *stage == name {
+                    rules.push(rule.clone());
+                }
+            }
+            if !rules.is_empty() || name == "rcpt" {
+                rules.push("accept".to_owned());
+                blocks.push(format!("{name}{}", block(&rules)));
+            }
+        }
+        block(&blocks)
     }
 }
 
 impl Site<'_> {
     /// Adds the rules for TLS, logins, rates and incomplete messages.
-    pub(super) fn session_rules(&mut self, parameters: Parameters<'_>, stages: &mut Stages) {
+    pub(super) fn add_session_rules(&mut self, parameters: Parameters<'_>, stages: &mut Stages) {
+        self.add_tls_rules(parameters, stages);
+        self.translate_login_server(parameters);
+        self.add_rate_limits(parameters, stages);
+        self.add_strictness_rules(parameters, stages);
+        self.translate_plaintext_logins(parameters);
+        self.add_client_rewriting(parameters, stages);
+    }
+
+    fn add_tls_rules(&mut self, parameters: Parameters<'_>, stages: &mut Stages) {
         let level = parameters.text("smtpd_tls_security_level");
-        if level == "encrypt" || level.is_empty() && parameters.yes("smtpd_enforce_tls") {
+        if level == "encrypt" || level.is_empty() && parameters.is_yes("smtpd_enforce_tls") {
             let rule =
                 refusal(530, "7.0", " encrypted=#false", "Must issue a STARTTLS command first");
             stages.add("mail", commented(&cite(parameters, "smtpd_tls_security_level"), &rule));
         }
-        let demands = parameters.yes("smtpd_tls_req_ccert");
-        if demands | parameters.yes("smtpd_tls_ask_ccert") {
-            self.option("smtpd_tls_ask_ccert", r#"tls_try_verify_hosts "*""#);
+
+        let requires_certificate = parameters.is_yes("smtpd_tls_req_ccert");
+        let asks_for_certificate = parameters.is_yes("smtpd_tls_ask_ccert");
+        if requires_certificate || asks_for_certificate {
+            self.add_option("smtpd_tls_ask_ccert", r#"tls_try_verify_hosts "*""#);
         }
-        if demands {
+        if requires_certificate {
             let what = "smtpd_tls_req_ccert trusts the CAs of smtpd_tls_CAfile";
             let advice = "Put them into clients.pem in the certificates directory of each node.";
             self.report.attention(&parameters.origin("smtpd_tls_req_ccert"), what, advice);
-            stages.add(
-                "mail",
-                commented(
-                    &cite(parameters, "smtpd_tls_req_ccert"),
-                    r#"require verify="certificate""#,
-                ),
-            );
+            let rule = r#"require verify="certificate""#;
+            stages.add("mail", commented(&cite(parameters, "smtpd_tls_req_ccert"), rule));
         }
-        self.login_server(parameters);
-        for (stage, event) in [
-            ("connect", "connection"),
-            ("auth", "auth"),
-            ("mail", "message"),
-            ("rcpt", "recipient"),
-        ] {
+    }
+
+    fn add_rate_limits(&mut self, parameters: Parameters<'_>, stages: &mut Stages) {
+        for (stage, event) in RATE_LIMITS {
             let name = format!("smtpd_client_{event}_rate_limit");
             let count = parameters.number(&name);
             if count == 0 {
                 continue;
             }
+
             let exceptions = "smtpd_client_event_limit_exceptions";
             let old_name = "smtpd_client_connection_limit_exceptions";
             let exempt = if parameters.is_set(exceptions) || parameters.is_set(old_name) {
-                self.hosts(parameters, exceptions)
+                self.host_list(parameters, exceptions)
             } else {
                 self.mynetworks(parameters)
             };
             let rate =
                 format!("{count}/{}", duration(self.main.seconds("anvil_rate_time_unit").max(1)));
-            let conditions =
-                property("hosts", &exempt.map(|hosts| format!("!{hosts}")).unwrap_or_default())
-                    + &property("rate-over", &rate);
+            let conditions = except_hosts(exempt.as_deref()) + &property("rate-over", &rate);
             let code = if stage == "connect" { 421 } else { 450 };
-            stages.add(
-                stage,
-                commented(
-                    &cite(parameters, &name),
-                    &refusal(code, "7.1", &conditions, "Too many requests from {client}"),
-                ),
-            );
+            let rule = refusal(code, "7.1", &conditions, "Too many requests from {client}");
+            stages.add(stage, commented(&cite(parameters, &name), &rule));
         }
-        self.strictness(parameters, stages);
-        self.plaintext_logins(parameters);
-        self.client_rewriting(parameters, stages);
     }
 
     /// Hides the EHLO keywords that a server does not offer.
-    pub(super) fn extensions(
+    pub(super) fn hide_extensions(
         &mut self,
         parameters: Parameters<'_>,
         selectors: &str,
         has_logins: bool,
     ) {
         let mut hidden = parameters.text("smtpd_discard_ehlo_keywords");
-        let mut reasons = vec!["smtpd_discard_ehlo_keywords"];
-        reasons.retain(|_| !hidden.is_empty());
-        for (is_off, keyword, name) in [
-            (
-                has_logins && !parameters.yes("smtpd_sasl_auth_enable"),
-                " AUTH",
-                "smtpd_sasl_auth_enable",
-            ),
-            (
-                parameters.text("smtpd_tls_security_level") == "none",
-                " STARTTLS",
-                "smtpd_tls_security_level",
-            ),
-            (!parameters.yes("smtputf8_enable"), " SMTPUTF8", "smtputf8_enable"),
-        ] {
-            if is_off {
-                hidden += keyword;
-                reasons.push(name);
-            }
+        let mut reasons = Vec::new();
+        if !hidden.is_empty() {
+            reasons.push("smtpd_discard_ehlo_keywords");
         }
+        if has_logins && !parameters.is_yes("smtpd_sasl_auth_enable") {
+            hidden += " AUTH";
+            reasons.push("smtpd_sasl_auth_enable");
+        }
+        if parameters.text("smtpd_tls_security_level") == "none" {
+            hidden += " STARTTLS";
+            reasons.push("smtpd_tls_security_level");
+        }
+        if !parameters.is_yes("smtputf8_enable") {
+            hidden += " SMTPUTF8";
+            reasons.push("smtputf8_enable");
+        }
+
         let reasons: Vec<_> = reasons.into_iter().map(|name| cite(parameters, name)).collect();
         self.hide(&hidden, selectors, &reasons.join(", "));
+        self.hide_by_client_address(parameters, selectors);
+    }
 
+    fn hide_by_client_address(&mut self, parameters: Parameters<'_>, selectors: &str) {
         let name = "smtpd_discard_ehlo_keyword_address_maps";
-        let origin = parameters.origin(name);
-        let mut entries = Vec::new();
-        for spec in parameters.words(name) {
-            match table::load(&spec, Syntax::Map, &origin, self.directory, self.report) {
-                Ok(table) => entries.extend(table.entries),
-                Err(error) => {
-                    self.report.attention(&origin, &missing(name, &spec, &error), error.advice())
-                }
-            }
-        }
+        let entries = self.entries_of(parameters, name);
         let mut networks = Vec::new();
         for entry in &entries {
             let net = match &entry.key {
@@ -175,17 +167,11 @@ impl Site<'_> {
             }
             networks.extend(net.map(|net| (net, entry.value.as_str())));
         }
-        for value in networks.iter().map(|(_, value)| *value).collect::<BTreeSet<_>>() {
-            let end = networks.iter().rposition(|(_, other)| *other == value).unwrap_or_default();
-            let item = |(net, other): &(ipnet::IpNet, &str)| {
-                format!("{}{}", if *other == value { "" } else { "!" }, cidr::shown(*net))
-            };
-            let hosts = networks[..=end].iter().map(item).collect::<Vec<_>>().join(" ");
-            self.hide(
-                value,
-                &format!("{selectors}{}", property("hosts", &hosts)),
-                &cite(parameters, name),
-            );
+
+        let values: BTreeSet<_> = networks.iter().map(|(_, value)| *value).collect();
+        for value in values {
+            let hosts = property("hosts", &hosts_with_value(&networks, value));
+            self.hide(value, &format!("{selectors}{hosts}"), &cite(parameters, name));
         }
     }
 
@@ -202,4 +188,16 @@ impl Site<'_> {
             ));
         }
     }
+}
+
+/// Writes the list of the clients for which a table returns `value`. The first match counts, so
+/// earlier networks with other values become exceptions.
+fn hosts_with_value(networks: &[(IpNet, &str)], value: &str) -> String {
+    let last = networks.iter().rposition(|(_, other)| *other == value).unwrap_or_default();
+    let mut items = Vec::new();
+    for (net, other) in &networks[..=last] {
+        let sign = if *other == value { "" } else { "!" };
+        items.push(format!("{sign}{}", cidr::to_text(*net)));
+    }
+    items.join(" ")
 }

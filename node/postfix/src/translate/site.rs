@@ -15,7 +15,7 @@ use crate::{
 /// The start of the reply to mail that depends on something that was not translated.
 pub(super) const UNFINISHED: &str = "4.3.5 The configuration of this server is not complete";
 
-/// The lessons from the checks of earlier translations.
+/// What the checks of earlier rounds have found, and the next translation must avoid.
 #[derive(Debug, Default)]
 pub(crate) struct Corrections {
     /// The errors of table entries, one for each time that the entry was refused.
@@ -79,6 +79,8 @@ pub(super) struct Classes {
     pub(super) all: Option<String>,
 }
 
+/// The configuration of Postfix, and all that has been translated of it. The other modules of
+/// `translate` add the methods for their parameters.
 pub(super) struct Site<'a> {
     /// The parameters without the overrides of any service.
     pub(super) main: Parameters<'a>,
@@ -119,7 +121,7 @@ pub(super) struct Site<'a> {
     pub(super) reserved_domains: BTreeSet<&'static str>,
     pub(super) labels: Labels,
     /// The index of the first router for something that `FILTER` overrides.
-    pub(super) resolver_at: usize,
+    pub(super) label_routers_at: usize,
 }
 
 impl<'a> Site<'a> {
@@ -157,12 +159,12 @@ impl<'a> Site<'a> {
             alias_keys: BTreeSet::new(),
             reserved_domains: BTreeSet::new(),
             labels: Labels::default(),
-            resolver_at: 0,
+            label_routers_at: 0,
         }
     }
 
     /// Defines an ACL, unless it exists already, and returns its name.
-    pub(super) fn acl(&mut self, name: &str, comment: &str, rules: &[String]) -> String {
+    pub(super) fn define_acl(&mut self, name: &str, comment: &str, rules: &[String]) -> String {
         self.out.define(Kind::Acl, name, comment, &block(rules))
     }
 
@@ -186,7 +188,7 @@ impl<'a> Site<'a> {
         keys.any(|(key, role)| *role == Role::LocalAliases && key.starts_with("owner-"))
     }
 
-    /// Finds a service of `master.cf` that only Postfix itself can reach.
+    /// Finds a `unix` service of `master.cf`, such as a delivery agent.
     pub(super) fn agent(&self, name: &str) -> Option<&'a Service> {
         self.services.iter().find(|service| service.name == name && service.kind == "unix")
     }

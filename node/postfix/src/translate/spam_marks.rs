@@ -1,8 +1,13 @@
 //! Finds out whether header checks react to the fields that SpamAssassin writes.
+//!
+//! Those fields are called marks here. The checks are tried on examples of them.
 
 use ppsw_policy::tables::{Parsed, Tables};
 
-use super::{output::table_path, site::Site};
+use super::{
+    output::{table_path, table_text},
+    site::Site,
+};
 use crate::read::text::first_word;
 
 /// The only one of those fields that the imported policy still adds.
@@ -50,7 +55,7 @@ impl Site<'_> {
     fn parsed(&self, name: &str) -> Option<Tables> {
         let path = table_path(name);
         let lines = self.out.tables.get(&path)?;
-        let text: String = lines.iter().flat_map(|(line, _)| [line.as_str(), "\n"]).collect();
+        let text = table_text(lines);
         Some(Tables::from_parsed([Parsed::of(&path, text.as_bytes()).ok()?]))
     }
 }
@@ -59,16 +64,19 @@ fn reacts(tables: &Tables, name: &str, marks: &[String]) -> bool {
     let general = UNMARKED.map(|field| tables.lookup(name, field).map(|rule| rule.line));
     let mut matched = marks.iter().filter_map(|mark| tables.lookup(name, mark));
     matched.any(|rule| acts(&rule.value) && !general.contains(&Some(rule.line)))
-        || tables.values(name).any(|(pattern, value, _)| acts(value) && names_open_field(pattern))
+        || tables
+            .values(name)
+            .any(|(pattern, value, _)| acts(value) && names_other_spam_field(pattern))
 }
 
+/// Whether the action of a header check does anything.
 fn acts(value: &str) -> bool {
     !matches!(first_word(value).0.to_ascii_lowercase().as_str(), "dunno" | "ok")
 }
 
 /// Whether a pattern names a field other than the flag. A site can define its own, and some list the
 /// names of tests, so no set of examples covers them.
-fn names_open_field(pattern: &str) -> bool {
+fn names_other_spam_field(pattern: &str) -> bool {
     let text = pattern.to_ascii_lowercase().replace('\\', "");
     let mut names = text.split("x-spam-").skip(1);
     names.any(|name| name.starts_with(char::is_alphabetic) && !name.starts_with("flag"))

@@ -24,14 +24,14 @@ impl<'a> Site<'a> {
     pub(super) fn spamc_of(&self, parameters: Parameters<'_>) -> Option<(&'a Service, Spamc<'a>)> {
         let filter = parameters.text("content_filter");
         let service = self.agent(filter.split(':').next()?)?;
-        Some((service, Spamc::of(service)?))
+        Some((service, Spamc::from_service(service)?))
     }
 
     /// Returns the rules for the stage `data` that take the place of such a filter.
     pub(super) fn spamd_rules(&mut self, server: Parameters<'_>) -> Vec<String> {
         let Some((service, spamc)) = self.spamc_of(server) else { return Vec::new() };
         let origin = &service.origin;
-        self.main.text(&format!("{}_destination_recipient_limit", service.name));
+        self.main.mark_translated(&format!("{}_destination_recipient_limit", service.name));
         self.review_spamc(&spamc, origin);
         self.review_second_pass(server);
         let address = address(&spamc);
@@ -99,7 +99,7 @@ impl<'a> Site<'a> {
         let cleanup = self.cleanup_of(pickup);
         if !pickup.has_word("receive_override_options", "no_header_body_checks") {
             let name = "header_checks";
-            let tables = self.tables_of(cleanup, name, Role::HeaderChecks);
+            let tables = self.translate_tables(cleanup, name, Role::HeaderChecks);
             let mut marks = lost_marks();
             marks.push(FLAG.to_owned());
             if self.reacts_to(&tables, &marks) {

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     read::{
         master::Service,
-        source::{self, File, last_name},
+        source::{self, File, base_name},
         text::{assignment, unbraced, words},
     },
     report::Origin,
@@ -46,7 +46,7 @@ const HARMLESS: [&str; 9] = [
 ];
 
 /// What an SPF service does.
-struct Check {
+struct SpfCheck {
     /// The results that it refuses.
     refused: &'static str,
     refuses_errors: bool,
@@ -59,7 +59,7 @@ struct Check {
     allowed: Vec<String>,
 }
 
-impl Default for Check {
+impl Default for SpfCheck {
     fn default() -> Self {
         Self {
             refused: "fail",
@@ -73,8 +73,8 @@ impl Default for Check {
     }
 }
 
-impl Check {
-    /// Applies a setting. `None`: it has no equivalent.
+impl SpfCheck {
+    /// Applies a setting. Returns `None` if it has no equivalent.
     fn set(&mut self, name: &str, value: &str) -> Option<()> {
         match (name, value) {
             ("Mail_From_reject", "Fail") => self.refused = "fail",
@@ -118,23 +118,16 @@ impl Check {
         if !self.checks_bounces {
             conditions += r#" senders="*@*""#;
         }
-        let with = |results: &str| conditions.clone() + &property("spf", results);
-        rules.push(refusal(
-            550,
-            "7.23",
-            &with(self.refused),
-            "SPF does not allow {client} to send this mail",
-        ));
+
+        let refused = conditions.clone() + &property("spf", self.refused);
+        rules.push(refusal(550, "7.23", &refused, "SPF does not allow {client} to send this mail"));
         if self.refuses_errors {
-            rules.push(refusal(550, "7.24", &with("permerror"), "The SPF record is invalid"));
+            let invalid = conditions.clone() + &property("spf", "permerror");
+            rules.push(refusal(550, "7.24", &invalid, "The SPF record is invalid"));
         }
         if self.defers_errors {
-            rules.push(refusal(
-                451,
-                "7.24",
-                &with("temperror"),
-                "The SPF record cannot be read now",
-            ));
+            let unreadable = conditions + &property("spf", "temperror");
+            rules.push(refusal(451, "7.24", &unreadable, "The SPF record cannot be read now"));
         }
         rules
     }
@@ -158,7 +151,7 @@ fn program(service: &Service) -> Option<(&str, &[String])> {
     let command = &service.arguments[start..];
     // An interpreter may come first.
     for (index, word) in command.iter().enumerate().take(2) {
-        let name = last_name(word);
+        let name = base_name(word);
         if name == PERL || PYTHON.contains(&name) {
             return Some((name, &command[index + 1..]));
         }
@@ -170,8 +163,8 @@ impl<'a> Site<'a> {
     /// Returns the service of `master.cf` behind the argument of `check_policy_service`, if it checks SPF.
     pub(super) fn spf_service(&self, argument: &str) -> Option<&'a Service> {
         let address = *words(unbraced(argument)).first()?;
-        let service = self.agent(address.strip_prefix("unix:private/")?)?;
-        (service.program == "spawn" && program(service).is_some()).then_some(service)
+        let name = address.strip_prefix("unix:private/")?;
+        self.agent(name).filter(|service| service.program == "spawn" && program(service).is_some())
     }
 
     /// Returns the rule that takes the place of a service in a list of restrictions.
@@ -180,11 +173,13 @@ impl<'a> Site<'a> {
         let what = format!("the service {} is replaced by the built-in SPF check", service.name);
         let advice = "See \"SPF\" under \"Known differences\" in docs/reference/postfix.md.";
         self.report.note(&service.origin, &what, advice);
+
         let variable =
             format!("acl_m_{}", service.name.replace(|c: char| !c.is_ascii_alphanumeric(), "_"));
         let mut rules = check.rules(&variable);
         rules[0] =
             commented(&format!("The service {} ({})", service.name, service.origin), &rules[0]);
+
         let mut exempt = Vec::new();
         for network in check.skipped.iter().chain(&check.allowed) {
             exempt.push(format!("!{network}"));
@@ -197,8 +192,8 @@ impl<'a> Site<'a> {
         rule
     }
 
-    fn spf_check(&self, service: &Service) -> Check {
-        let mut check = Check::default();
+    fn spf_check(&self, service: &Service) -> SpfCheck {
+        let mut check = SpfCheck::default();
         let (name, arguments) = program(service).unwrap_or_default();
         if name == PERL {
             for path in EXEMPTIONS.into_iter().filter(|path| self.directory.has(path)) {
@@ -206,8 +201,9 @@ impl<'a> Site<'a> {
                 let advice = "Add them to the rule that sets the variable for SPF.";
                 self.report.attention(&service.origin, &what, advice);
             }
-            return Check { defers_errors: true, ..check };
+            return SpfCheck { defers_errors: true, ..check };
         }
+
         let Some(file) = self.spf_settings(service, arguments) else { return check };
         for (index, line) in file.text.lines().enumerate() {
             let line = line.split('#').next().unwrap_or_default().trim();
@@ -223,8 +219,11 @@ impl<'a> Site<'a> {
     }
 
     fn spf_settings(&self, service: &Service, arguments: &[String]) -> Option<File> {
-        let usual = || SETTINGS.into_iter().find(|path| self.directory.has(path));
-        let Some(path) = arguments.first().map(String::as_str).or_else(usual) else {
+        let path = match arguments.first() {
+            Some(path) => Some(path.as_str()),
+            None => SETTINGS.into_iter().find(|path| self.directory.has(path)),
+        };
+        let Some(path) = path else {
             let advice = "Its defaults are assumed. If yours differ, copy the file into the directory, and import again.";
             self.report.note(&service.origin, "there is no policyd-spf.conf", advice);
             return None;

@@ -6,10 +6,25 @@ use crate::read::{source, table::type_and_name, text::assignment};
 const FORWARD: &str = "sender_canonical_maps";
 const REVERSE: &str = "recipient_canonical_maps";
 
-/// The files of versions 2 and 1, with their settings for the SRS domain and the exempt domains.
-const FILES: [(&str, &str, &str); 2] = [
-    ("/etc/postsrsd.conf", "srs-domain", "domains"),
-    ("/etc/default/postsrsd", "SRS_DOMAIN", "SRS_EXCLUDE_DOMAINS"),
+/// The configuration file of a version of postsrsd, and the names of its settings.
+struct ConfigFormat {
+    path: &'static str,
+    srs_domain: &'static str,
+    exempt_domains: &'static str,
+}
+
+/// The formats of versions 2 and 1.
+const FORMATS: [ConfigFormat; 2] = [
+    ConfigFormat {
+        path: "/etc/postsrsd.conf",
+        srs_domain: "srs-domain",
+        exempt_domains: "domains",
+    },
+    ConfigFormat {
+        path: "/etc/default/postsrsd",
+        srs_domain: "SRS_DOMAIN",
+        exempt_domains: "SRS_EXCLUDE_DOMAINS",
+    },
 ];
 
 /// Whether a table of a parameter has the port or the name that the manual of postsrsd gives it.
@@ -39,6 +54,11 @@ fn setting(text: &str, name: &str) -> Vec<String> {
         .collect()
 }
 
+/// Translates an exempt domain, in which a leading dot stands for the subdomains.
+fn domain_pattern(domain: &str) -> String {
+    if domain.starts_with('.') { format!("*{domain}") } else { domain.to_owned() }
+}
+
 impl Site<'_> {
     /// Whether the built-in SRS takes the place of a table.
     pub(super) fn is_srs_table(&self, parameter: &str, spec: &str) -> bool {
@@ -51,15 +71,17 @@ impl Site<'_> {
             .find(|name| self.main.words(name).iter().any(|spec| is_postsrsd(name, spec)))
     }
 
-    pub(super) fn srs(&mut self) {
+    /// Adds the options for SRS, if the configuration uses postsrsd.
+    pub(super) fn translate_srs(&mut self) {
         let Some(parameter) = self.srs_parameter() else { return };
         let origin = self.main.origin(parameter);
         let what = "postsrsd is replaced by the built-in SRS";
         let domains = self.srs_domains().unwrap_or_else(|| {
-let advice = "Its domains are not known, so mydomain is used. Copy /etc/default/postsrsd or /etc/postsrsd.conf, and import again.";
-self.report.attention(&origin, what, advice);
-vec![self.main.text("mydomain")]
-});
+            let advice = "Its domains are not known, so mydomain is used. \
+                          Copy /etc/default/postsrsd or /etc/postsrsd.conf, and import again.";
+            self.report.attention(&origin, what, advice);
+            vec![self.main.text("mydomain")]
+        });
         if self.main.words(FORWARD).first().is_none_or(|spec| !is_postsrsd(FORWARD, spec)) {
             let advice = "Postfix asked it only for some senders. Add the domains of the others to `own_domains`.";
             self.report.attention(&origin, what, advice);
@@ -69,11 +91,9 @@ vec![self.main.text("mydomain")]
             what,
             "Its secret is new, so bounces of mail that Postfix has forwarded are refused.",
         );
-        let pattern = |domain: &String| {
-            if domain.starts_with('.') { format!("*{domain}") } else { domain.clone() }
-        };
-        let own: Vec<_> = domains.iter().map(pattern).collect();
-        self.option(
+
+        let own: Vec<_> = domains.iter().map(|domain| domain_pattern(domain)).collect();
+        self.add_option(
             parameter,
             &format!("srs_domain {}\nown_domains {}", quoted(&domains[0]), quoted(&own.join(" "))),
         );
@@ -81,14 +101,16 @@ vec![self.main.text("mydomain")]
 
     /// Returns the SRS domain, followed by the other domains whose senders are not rewritten.
     fn srs_domains(&self) -> Option<Vec<String>> {
-        let (file, own, exempt) = FILES.into_iter().find_map(|(path, own, exempt)| {
-            Some((source::open(self.directory, path).ok()?, own, exempt))
+        let (file, format) = FORMATS.iter().find_map(|format| {
+            let file = source::open(self.directory, format.path).ok()?;
+            Some((file, format))
         })?;
-        let mut domains = setting(&file.text, own);
-        if domains.is_empty() && own == "SRS_DOMAIN" {
+
+        let mut domains = setting(&file.text, format.srs_domain);
+        if domains.is_empty() && format.srs_domain == "SRS_DOMAIN" {
             domains.push(self.main.text("mydomain"));
         }
-        domains.extend(setting(&file.text, exempt));
+        domains.extend(setting(&file.text, format.exempt_domains));
         for path in setting(&file.text, "domains-file") {
             let text = source::open(self.directory, &path).ok()?.text;
             let lines =
@@ -96,8 +118,9 @@ vec![self.main.text("mydomain")]
             domains.extend(lines.map(str::to_owned));
         }
         domains.dedup();
+
         // The older file is a shell script, which may compute its values.
         let is_literal = domains.iter().all(|domain| !domain.contains(['$', '`']));
-        (is_literal && !domains.is_empty()).then_some(domains)
+        if is_literal && !domains.is_empty() { Some(domains) } else { None }
     }
 }

@@ -10,8 +10,10 @@ use crate::{
     read::{
         cidr,
         parameters::Parameters,
-        source::last_name,
-        table::{self, ANYTHING, Entry, Form, INDEXED, Key, NoTable, Syntax, Table, type_and_name},
+        source::base_name,
+        table::{
+            self, ANYTHING, Entry, Form, INDEXED, Key, Syntax, Table, TableError, type_and_name,
+        },
     },
     report::{Origin, Severity},
 };
@@ -26,10 +28,14 @@ const NETWORKS_NOTE: &str =
 /// A line of a translated table: a key and its value, or any other text.
 type Row = (String, String);
 
+fn text_row(text: String) -> Row {
+    (text, String::new())
+}
+
 impl Site<'_> {
     /// Translates the tables of a parameter, and returns their names, separated by spaces. Mail
     /// must not be routed without one of them, so all mail waits if one cannot be read.
-    pub(super) fn tables_of(
+    pub(super) fn translate_tables(
         &mut self,
         parameters: Parameters<'_>,
         name: &str,
@@ -41,24 +47,43 @@ impl Site<'_> {
             if self.is_srs_table(name, &spec) {
                 continue;
             }
-            match self.table(&spec, role, name, &origin) {
+            match self.translate_table(&spec, role, name, &origin) {
                 Ok(table) => names.push(table),
-                Err(error) => {
-                    self.report.blocker(&origin, &missing(name, &spec, &error), error.advice())
-                }
+                Err(error) => self.report.blocker(
+                    &origin,
+                    &describe_missing(name, &spec, &error),
+                    error.advice(),
+                ),
             }
         }
         names.join(" ")
     }
 
+    /// Returns the untranslated entries of the tables of a parameter. Reports unreadable tables.
+    pub(super) fn entries_of(&self, parameters: Parameters<'_>, name: &str) -> Vec<Entry> {
+        let origin = parameters.origin(name);
+        let mut entries = Vec::new();
+        for spec in parameters.words(name) {
+            match table::load(&spec, Syntax::Map, &origin, self.directory, self.report) {
+                Ok(table) => entries.extend(table.entries),
+                Err(error) => self.report.attention(
+                    &origin,
+                    &describe_missing(name, &spec, &error),
+                    error.advice(),
+                ),
+            }
+        }
+        entries
+    }
+
     /// Translates the table `type:name` that `parameter` names, and returns its name in the policy.
-    pub(super) fn table(
+    pub(super) fn translate_table(
         &mut self,
         spec: &str,
         role: Role,
         parameter: &str,
         origin: &Origin,
-    ) -> Result<String, NoTable> {
+    ) -> Result<String, TableError> {
         let (kind, source) = type_and_name(spec);
         let is_file = kind != "static" && !source.starts_with('{');
         let identity = if is_file && INDEXED.contains(&kind) {
@@ -66,19 +91,15 @@ impl Site<'_> {
         } else {
             format!("{kind}:{source}")
         };
-        // A table of aliases also serves as the list of its keys.
-        let shared = [Role::VirtualAliases, Role::LocalAliases];
-        let roles = shared.into_iter().filter(|_| role == Role::Members).chain([role]);
-        for role in roles {
-            if let Some(name) = self.tables.get(&(identity.clone(), role)) {
-                return Ok(name.clone());
-            }
+        if let Some(name) = self.translated_table(&identity, role) {
+            return Ok(name.clone());
         }
         if directories::TYPES.contains(&kind) {
             let name = self.directory_table(kind, source, role, origin)?;
             self.tables.insert((identity, role), name.clone());
             return Ok(name);
         }
+
         let syntax = if role == Role::LocalAliases { Syntax::Aliases } else { Syntax::Map };
         let table = table::load(spec, syntax, origin, self.directory, self.report)?;
         let mut others = Vec::new();
@@ -89,11 +110,13 @@ impl Site<'_> {
         }
         let (path, is_new) = match self.shared_file(&table, role, &others) {
             Some(path) => (path, false),
-            None if is_file => (self.new_file(table.form, stem(last_name(source))), true),
+            None if is_file => (self.new_file(table.form, stem(base_name(source))), true),
             None => (self.new_file(table.form, parameter), true),
         };
         let name = table_name(&path).to_owned();
         self.tables.insert((identity, role), name.clone());
+
+        // The first line of the file names the parameters that it serves.
         let lines = self.out.tables.entry(path.clone()).or_default();
         match lines.first_mut() {
             Some((head, _)) => head.push_str(&format!(", also for {parameter}")),
@@ -109,6 +132,7 @@ impl Site<'_> {
             );
             self.report.note(origin, &what, "Make each later change in both files.");
         }
+
         if role.has_only_keys() {
             if is_new {
                 self.unwritten.insert(path, (table, role));
@@ -117,6 +141,16 @@ impl Site<'_> {
             self.write(&path, &table, role);
         }
         Ok(name)
+    }
+
+    /// Returns the name of a table that is translated for this role already.
+    fn translated_table(&self, identity: &str, role: Role) -> Option<&String> {
+        let roles: &[Role] = match role {
+            // A table of aliases also serves as the list of its keys.
+            Role::Members => &[Role::VirtualAliases, Role::LocalAliases, Role::Members],
+            _ => &[role],
+        };
+        roles.iter().find_map(|role| self.tables.get(&(identity.to_owned(), *role)))
     }
 
     /// Finds an earlier translation of the same source that can also serve in this role.
@@ -138,7 +172,7 @@ impl Site<'_> {
             }
             // The values of an access table may name the table itself, which must exist by then.
             if !role.has_only_keys() && !role.is_access() && role != Role::Unenforced {
-                let lines = self.lines(path, table, role);
+                let lines = self.translate_entries(path, table, role);
                 if self.out.tables.get(path).and_then(|old| old.get(1..)) == Some(&lines) {
                     return Some(path.clone());
                 }
@@ -156,7 +190,7 @@ impl Site<'_> {
     }
 
     /// Writes the tables whose values no parameter has asked for.
-    pub(super) fn tables_of_keys(&mut self) {
+    pub(super) fn write_key_tables(&mut self) {
         for (path, (table, role)) in std::mem::take(&mut self.unwritten) {
             self.write(&path, &table, role);
         }
@@ -166,16 +200,16 @@ impl Site<'_> {
         if matches!(role, Role::Access | Role::HeaderChecks) {
             self.labels.add_table(table_name(path), table);
         }
-        let lines = self.lines(path, table, role);
+        let lines = self.translate_entries(path, table, role);
         self.out.tables.entry(path.to_owned()).or_default().extend(lines);
     }
 
-    fn lines(&mut self, path: &str, table: &Table, role: Role) -> TableLines {
+    fn translate_entries(&mut self, path: &str, table: &Table, role: Role) -> TableLines {
         let mut rows = Vec::new();
         for (index, entry) in table.entries.iter().enumerate() {
             let refusals = self.corrections.refused.get(&(path.to_owned(), index));
             let translated =
-                self.rows(entry, table.form, role, refusals.map_or(&[], Vec::as_slice));
+                self.translate_entry(entry, table.form, role, refusals.map_or(&[], Vec::as_slice));
             rows.extend(translated.into_iter().map(|row| (row, index)));
         }
         aligned(&rows)
@@ -183,40 +217,48 @@ impl Site<'_> {
 
     /// Translates an entry. The first time that the policy's check refuses it, its value is replaced
     /// by one that lets no mail through. If it is refused again, its key is at fault.
-    fn rows(&mut self, entry: &Entry, form: Form, role: Role, refusals: &[String]) -> Vec<Row> {
-        let text = |text: String| (text, String::new());
-        let key = match &entry.key {
-            Key::Comment => return vec![text(entry.value.clone())],
-            Key::EndIf => return vec![text("endif".to_owned())],
+    fn translate_entry(
+        &mut self,
+        entry: &Entry,
+        form: Form,
+        role: Role,
+        refusals: &[String],
+    ) -> Vec<Row> {
+        let mut key = match &entry.key {
+            Key::Comment => return vec![text_row(entry.value.clone())],
+            Key::EndIf => return vec![text_row("endif".to_owned())],
             Key::If(pattern) => format!("if {pattern}"),
-            Key::Network(net) => cidr::shown(*net),
+            Key::Network(net) => cidr::to_text(*net),
             Key::Pattern(key) | Key::Text(key) => key.clone(),
         };
-        let original = text(format!("# {key} {}", entry.value));
+
+        let original = text_row(format!("# {key} {}", entry.value));
         if is_skipped(entry, role) {
             self.report_skipped(entry);
             return vec![original];
         }
-        let key = match (&entry.key, self.key(&key, entry, role)) {
-            (Key::Text(_), None) => return vec![original],
-            (Key::Text(_), Some(key)) => key,
-            _ => key,
-        };
+        if matches!(entry.key, Key::Text(_)) {
+            let Some(translated) = self.translate_key(&key, entry, role) else {
+                return vec![original];
+            };
+            key = translated;
+        }
+
         let is_condition = matches!(entry.key, Key::If(_));
         let Some(reason) = refusals.last() else {
-            return vec![if is_condition { text(key) } else { (key, self.value(entry, role)) }];
+            let row =
+                if is_condition { text_row(key) } else { (key, self.translate_value(entry, role)) };
+            return vec![row];
         };
+
+        let suspects_value = refusals.len() == 1 && !is_condition;
         let is_pattern = is_condition || matches!(entry.key, Key::Pattern(_));
         let what = format!("the entry {key} was not translated: {reason}");
         let mut rows = vec![original];
         let may_match = is_pattern && (form != Form::Posix || may_match_in_postfix(&key));
-        let substitute = if refusals.len() == 1 && !is_condition || may_match {
-            self.substitute(role)
-        } else {
-            None
-        };
+        let substitute = if suspects_value || may_match { self.substitute(role) } else { None };
         let (severity, advice) = match substitute {
-            Some(value) if refusals.len() == 1 && !is_condition => {
+            Some(value) if suspects_value => {
                 rows.push((key, value));
                 (
                     Severity::Attention,
@@ -240,15 +282,16 @@ impl Site<'_> {
             _ => (Severity::Attention, "It is a comment in the imported table; correct it there."),
         };
         self.report.add(severity, &entry.origin, &what, advice);
-        rows.extend(is_condition.then(|| text(format!("if !{ANYTHING}"))));
+
+        if is_condition {
+            // This condition never holds, but the `endif` of the block needs it.
+            rows.push(text_row(format!("if !{ANYTHING}")));
+        }
         rows
     }
 
-    /// Translates the key of an indexed table. `None`: it was reported.
-    fn key(&self, key: &str, entry: &Entry, role: Role) -> Option<String> {
-        if !matches!(entry.key, Key::Text(_)) {
-            return None;
-        }
+    /// Translates the key of an indexed table. Reports an unusable key, and returns `None` for it.
+    fn translate_key(&self, key: &str, entry: &Entry, role: Role) -> Option<String> {
         let is_network = key.contains('/') && key.parse::<ipnet::IpNet>().is_ok();
         let abbreviated =
             cidr::abbreviated(key).filter(|net| net.prefix_len() < net.max_prefix_len());
@@ -265,6 +308,7 @@ impl Site<'_> {
             self.report.note(&entry.origin, &what, advice);
             return None;
         }
+
         let feature = match role {
             Role::Access | Role::EarlyAccess => "smtpd_access_maps",
             Role::Members => "relay_domains",
@@ -279,10 +323,13 @@ impl Site<'_> {
             self.report.note(&entry.origin, &what, advice);
             return None;
         }
-        if let Some(net) = abbreviated.filter(|_| role.is_access()) {
-            return Some(cidr::shown(net));
+        if role.is_access()
+            && let Some(net) = abbreviated
+        {
+            return Some(cidr::to_text(net));
         }
-        // The colon of any other key would end it.
+
+        // Only next hops and IPv6 addresses may contain a colon. It would end any other key.
         let is_hop = role == Role::TlsPolicy || key.parse::<std::net::IpAddr>().is_ok();
         if key.contains(char::is_whitespace) || key.contains(':') && !is_hop {
             let what = format!("the key {key} contains a colon or a space");
@@ -296,13 +343,13 @@ impl Site<'_> {
 
 /// Describes a table that cannot be read. The name of a table without a source file may contain
 /// a password, so only its type is shown.
-pub(super) fn missing(parameter: &str, spec: &str, error: &NoTable) -> String {
+pub(super) fn describe_missing(parameter: &str, spec: &str, error: &TableError) -> String {
     match error {
-        NoTable::File(_) => format!("{parameter}: {error}"),
-        NoTable::Type(kind) if type_and_name(spec).1.contains(['{', '=']) => {
+        TableError::File(_) => format!("{parameter}: {error}"),
+        TableError::Type(kind) if type_and_name(spec).1.contains(['{', '=']) => {
             format!("{parameter}: {kind}:{{…}} was not translated: {error}")
         }
-        NoTable::Type(_) | NoTable::Query(_) => {
+        TableError::Type(_) | TableError::Query(_) => {
             format!("{parameter}: {spec} was not translated: {error}")
         }
     }
@@ -331,12 +378,16 @@ fn has_ambiguous_keys(table: &Table) -> bool {
     })
 }
 
+/// Formats rows so that their values form a column. Each row comes with the index of its entry.
 fn aligned(rows: &[(Row, usize)]) -> TableLines {
     let widths = rows.iter().filter(|((_, value), _)| !value.is_empty());
     let widths = widths.map(|((key, _), _)| key.chars().count());
     let width = widths.filter(|width| *width <= KEY_WIDTH_MAX).max().unwrap_or(0);
-    let line = |((key, value), index): &(Row, usize)| {
-        (format!("{key:width$}  {value}").trim_end().to_owned(), Some(*index))
-    };
-    rows.iter().map(line).collect()
+
+    let mut lines = Vec::new();
+    for ((key, value), index) in rows {
+        let line = format!("{key:width$}  {value}");
+        lines.push((line.trim_end().to_owned(), Some(*index)));
+    }
+    lines
 }

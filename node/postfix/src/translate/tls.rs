@@ -3,7 +3,7 @@
 use super::{
     output::property,
     site::{Role, Site},
-    tables::missing,
+    tables::describe_missing,
 };
 use crate::{
     read::{
@@ -45,25 +45,67 @@ struct Verification {
 }
 
 impl Verification {
+    /// Returns demands that no certificate meets, so that the mail waits.
     fn impossible() -> Self {
         Self { names: vec![NO_NAME.to_owned()], ca_file: String::new() }
     }
 }
 
+/// The paths of a client certificate and of its key. Either may be empty.
+struct CertificateFiles {
+    /// The parameter that names the certificate.
+    parameter: String,
+    key: String,
+    certificate: String,
+}
+
+impl CertificateFiles {
+    /// Returns the first certificate that the parameters of a client name.
+    fn find(parameters: Parameters<'_>, protocol: &str) -> Option<Self> {
+        let mut candidates = Vec::new();
+
+        // Each key comes before its certificates, in the same file or in one of its own.
+        let parameter = format!("{protocol}_tls_chain_files");
+        match &parameters.words(&parameter)[..] {
+            [key, certificate] => candidates.push(Self {
+                parameter,
+                key: key.clone(),
+                certificate: certificate.clone(),
+            }),
+            [both, ..] => {
+                candidates.push(Self { parameter, key: both.clone(), certificate: both.clone() })
+            }
+            [] => {}
+        }
+
+        for algorithm in ["", "ec"] {
+            let parameter = format!("{protocol}_tls_{algorithm}cert_file");
+            let key = parameters.text(&format!("{protocol}_tls_{algorithm}key_file"));
+            let certificate = parameters.text(&parameter);
+            candidates.push(Self { parameter, key, certificate });
+        }
+        candidates.into_iter().find(|files| !files.certificate.is_empty())
+    }
+}
+
 impl Site<'_> {
     /// Returns the options of a transport for TLS.
-    pub(super) fn tls(&mut self, parameters: Parameters<'_>, protocol: &str) -> Vec<String> {
-        let name = |suffix: &str| format!("{protocol}_{suffix}");
-        let origin = parameters.origin(&name("tls_security_level"));
+    pub(super) fn tls_options(
+        &mut self,
+        parameters: Parameters<'_>,
+        protocol: &str,
+    ) -> Vec<String> {
+        let origin = parameters.origin(&format!("{protocol}_tls_security_level"));
         let written = security_level(parameters, protocol);
-        let is_implicit = parameters.yes(&name("tls_wrappermode"));
+        let is_implicit = parameters.is_yes(&format!("{protocol}_tls_wrappermode"));
         let level = match written.as_str() {
             "none" | "may" | "dane" if is_implicit => "must",
-            "none" if !parameters.yes(&name("sasl_auth_enable")) => "never",
+            "none" if !parameters.is_yes(&format!("{protocol}_sasl_auth_enable")) => "never",
             "none" | "may" | "dane" => "may",
             "encrypt" => "must",
             _ => "verify",
         };
+
         let mut options = vec![property("tls", level)];
         if level == "verify" {
             let Verification { names, ca_file } =
@@ -73,10 +115,11 @@ impl Site<'_> {
             }
             options.push(property("tls-ca-file", &ca_file));
         }
+
         if written == "dane" {
             self.review_dane(&self.main.text("relayhost"), &origin);
         }
-        let has_tables = !parameters.text(&name("tls_policy_maps")).is_empty();
+        let has_tables = !parameters.text(&format!("{protocol}_tls_policy_maps")).is_empty();
         self.review_versions(
             parameters,
             protocol,
@@ -106,24 +149,22 @@ impl Site<'_> {
             );
             return Verification::impossible();
         }
-        let setting = |attribute: &str, parameter: &str| -> Vec<String> {
-            let general = parameters.words(&format!("{protocol}_tls_{parameter}"));
-            let own = attributes.iter().filter(|(name, _)| name.eq_ignore_ascii_case(attribute));
-            let own: Vec<_> = own.map(|(_, value)| (*value).to_owned()).collect();
-            if own.is_empty() { general } else { own }
-        };
-        let names = setting("match", &format!("{level}_cert_match"));
-        let mut sources = setting("tafile", "trust_anchor_file");
+
+        let default_names = parameters.words(&format!("{protocol}_tls_{level}_cert_match"));
+        let names = attribute_values(attributes, "match").unwrap_or(default_names);
+
+        let default_anchors = parameters.words(&format!("{protocol}_tls_trust_anchor_file"));
+        let mut sources = attribute_values(attributes, "tafile").unwrap_or(default_anchors);
         let parameter = format!("{protocol}_tls_CAfile");
         let folder = parameters.text(&format!("{protocol}_tls_CApath"));
         let mut has_public = false;
         if sources.is_empty() {
             sources.extend([parameters.text(&parameter), folder.clone()]);
-            has_public = parameters.yes("tls_append_default_CA");
+            has_public = parameters.is_yes("tls_append_default_CA");
         }
-        let is_public = |path: &String| PUBLIC_CAS.contains(&path.trim_end_matches('/'));
-        has_public |= sources.iter().any(is_public);
-        sources.retain(|path| !path.is_empty() && !is_public(path));
+        has_public |= sources.iter().any(|path| holds_public_cas(path));
+        sources.retain(|path| !path.is_empty() && !holds_public_cas(path));
+
         let ca_file = match &sources[..] {
             [] => String::new(),
             [path] if *path != folder => self.node_file(&parameter, origin, path),
@@ -151,23 +192,11 @@ impl Site<'_> {
     }
 
     fn client_certificate(&mut self, parameters: Parameters<'_>, protocol: &str) -> String {
-        let name = |suffix: &str| format!("{protocol}_tls_{suffix}");
-        let pair = |of_key: &str, of_certificate: &'static str| {
-            (of_certificate, parameters.text(&name(of_key)), parameters.text(&name(of_certificate)))
-        };
-        // Each key comes before its certificates.
-        let chain = match &parameters.words(&name("chain_files"))[..] {
-            [key, certificate] => Some(("chain_files", key.clone(), certificate.clone())),
-            [both, ..] => Some(("chain_files", both.clone(), both.clone())),
-            [] => None,
-        };
-        let mut all = chain
-            .into_iter()
-            .chain([pair("key_file", "cert_file"), pair("eckey_file", "eccert_file")]);
-        let Some((suffix, key, certificate)) = all.find(|(.., path)| !path.is_empty()) else {
+        let Some(files) = CertificateFiles::find(parameters, protocol) else {
             return String::new();
         };
-        let parameter = name(suffix);
+        let CertificateFiles { parameter, key, certificate } = files;
+
         let origin = parameters.origin(&parameter);
         let mut options =
             property("tls-certificate-file", &self.node_file(&parameter, &origin, &certificate));
@@ -180,16 +209,19 @@ impl Site<'_> {
         options
     }
 
-    /// Reports a client or a server that demands more than TLS 1.2. `is_mandatory`: it demands TLS
-    /// for some of its mail.
+    /// Reports a client or a server that demands more than TLS 1.2. `is_mandatory` says that it
+    /// demands TLS for some of its mail.
     pub(super) fn review_versions(
         &self,
         parameters: Parameters<'_>,
         program: &str,
         is_mandatory: bool,
     ) {
-        for end in ["protocols"].into_iter().chain(is_mandatory.then_some("mandatory_protocols")) {
-            let name = format!("{program}_tls_{end}");
+        let mut names = vec![format!("{program}_tls_protocols")];
+        if is_mandatory {
+            names.push(format!("{program}_tls_mandatory_protocols"));
+        }
+        for name in names {
             self.review_version_list(&name, &parameters.text(&name), &parameters.origin(&name));
         }
     }
@@ -198,12 +230,10 @@ impl Site<'_> {
         let list = list.to_ascii_lowercase().replace(':', " ");
         let items = words(&list);
         let mut named = items.iter().filter(|item| !item.starts_with(['!', '<', '>']));
-        let excludes = |item: &&str| {
-            matches!(*item, "!tlsv1.2" | ">=tlsv1.3" | ">=0304" | ">=0x0304" | ">=304")
-        };
-        if items.iter().any(excludes)
-            || items.contains(&"tlsv1.3") && named.all(|item| *item == "tlsv1.3")
-        {
+        let exclusions = ["!tlsv1.2", ">=tlsv1.3", ">=0304", ">=0x0304", ">=304"];
+        let excludes_tls12 = items.iter().any(|item| exclusions.contains(item));
+        let names_only_tls13 = items.contains(&"tlsv1.3") && named.all(|item| *item == "tlsv1.3");
+        if excludes_tls12 || names_only_tls13 {
             let what = format!("{name} excludes TLS 1.2, which ppswitch always allows");
             self.report.blocker(
                 origin,
@@ -271,7 +301,10 @@ impl Site<'_> {
                 ),
             }
         }
-        if let ("dane", Key::Text(next_hop)) = (level.as_str(), &entry.key) {
+
+        if level == "dane"
+            && let Key::Text(next_hop) = &entry.key
+        {
             self.review_dane(next_hop, &entry.origin);
         }
         if matches!(level.as_str(), "none" | "may" | "dane" | "encrypt") {
@@ -288,12 +321,13 @@ impl Site<'_> {
         let name = "smtp_tls_per_site";
         let specs = self.main.words(name);
         if specs.is_empty() || !self.main.text("smtp_tls_policy_maps").is_empty() {
-            return self.tables_of(self.main, "smtp_tls_policy_maps", Role::TlsPolicy);
+            return self.translate_tables(self.main, "smtp_tls_policy_maps", Role::TlsPolicy);
         }
         let key = (name.to_owned(), Role::TlsPolicy);
         if let Some(known) = self.tables.get(&key) {
             return known.clone();
         }
+
         let origin = self.main.origin(name);
         let mut lines = vec![format!("# {name}")];
         for spec in specs {
@@ -301,9 +335,11 @@ impl Site<'_> {
                 Ok(table) => {
                     lines.extend(table.entries.iter().flat_map(|entry| self.per_site(entry)))
                 }
-                Err(error) => {
-                    self.report.blocker(&origin, &missing(name, &spec, &error), error.advice())
-                }
+                Err(error) => self.report.blocker(
+                    &origin,
+                    &describe_missing(name, &spec, &error),
+                    error.advice(),
+                ),
             }
         }
         let table = self.out.own_table("tls_per_site", lines);
@@ -331,14 +367,29 @@ impl Site<'_> {
     }
 }
 
+/// Returns all values of an attribute of a TLS policy, or `None` if it does not occur.
+fn attribute_values(attributes: &[(&str, &str)], wanted: &str) -> Option<Vec<String>> {
+    let matching = attributes.iter().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
+    let values: Vec<_> = matching.map(|(_, value)| (*value).to_owned()).collect();
+    if values.is_empty() { None } else { Some(values) }
+}
+
+fn holds_public_cas(path: &str) -> bool {
+    PUBLIC_CAS.contains(&path.trim_end_matches('/'))
+}
+
 /// Returns the level of a client, for which there are also obsolete parameters.
 fn security_level(parameters: Parameters<'_>, protocol: &str) -> String {
-    let yes = |suffix: &str| parameters.yes(&format!("{protocol}_{suffix}"));
-    let obsolete = match (yes("enforce_tls"), yes("tls_enforce_peername")) {
-        (true, true) => "verify",
-        (true, false) => "encrypt",
-        (false, _) => "may",
+    let enforces_tls = parameters.is_yes(&format!("{protocol}_enforce_tls"));
+    let enforces_name = parameters.is_yes(&format!("{protocol}_tls_enforce_peername"));
+    let obsolete = if !enforces_tls {
+        "may"
+    } else if enforces_name {
+        "verify"
+    } else {
+        "encrypt"
     };
+
     let level = parameters.text(&format!("{protocol}_tls_security_level"));
     if level.is_empty() { obsolete.to_owned() } else { level.to_ascii_lowercase() }
 }

@@ -3,7 +3,7 @@
 use ppsw_mail::message::UNSENT_FIELDS;
 
 use super::{
-    output::{commented, property, quoted},
+    output::{commented, except_hosts, property, quoted},
     session::Stages,
     site::{Site, cite},
 };
@@ -12,37 +12,44 @@ use crate::read::parameters::Parameters;
 /// The length at which `long-lines="fold"` breaks lines.
 const LINE_BYTES_MAX: u64 = 998;
 
-/// Returns the rule that withdraws an allowance from the site's own clients.
+/// Returns the rule that enforces a part of the protocol even for the site's own clients.
 pub(super) fn strict(conditions: &str, about: &str) -> String {
     format!("warn{conditions} control=\"strict\" about=\"{about}\"")
 }
 
+/// Whether a server offers logins on a port whose sessions begin without TLS.
+fn has_logins_on_plain_port(server: &Parameters<'_>) -> bool {
+    server.is_yes("smtpd_sasl_auth_enable") && !server.is_yes("smtpd_tls_wrappermode")
+}
+
+/// Whether a server would take a password without TLS.
 fn takes_plaintext(server: Parameters<'_>) -> bool {
-    !server.yes("smtpd_tls_auth_only")
-        && !server.yes("smtpd_enforce_tls")
+    !server.is_yes("smtpd_tls_auth_only")
+        && !server.is_yes("smtpd_enforce_tls")
         && server.text("smtpd_tls_security_level") != "encrypt"
         && !server.has_word("smtpd_sasl_security_options", "noplaintext")
 }
 
 impl Site<'_> {
-    pub(super) fn dropped_fields(&mut self) {
+    pub(super) fn translate_dropped_fields(&mut self) {
         let name = "message_drop_headers";
         let fields = self.main.words(name).join(" ");
-        self.option(name, &format!("drop_headers {}", quoted(&fields)));
+        self.add_option(name, &format!("drop_headers {}", quoted(&fields)));
         if !UNSENT_FIELDS.iter().all(|field| self.main.has_word(name, &field.to_lowercase())) {
-            self.option(name, r#"submission_drop_headers """#);
+            self.add_option(name, r#"submission_drop_headers """#);
         }
     }
 
     /// Adds the rules of a server that is strict with its own clients too.
-    pub(super) fn strictness(&mut self, server: Parameters<'_>, stages: &mut Stages) {
+    pub(super) fn add_strictness_rules(&mut self, server: Parameters<'_>, stages: &mut Stages) {
         for (name, about) in
             [("smtpd_helo_required", "helo"), ("smtpd_forbid_unauth_pipelining", "sync")]
         {
-            if server.yes(name) {
+            if server.is_yes(name) {
                 stages.add("connect", commented(&cite(server, name), &strict("", about)));
             }
         }
+
         let name = "smtpd_forbid_bare_newline";
         let exclusions = "smtpd_forbid_bare_newline_exclusions";
         let code = "smtpd_forbid_bare_newline_reject_code";
@@ -52,10 +59,12 @@ impl Site<'_> {
         if !server.has_word(name, "reject") {
             return;
         }
-        let exempt =
-            if has_exclusions { self.hosts(server, exclusions) } else { self.mynetworks(server) };
-        let others =
-            property("hosts", &exempt.map(|hosts| format!("!{hosts}")).unwrap_or_default());
+        let exempt = if has_exclusions {
+            self.host_list(server, exclusions)
+        } else {
+            self.mynetworks(server)
+        };
+        let others = except_hosts(exempt.as_deref());
         stages.add("connect", commented(&cite(server, name), &strict(&others, "line-ends")));
         if is_temporary {
             let what = format!("{code}: ppswitch refuses bare line ends permanently");
@@ -68,18 +77,18 @@ impl Site<'_> {
     }
 
     /// Lets `mynetworks` log in without TLS, if all servers with logins allow that.
-    pub(super) fn plaintext_logins(&mut self, server: Parameters<'_>) {
-        let is_concerned = |server: &Parameters<'_>| {
-            server.yes("smtpd_sasl_auth_enable") && !server.yes("smtpd_tls_wrappermode")
-        };
-        if !takes_plaintext(server) || !is_concerned(&server) {
+    pub(super) fn translate_plaintext_logins(&mut self, server: Parameters<'_>) {
+        if !takes_plaintext(server) || !has_logins_on_plain_port(&server) {
             return;
         }
         let servers = self.smtp_servers().into_iter();
-        let is_unanimous = servers.filter(is_concerned).all(takes_plaintext);
+        let is_unanimous = servers.filter(has_logins_on_plain_port).all(takes_plaintext);
         let mut what = "ppswitch offers AUTH only over TLS".to_owned();
         if is_unanimous && let Some(hosts) = self.mynetworks(self.main) {
-            self.option("smtpd_tls_auth_only", &format!("auth_plaintext_hosts {}", quoted(&hosts)));
+            self.add_option(
+                "smtpd_tls_auth_only",
+                &format!("auth_plaintext_hosts {}", quoted(&hosts)),
+            );
             what += ", except to mynetworks";
         }
         let advice = "Add the networks of devices without TLS to `auth_plaintext_hosts`.";

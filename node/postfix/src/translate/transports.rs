@@ -8,7 +8,8 @@ use super::{
 };
 use crate::{
     read::{
-        master::{Service, port_number},
+        master::{SMTP_PORT, Service, port_number},
+        parameters::Parameters,
         table::{Entry, Key},
     },
     report::Origin,
@@ -30,6 +31,7 @@ pub(super) enum Target {
 }
 
 impl Target {
+    /// Returns the target for mail whose real target could not be translated.
     pub(super) fn unfinished() -> Self {
         Self::Defer(UNFINISHED.to_owned())
     }
@@ -37,7 +39,7 @@ impl Target {
 
 impl<'a> Site<'a> {
     /// Translates a value of a transport table.
-    pub(super) fn route(&mut self, entry: &Entry) -> String {
+    pub(super) fn translate_route(&mut self, entry: &Entry) -> String {
         if self.keeps_class(entry) {
             return ":".to_owned();
         }
@@ -61,10 +63,13 @@ impl<'a> Site<'a> {
 
     /// Whether an entry of a transport table asks for what the address class does anyway.
     pub(super) fn keeps_class(&self, entry: &Entry) -> bool {
-        let is_local = |key: &str| self.is_local_domain(AddrSpec::new(key).parts_or(key).1);
-        let name = entry.value.split(':').next().unwrap_or_default();
-        entry.value == ":"
-            || name == "local" && matches!(&entry.key, Key::Text(key) if is_local(key))
+        if entry.value == ":" {
+            return true;
+        }
+        let Key::Text(key) = &entry.key else { return false };
+        let (_, domain) = AddrSpec::new(key).parts_or(key);
+        let transport = entry.value.split(':').next().unwrap_or_default();
+        transport == "local" && self.is_local_domain(domain)
     }
 
     /// Translates `transport:nexthop`, and defines the transport.
@@ -83,8 +88,9 @@ impl<'a> Site<'a> {
             }
             None => "",
         };
-        let text = || if hop.is_empty() { "Address is undeliverable" } else { hop }.to_owned();
-        let (what, advice) = match (program, service) {
+
+        let reply = if hop.is_empty() { "Address is undeliverable" } else { hop };
+        let (what, advice) = match program {
             _ if let Some(server) = self.own_server(value) => (
                 format!(
                     "{value} leads to Postfix's own service {}, but a node sends no mail to itself",
@@ -92,22 +98,22 @@ impl<'a> Site<'a> {
                 ),
                 "Apply the checks of that service when mail first arrives, name the real next hop, and import again.",
             ),
-            ("error", _) if name == "retry" => return Target::Defer(text()),
-            ("error", _) => return Target::Fail(text()),
-            ("retry", _) => return Target::Defer(text()),
-            ("discard", _) => return Target::Discard,
-            ("local", _) => return Target::Local,
-            ("smtp" | "lmtp", _) => {
+            "error" if name == "retry" => return Target::Defer(reply.to_owned()),
+            "error" => return Target::Fail(reply.to_owned()),
+            "retry" => return Target::Defer(reply.to_owned()),
+            "discard" => return Target::Discard,
+            "local" => return Target::Local,
+            "smtp" | "lmtp" => {
                 let kind = if program == "smtp" { Kind::Smtp } else { Kind::Lmtp };
                 if hop.starts_with("unix:") {
-                    let socket = self.server(hop, origin);
-                    let transport = self.client_at(kind, name, service, &socket);
+                    let socket = self.server_address(hop, origin);
+                    let transport = self.define_client_at(kind, name, service, &socket);
                     return Target::Transport(transport, String::new());
                 }
-                return Target::Transport(self.client(kind, name, service), hop.to_owned());
+                return Target::Transport(self.define_client(kind, name, service), hop.to_owned());
             }
-            ("pipe", Some(service)) => return self.pipe(service, hop),
-            ("virtual", _) => (
+            "pipe" if let Some(service) = service => return self.define_pipe(service, hop),
+            "virtual" => (
                 "ppswitch does not write to mailboxes, as the transport virtual does".to_owned(),
                 "Name an LMTP server such as Dovecot as lmtp:inet:HOST:PORT, and import again.",
             ),
@@ -121,17 +127,17 @@ impl<'a> Site<'a> {
     }
 
     /// Defines a transport for SMTP or LMTP, and returns its name.
-    pub(super) fn client(
+    pub(super) fn define_client(
         &mut self,
         kind: Kind,
         name: &str,
         service: Option<&'a Service>,
     ) -> String {
-        self.client_at(kind, name, service, "")
+        self.define_client_at(kind, name, service, "")
     }
 
-    /// Like [`Self::client`]. Each Unix socket gets a transport of its own.
-    fn client_at(
+    /// Like [`Self::define_client`]. Each Unix socket gets a transport of its own.
+    fn define_client_at(
         &mut self,
         kind: Kind,
         name: &str,
@@ -142,38 +148,21 @@ impl<'a> Site<'a> {
         if let Some(known) = self.transports.get(&key) {
             return known.clone();
         }
+
         let parameters = service.map_or(self.main, |service| self.main.with(&service.overrides));
         let protocol = if kind == Kind::Smtp { "smtp" } else { "lmtp" };
-        let text = |suffix: &str| parameters.text(&format!("{protocol}_{suffix}"));
-        let mut options = self.tls(parameters, protocol);
-        let port = port_number(&text("tcp_port")).filter(|port| kind == Kind::Lmtp || *port != 25);
-        let is_implicit = parameters.yes(&format!("{protocol}_tls_wrappermode"));
-        options.extend(is_implicit.then(|| " tls-implicit=#true".to_owned()));
-        options
-            .extend(port.or_else(|| is_implicit.then_some(25)).map(|port| format!(" port={port}")));
-        options.push(property(
-            "helo-name",
-            &text(if kind == Kind::Smtp { "helo_name" } else { "lhlo_name" }),
-        ));
-        let protocols = parameters.text("inet_protocols");
-        let family = match (protocols.as_str(), text("address_preference").as_str()) {
-            (only @ ("ipv4" | "ipv6"), _) => only.to_owned(),
-            (_, first @ ("ipv4" | "ipv6")) => format!("prefer-{first}"),
-            _ => String::new(),
-        };
-        options.push(property("ip-family", &family));
+        let mut options = self.tls_options(parameters, protocol);
+        options.push(connection_options(parameters, protocol));
         options.push(self.transport_changes(parameters, protocol));
         options.push(self.long_lines(parameters, protocol));
-        options.extend(self.login(parameters, protocol));
-        let limits = [
-            format!("{name}_destination_recipient_limit"),
-            "default_destination_recipient_limit".to_owned(),
-        ];
-        if let Some(limit) = limits.iter().find(|limit| self.main.is_set(limit)) {
-            let limit =
-                Some(self.main.number(limit)).filter(|limit| (1..RECIPIENTS_MAX).contains(limit));
-            options.extend(limit.map(|limit| format!(" max-recipients={limit}")));
+        options.extend(self.login_options(parameters, protocol));
+        if let Some(parameter) = self.destination_parameter(name, "recipient_limit") {
+            let limit = self.main.number(&parameter);
+            if (1..RECIPIENTS_MAX).contains(&limit) {
+                options.push(format!(" max-recipients={limit}"));
+            }
         }
+
         let special = service.filter(|service| !service.overrides.0.is_empty());
         let comment = special.map(|service| service.origin.to_string());
         options.push(property("socket", socket));
@@ -181,27 +170,62 @@ impl<'a> Site<'a> {
         let defined =
             self.out.define(kind, &wanted, &comment.unwrap_or_default(), &options.concat());
         self.transports.insert(key, defined.clone());
-        self.pacing(name, &defined);
+        self.translate_pacing(name, &defined);
         defined
     }
 
+    /// Returns the name of the parameter that sets a limit for a delivery agent, if any does.
+    fn destination_parameter(&self, agent: &str, suffix: &str) -> Option<String> {
+        let names = [agent, "default"].map(|prefix| format!("{prefix}_destination_{suffix}"));
+        names.into_iter().find(|name| self.main.is_set(name))
+    }
+
     /// Translates the limits that a transport has for each destination.
-    fn pacing(&mut self, name: &str, transport: &str) {
+    fn translate_pacing(&mut self, name: &str, transport: &str) {
         let main = self.main;
-        let parameter = |suffix: &str| {
-            let names = [name, "default"].map(|name| format!("{name}_destination_{suffix}"));
-            names.into_iter().find(|name| main.is_set(name))
+        let limit = self.destination_parameter(name, "concurrency_limit");
+        let delay = self.destination_parameter(name, "rate_delay");
+        let connections = limit.as_ref().map_or(0, |name| main.number(name));
+        let seconds = delay.as_ref().map_or(0, |name| main.seconds(name));
+        let options = if seconds > 0 {
+            format!("connections=1 rate=\"1/{}\"", duration(seconds))
+        } else if connections > 0 {
+            format!("connections={connections}")
+        } else {
+            return;
         };
-        let (limit, delay) = (parameter("concurrency_limit"), parameter("rate_delay"));
-        let connections = limit.as_ref().map(|name| main.number(name)).filter(|count| *count > 0);
-        let seconds = delay.as_ref().map(|name| main.seconds(name)).filter(|seconds| *seconds > 0);
-        let options = match (seconds, connections) {
-            (Some(seconds), _) => format!("connections=1 rate=\"1/{}\"", duration(seconds)),
-            (None, Some(connections)) => format!("connections={connections}"),
-            (None, None) => return,
-        };
+
         let cited: Vec<_> = limit.iter().chain(&delay).map(|name| cite(main, name)).collect();
         let statement = format!("destination \"{transport}\" transports=\"{transport}\" {options}");
         self.out.options.push(commented(&cited.join(", "), &statement));
     }
+}
+
+/// Returns the options of a transport for its port, its greeting and its address family.
+fn connection_options(parameters: Parameters<'_>, protocol: &str) -> String {
+    let is_smtp = protocol == "smtp";
+    let mut options = String::new();
+
+    let mut port = port_number(&parameters.text(&format!("{protocol}_tcp_port")));
+    if parameters.is_yes(&format!("{protocol}_tls_wrappermode")) {
+        options += " tls-implicit=#true";
+        port = port.or(Some(SMTP_PORT));
+    } else if is_smtp && port == Some(SMTP_PORT) {
+        port = None;
+    }
+    if let Some(port) = port {
+        options += &format!(" port={port}");
+    }
+
+    let helo_parameter = if is_smtp { "smtp_helo_name" } else { "lmtp_lhlo_name" };
+    options += &property("helo-name", &parameters.text(helo_parameter));
+
+    let families = parameters.text("inet_protocols");
+    let preference = parameters.text(&format!("{protocol}_address_preference"));
+    if matches!(families.as_str(), "ipv4" | "ipv6") {
+        options += &property("ip-family", &families);
+    } else if matches!(preference.as_str(), "ipv4" | "ipv6") {
+        options += &property("ip-family", &format!("prefer-{preference}"));
+    }
+    options
 }

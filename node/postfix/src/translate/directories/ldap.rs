@@ -1,10 +1,9 @@
 //! Turns the settings of ldap_table(5) into a call of `ldapsearch`.
 
-use super::query::{
-    DEPTH_MAX, Export, Match, Part, QUERY_BYTES_MAX, Settings, any_of, not_ordinary,
-};
+use super::query::{DEPTH_MAX, Export, Match, Part, QUERY_BYTES_MAX, QueryError, Settings, any_of};
 use crate::read::text::words;
 
+/// The settings that are translated, or that cannot change the result.
 const KNOWN: &str = "server_host server_port search_base query_filter result_attribute scope bind \
     bind_dn bind_pw version timeout debuglevel dereference size_limit recursion_limit cache \
     chase_referrals start_tls tls_require_cert tls_ca_cert_file tls_ca_cert_dir tls_cert tls_key";
@@ -19,32 +18,36 @@ const TLS_FILES: [(&str, &str); 4] = [
 
 const PASSWORD_FILE: &str = "/etc/ppswd/ldap.password";
 
-pub(super) fn export(settings: &Settings) -> Result<Export, String> {
+/// Returns the search that lists all entries which the table can find.
+pub(super) fn export(settings: &Settings) -> Result<Export, QueryError> {
     settings.allow_only(KNOWN)?;
     if settings.get("bind") == Some("sasl") || settings.is_on("chase_referrals") {
-        return Err("it logs in with SASL or follows referrals".to_owned());
+        return Err(QueryError::SaslOrReferrals);
     }
+
     let base = settings.get("search_base").unwrap_or_default();
     let filter = settings.get("query_filter").unwrap_or("(mailacceptinggeneralid=%s)");
     if base.contains('%') || filter.len() > QUERY_BYTES_MAX {
-        return Err(not_ordinary());
+        return Err(QueryError::TooComplex);
     }
     let filter = if filter.starts_with('(') { filter.to_owned() } else { format!("({filter})") };
     let mut matches = Vec::new();
-    let conditions = without_key(&filter, 0, &mut matches).ok_or_else(not_ordinary)?;
+    let conditions = without_key(&filter, 0, &mut matches).ok_or(QueryError::TooComplex)?;
+
     let results = words(settings.get("result_attribute").unwrap_or("maildrop"));
     let results: Vec<String> = results.into_iter().map(str::to_owned).collect();
     if !results.iter().all(|name| is_attribute(name)) {
-        return Err(not_ordinary());
+        return Err(QueryError::TooComplex);
     }
+
     let mut command = connection(settings);
     let mut password_advice = String::new();
-    if let Some(name) =
-        settings.get("bind_dn").filter(|_| !matches!(settings.get("bind"), Some("no" | "none")))
-    {
+    let is_anonymous = matches!(settings.get("bind"), Some("no" | "none"));
+    if !is_anonymous && let Some(name) = settings.get("bind_dn") {
         command.extend(["-D", name, "-y", PASSWORD_FILE].map(str::to_owned));
         password_advice = format!(" Write bind_pw into {PASSWORD_FILE}, without a line end.");
     }
+
     let scope = settings.get("scope").unwrap_or("sub");
     let aliases = match settings.get("dereference") {
         Some("1") => "search",
@@ -58,18 +61,28 @@ pub(super) fn export(settings: &Settings) -> Result<Export, String> {
     Ok(Export { command, matches, results, password_advice })
 }
 
+fn server_url(host: &str, default_port: &str) -> String {
+    if host.contains("://") {
+        host.to_owned()
+    } else if host.contains(':') {
+        format!("ldap://{host}")
+    } else {
+        format!("ldap://{host}:{default_port}")
+    }
+}
+
+/// Returns the start of the command, with the options for reaching the server.
 fn connection(settings: &Settings) -> Vec<String> {
     let port = settings.get("server_port").unwrap_or("389");
-    let url = |host: &str| match host {
-        _ if host.contains("://") => host.to_owned(),
-        _ if host.contains(':') => format!("ldap://{host}"),
-        _ => format!("ldap://{host}:{port}"),
-    };
     let hosts = words(settings.get("server_host").unwrap_or("localhost"));
-    let urls = Vec::from_iter(hosts.into_iter().map(url)).join(" ");
+    let urls: Vec<_> = hosts.into_iter().map(|host| server_url(host, port)).collect();
+    let urls = urls.join(" ");
+
     let start = ["/usr/bin/ldapsearch", "-x", "-LLL", "-E", "pr=500/noprompt", "-H", &urls];
     let mut command = start.map(str::to_owned).to_vec();
-    command.extend(settings.is_on("start_tls").then(|| "-ZZ".to_owned()));
+    if settings.is_on("start_tls") {
+        command.push("-ZZ".to_owned());
+    }
     for (setting, option) in TLS_FILES {
         if let Some(path) = settings.get(setting) {
             command.extend(["-o".to_owned(), format!("{option}={path}")]);
@@ -83,25 +96,36 @@ fn without_key(filter: &str, depth: usize, matches: &mut Vec<Match>) -> Option<S
     if !filter.contains('%') {
         return Some(filter.to_owned());
     }
-    if let Some(all) = operands(filter, "(&").filter(|_| depth < DEPTH_MAX) {
-        return all.into_iter().map(|one| without_key(one, depth + 1, matches)).collect();
+    if depth < DEPTH_MAX
+        && let Some(operands) = operands(filter, "(&")
+    {
+        return operands
+            .into_iter()
+            .map(|operand| without_key(operand, depth + 1, matches))
+            .collect();
     }
-    let found = comparison(filter, depth)?;
-    let condition = has_any(&found.1);
-    matches.push(found);
+    let (part, attributes) = comparison(filter, depth)?;
+    let condition = has_any(&attributes);
+    matches.push((part, attributes));
     Some(condition)
 }
 
+/// Parses a comparison of an attribute with the key, or an "or" of such comparisons.
 fn comparison(filter: &str, depth: usize) -> Option<Match> {
-    if let Some(any) = operands(filter, "(|").filter(|_| depth < DEPTH_MAX) {
-        return any_of(any.into_iter().map(|one| comparison(one, depth + 1)));
+    if depth < DEPTH_MAX
+        && let Some(operands) = operands(filter, "(|")
+    {
+        return any_of(operands.into_iter().map(|operand| comparison(operand, depth + 1)));
     }
     let (name, mut value) = filter.strip_prefix('(')?.strip_suffix(')')?.split_once('=')?;
     // A table source removes the kind of address from these attributes of Active Directory.
     if ["proxyaddresses", "targetaddress"].contains(&&*name.to_lowercase()) {
         value = value.strip_prefix("smtp:").or_else(|| value.strip_prefix("SMTP:"))?;
     }
-    is_attribute(name).then_some((Part::of(value)?, vec![name.to_owned()]))
+    if !is_attribute(name) {
+        return None;
+    }
+    Some((Part::parse(value)?, vec![name.to_owned()]))
 }
 
 /// Splits a filter that begins with `start`. In values, parentheses are escaped (RFC 4515).
@@ -115,6 +139,7 @@ fn operands<'a>(filter: &'a str, start: &str) -> Option<Vec<&'a str>> {
     Some(pieces.map(str::trim).collect())
 }
 
+/// Writes the filter for entries that have at least one of these attributes.
 fn has_any(attributes: &[String]) -> String {
     format!("(|({}=*))", attributes.join("=*)("))
 }

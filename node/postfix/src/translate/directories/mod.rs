@@ -7,7 +7,7 @@ mod ldap;
 mod query;
 mod sql;
 
-use self::query::{Export, Settings};
+use self::query::{Export, QueryError, Settings};
 use super::{
     output::table_name,
     site::{Role, Site},
@@ -15,22 +15,28 @@ use super::{
 use crate::{
     read::{
         source,
-        table::{Entry, Key, NoTable},
+        table::{Entry, Key, TableError},
     },
     report::Origin,
 };
 
 pub(super) const TYPES: [&str; 3] = ["ldap", "mysql", "pgsql"];
 
+impl From<QueryError> for TableError {
+    fn from(error: QueryError) -> Self {
+        Self::Query(error.to_string())
+    }
+}
+
 impl Site<'_> {
-    /// Writes an empty table whose comments have its source, and returns its name.
+    /// Writes an empty table with its `[[table_source]]` as a comment, and returns its name.
     pub(super) fn directory_table(
         &mut self,
         kind: &str,
         path: &str,
         role: Role,
         origin: &Origin,
-    ) -> Result<String, NoTable> {
+    ) -> Result<String, TableError> {
         let is_list = matches!(role, Role::Members | Role::Hosts);
         let keeps_values = matches!(
             role,
@@ -43,29 +49,31 @@ impl Site<'_> {
                 | Role::Transports
         );
         if !is_list && !keeps_values || !path.starts_with(['/', '.']) {
-            return Err(NoTable::Type(kind.to_owned()));
+            return Err(TableError::Type(kind.to_owned()));
         }
+
         let file = source::open(self.directory, path)?;
         let settings = Settings::read(&file.text);
         let export = match kind {
-            "ldap" => ldap::export(&settings),
-            "mysql" => sql::from_mysql(&settings, is_list),
-            _ => sql::from_postgresql(&settings, is_list),
+            "ldap" => ldap::export(&settings)?,
+            "mysql" => sql::from_mysql(&settings, is_list)?,
+            _ => sql::from_postgresql(&settings, is_list)?,
         };
-        let export = export.map_err(NoTable::Query)?;
         let format = match role {
             _ if is_list => "OK".to_owned(),
             Role::Transports => self.format_of_routes(settings.result_format(), origin),
             _ => settings.result_format().to_owned(),
         };
-        let section = export.section(&settings, &format).map_err(NoTable::Query)?;
+        let section = export.section(&settings, &format)?;
+
         let table =
-            self.out.new_table("tables", source::last_name(path).trim_end_matches(".cf"), "");
+            self.out.new_table("tables", source::base_name(path).trim_end_matches(".cf"), "");
         let name = table_name(&table).to_owned();
         let section = format!("[[table_source]]\ntable = \"{name}\"\nevery = \"5m\"\n{section}");
         let head = "# This section of ppswd.toml fills the table (docs/guides/ldap.md).".to_owned();
         let lines = std::iter::once(head).chain(section.lines().map(|line| format!("#| {line}")));
         self.out.tables.insert(table.clone(), lines.map(|line| (line, None)).collect());
+
         let what = format!(
             "{kind}:{path} becomes a copy that is empty until it is loaded, and then up to five minutes old"
         );
@@ -80,16 +88,23 @@ impl Site<'_> {
 
     /// Defines the transports that the results are likely to name, and translates their format.
     fn format_of_routes(&mut self, format: &str, origin: &Origin) -> String {
+        /// Stands for the result of the query while the format is translated.
         const RESULT: &str = "result.invalid";
-        let entry = |value| Entry { key: Key::Comment, value, origin: origin.clone() };
+
         if !format.starts_with('%') {
-            return self.route(&entry(format.replace("%s", RESULT))).replace(RESULT, "%s");
+            let route = self.route_value(format.replace("%s", RESULT), origin);
+            return route.replace(RESULT, "%s");
         }
         for service in self.services {
-            if service.kind == "unix" && matches!(service.program.as_str(), "smtp" | "lmtp") {
-                self.route(&entry(format!("{}:{RESULT}", service.name)));
+            if service.kind == "unix" && service.is_client() {
+                self.route_value(format!("{}:{RESULT}", service.name), origin);
             }
         }
         format.to_owned()
+    }
+
+    /// Translates a value of a transport table whose key is not known.
+    fn route_value(&mut self, value: String, origin: &Origin) -> String {
+        self.translate_route(&Entry { key: Key::Comment, value, origin: origin.clone() })
     }
 }

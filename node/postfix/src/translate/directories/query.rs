@@ -8,6 +8,27 @@ use crate::read::text::{assignment, logical_lines, words};
 pub(super) const QUERY_BYTES_MAX: usize = 3_000;
 pub(super) const DEPTH_MAX: usize = 20;
 
+/// The reason why the query of a table cannot be turned into one that lists all keys.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum QueryError {
+    #[error("its setting {0} has no equivalent")]
+    UnknownSetting(String),
+    #[error("its setting domain is not a plain list")]
+    DomainList,
+    #[error("its result_format has more than one %s, or another placeholder")]
+    ResultFormat,
+    #[error("its query finds a user in every domain, because the file has no setting domain")]
+    NoDomain,
+    #[error("its query does more than compare fields with %s, or with %u and %d")]
+    TooComplex,
+    #[error("it logs in with SASL or follows referrals")]
+    SaslOrReferrals,
+    #[error("its server is given as a URI, which may contain a password")]
+    ServerUri,
+    #[error(transparent)]
+    Toml(#[from] toml::ser::Error),
+}
+
 /// The file that describes a table.
 pub(super) struct Settings(BTreeMap<String, String>);
 
@@ -34,12 +55,12 @@ impl Settings {
     }
 
     /// Fails for a setting that is not among the known ones, because it might change the result.
-    pub(super) fn allow_only(&self, known: &str) -> Result<(), String> {
+    pub(super) fn allow_only(&self, known: &str) -> Result<(), QueryError> {
         let common = ["domain", "result_format", "result_filter", "expansion_limit"];
         let known: Vec<&str> = words(known).into_iter().chain(common).collect();
         let mut names = self.0.keys().filter(|name| self.get(name).is_some());
         match names.find(|name| !known.contains(&name.as_str())) {
-            Some(name) => Err(format!("its setting {name} has no equivalent")),
+            Some(name) => Err(QueryError::UnknownSetting(name.clone())),
             None => Ok(()),
         }
     }
@@ -54,7 +75,7 @@ pub(super) enum Part {
 }
 
 impl Part {
-    pub(super) fn of(text: &str) -> Option<Self> {
+    pub(super) fn parse(text: &str) -> Option<Self> {
         match text {
             "%s" | "%u@%d" => Some(Self::Whole),
             "%u" => Some(Self::Local),
@@ -67,12 +88,15 @@ impl Part {
 /// A part of the key must be equal to one of these fields.
 pub(super) type Match = (Part, Vec<String>);
 
-/// Combines the alternatives of an "or".
+/// Combines the alternatives of an "or". Returns `None` unless all compare the same part.
 pub(super) fn any_of(alternatives: impl Iterator<Item = Option<Match>>) -> Option<Match> {
     let alternatives: Vec<Match> = alternatives.collect::<Option<_>>()?;
     let part = alternatives.first()?.0;
-    let is_same = alternatives.iter().all(|(other, _)| *other == part);
-    is_same.then(|| (part, alternatives.into_iter().flat_map(|(_, fields)| fields).collect()))
+    if alternatives.iter().any(|(other, _)| *other != part) {
+        return None;
+    }
+    let fields = alternatives.into_iter().flat_map(|(_, fields)| fields).collect();
+    Some((part, fields))
 }
 
 /// A command that lists all records of a table.
@@ -88,31 +112,33 @@ pub(super) struct Export {
 
 impl Export {
     /// Writes the settings of the `[[table_source]]`. In `format`, `%s` stands for a result.
-    pub(super) fn section(&self, settings: &Settings, format: &str) -> Result<String, String> {
+    pub(super) fn section(&self, settings: &Settings, format: &str) -> Result<String, QueryError> {
         let domains = words(settings.get("domain").unwrap_or_default());
         if domains.iter().any(|domain| domain.contains([':', '/', '!', '{', '}'])) {
-            return Err("its setting domain is not a plain list".to_owned());
+            return Err(QueryError::DomainList);
         }
         if format.replacen("%s", "", 1).contains(['%', '{', '}']) {
-            return Err("its result_format has more than one %s, or another placeholder".to_owned());
+            return Err(QueryError::ResultFormat);
         }
+
         let mut entries = BTreeSet::new();
         for key in self.keys(&domains)? {
             for result in &self.results {
                 entries.insert(format!("{key} {}", format.replace("%s", &format!("{{{result}}}"))));
             }
         }
+
         let mut section = toml::Table::new();
         section.insert("command".to_owned(), self.command.clone().into());
         section.insert("entries".to_owned(), Vec::from_iter(entries).into());
         if !domains.is_empty() {
             section.insert("key_domains".to_owned(), domains.into());
         }
-        toml::to_string_pretty(&section).map_err(|error| error.to_string())
+        Ok(toml::to_string_pretty(&section)?)
     }
 
     /// Returns the templates of the keys.
-    fn keys(&self, domains: &[&str]) -> Result<Vec<String>, String> {
+    fn keys(&self, domains: &[&str]) -> Result<Vec<String>, QueryError> {
         let mut matches = self.matches.clone();
         matches.sort();
         match matches.as_slice() {
@@ -123,22 +149,15 @@ impl Export {
                 .iter()
                 .flat_map(|field| addresses(locals, &format!("{{{field}}}")))
                 .collect()),
-            [(Part::Local, _)] if domains.is_empty() => Err(
-                "its query finds a user in every domain, because the file has no setting domain"
-                    .to_owned(),
-            ),
+            [(Part::Local, _)] if domains.is_empty() => Err(QueryError::NoDomain),
             [(Part::Local, locals)] => {
                 Ok(domains.iter().flat_map(|domain| addresses(locals, domain)).collect())
             }
-            _ => Err(not_ordinary()),
+            _ => Err(QueryError::TooComplex),
         }
     }
 }
 
 fn addresses(locals: &[String], domain: &str) -> Vec<String> {
     locals.iter().map(|local| format!("{{{local}}}@{domain}")).collect()
-}
-
-pub(super) fn not_ordinary() -> String {
-    "its query does more than compare fields with %s, or with %u and %d".to_owned()
 }

@@ -2,11 +2,10 @@
 //!
 //! This recognizes one shape of query, `SELECT … FROM … WHERE … AND …`, and copies its parts.
 
-use super::query::{
-    DEPTH_MAX, Export, Match, Part, QUERY_BYTES_MAX, Settings, any_of, not_ordinary,
-};
+use super::query::{DEPTH_MAX, Export, Match, Part, QUERY_BYTES_MAX, QueryError, Settings, any_of};
 use crate::read::text::words;
 
+/// The settings that are translated, or that cannot change the result.
 const KNOWN: &str = "hosts user password dbname query table select_field where_field \
     additional_conditions idle_interval retry_interval charset encoding";
 
@@ -21,7 +20,8 @@ const FUNCTIONS: [&str; 7] =
 const MYSQL_PASSWORD_FILE: &str = "/etc/ppswd/mysql.cnf";
 const POSTGRESQL_PASSWORD_FILE: &str = "/etc/ppswd/pgpass";
 
-pub(super) fn from_mysql(settings: &Settings, is_list: bool) -> Result<Export, String> {
+/// Returns the call of `mysql` that lists a table. With `is_list`, only its keys matter.
+pub(super) fn from_mysql(settings: &Settings, is_list: bool) -> Result<Export, QueryError> {
     let (query, mut export) = listing(settings, is_list)?;
     let command = &mut export.command;
     command.push("/usr/bin/mysql".to_owned());
@@ -30,7 +30,7 @@ pub(super) fn from_mysql(settings: &Settings, is_list: bool) -> Result<Export, S
         export.password_advice =
             format!(" Write the password into the section [client] of {MYSQL_PASSWORD_FILE}.");
     }
-    match server(settings)? {
+    match server_address(settings)? {
         (path, _) if path.starts_with('/') => command.push(format!("--socket={path}")),
         (host, port) => {
             command.push(format!("--host={host}"));
@@ -45,7 +45,8 @@ pub(super) fn from_mysql(settings: &Settings, is_list: bool) -> Result<Export, S
     Ok(export)
 }
 
-pub(super) fn from_postgresql(settings: &Settings, is_list: bool) -> Result<Export, String> {
+/// Like [`from_mysql`], for `psql`.
+pub(super) fn from_postgresql(settings: &Settings, is_list: bool) -> Result<Export, QueryError> {
     let (query, mut export) = listing(settings, is_list)?;
     let command = &mut export.command;
     command.extend(["/usr/bin/env", "PGCLIENTENCODING=UTF8"].map(str::to_owned));
@@ -55,7 +56,7 @@ pub(super) fn from_postgresql(settings: &Settings, is_list: bool) -> Result<Expo
             " Write the line *:*:*:*:PASSWORD into {POSTGRESQL_PASSWORD_FILE}, with mode 600."
         );
     }
-    let (host, port) = server(settings)?;
+    let (host, port) = server_address(settings)?;
     command.extend(["/usr/bin/psql".to_owned(), format!("--host={host}")]);
     command.extend(port.map(|port| format!("--port={port}")));
     command.extend(settings.get("user").map(|user| format!("--username={user}")));
@@ -65,12 +66,13 @@ pub(super) fn from_postgresql(settings: &Settings, is_list: bool) -> Result<Expo
     Ok(export)
 }
 
-/// Returns the first server and its port. The copy outlasts a failure, so it needs no other.
-fn server(settings: &Settings) -> Result<(&str, Option<&str>), String> {
+/// Returns the first server and its port. One is enough, because the nodes keep their copy of the
+/// table while it is down.
+fn server_address(settings: &Settings) -> Result<(&str, Option<&str>), QueryError> {
     let hosts = words(settings.get("hosts").unwrap_or_default());
     let host = hosts.first().copied().unwrap_or("localhost");
     if host.contains("://") {
-        return Err("its server is given as a URI, which may contain a password".to_owned());
+        return Err(QueryError::ServerUri);
     }
     let host = host.trim_start_matches("unix:").trim_start_matches("inet:");
     let (host, port) = match host.rsplit_once(':') {
@@ -81,25 +83,26 @@ fn server(settings: &Settings) -> Result<(&str, Option<&str>), String> {
 }
 
 /// Returns the query for all rows, and the meaning of its columns.
-fn listing(settings: &Settings, is_list: bool) -> Result<(String, Export), String> {
+fn listing(settings: &Settings, is_list: bool) -> Result<(String, Export), QueryError> {
     settings.allow_only(KNOWN)?;
-    let get = |name| settings.get(name).unwrap_or_default();
     let query = match settings.get("query") {
         Some(query) => query.to_owned(),
         None => format!(
             "SELECT {} FROM {} WHERE {} = '%s' {}",
-            get("select_field"),
-            get("table"),
-            get("where_field"),
-            get("additional_conditions")
+            settings.get("select_field").unwrap_or_default(),
+            settings.get("table").unwrap_or_default(),
+            settings.get("where_field").unwrap_or_default(),
+            settings.get("additional_conditions").unwrap_or_default()
         ),
     };
     if query.len() > QUERY_BYTES_MAX {
-        return Err(not_ordinary());
+        return Err(QueryError::TooComplex);
     }
-    rewrite(query.trim_end_matches([';', ' ']), is_list).ok_or_else(not_ordinary)
+    rewrite(query.trim_end_matches([';', ' ']), is_list).ok_or(QueryError::TooComplex)
 }
 
+/// Removes the comparisons with the key from a query, and selects the compared fields instead.
+/// Returns `None` if that might change the answers.
 fn rewrite(query: &str, is_list: bool) -> Option<(String, Export)> {
     let query = match split(query, "limit")[..] {
         [query, "1"] if is_list => query,
@@ -108,33 +111,48 @@ fn rewrite(query: &str, is_list: bool) -> Option<(String, Export)> {
     let ["", rest] = split(query, "select")[..] else { return None };
     let [result, rest] = split(rest, "from")[..] else { return None };
     let [tables, filter] = split(rest, "where")[..] else { return None };
-    let has = |word: &&str| [result, filter].iter().any(|text| split(text, word).len() > 1);
-    let is_odd = [";", "\\", "--", "/*", "#"].iter().any(|mark| query.contains(mark));
-    if is_odd || words(UNSUPPORTED).iter().any(has) {
+    let has_unknown_syntax = [";", "\\", "--", "/*", "#"].iter().any(|mark| query.contains(mark));
+    if has_unknown_syntax || has_unsupported_word(result) || has_unsupported_word(filter) {
         return None;
     }
+
     let mut matches = Vec::new();
     let mut conditions = Vec::new();
     without_key(filter, 0, &mut matches, &mut conditions)?;
+
     let mut result = split(result, "distinct").pop()?;
     if is_list && matches!(result, "*" | "'%s'") {
         result = "1";
     }
     let mut columns = Vec::new();
     for column in split(result, ",") {
-        columns.push(split(column, "as").first().filter(|it| is_of_one_row(it))?.to_string());
+        let expression = *split(column, "as").first()?;
+        if !is_of_one_row(expression) {
+            return None;
+        }
+        columns.push(expression.to_owned());
     }
     // Postfix takes an empty result for none.
     conditions.push(format!("CONCAT_WS('', {}) <> ''", columns.join(", ")));
+
+    // The export refers to columns by their numbers.
     let results = (1..=columns.len()).map(|number| number.to_string()).collect();
     for field in matches.iter_mut().flat_map(|(_, fields)| fields) {
         let number = columns.len() + 1;
         columns.push(std::mem::replace(field, number.to_string()));
     }
+
     let query =
         format!("SELECT {} FROM {tables} WHERE {}", columns.join(", "), conditions.join(" AND "));
+    if uses_key(&query) {
+        return None;
+    }
     let export = Export { command: Vec::new(), matches, results, password_advice: String::new() };
-    (!uses_key(&query)).then(|| (query.replace("%%", "%"), export))
+    Some((query.replace("%%", "%"), export))
+}
+
+fn has_unsupported_word(clause: &str) -> bool {
+    words(UNSUPPORTED).iter().any(|word| split(clause, word).len() > 1)
 }
 
 /// Sorts the conditions into comparisons with the key, and others.
@@ -159,38 +177,50 @@ fn without_key(
     Some(())
 }
 
+/// Parses `FIELD = '%s'` or its reverse. The field may be a concatenation.
 fn comparison(text: &str) -> Option<Match> {
-    let part = |side: &str| {
-        let side = argument(side, "lower").unwrap_or(side);
-        Part::of(side.strip_prefix('\'')?.strip_suffix('\'')?)
-    };
     let [left, right] = split(argument(text, "").unwrap_or(text), "=")[..] else { return None };
-    let (part, field) = part(right).zip(Some(left)).or_else(|| part(left).zip(Some(right)))?;
-    let is_operand = |text: &&str| outline(text).chars().all(|c| is_word(c) || c == '?');
-    split(field, "||").iter().all(is_operand).then(|| (part, vec![field.to_owned()]))
+    let (part, field) = match key_part(right) {
+        Some(part) => (part, left),
+        None => (key_part(left)?, right),
+    };
+    if !split(field, "||").into_iter().all(is_operand) {
+        return None;
+    }
+    Some((part, vec![field.to_owned()]))
+}
+
+/// Parses a side of a comparison such as `'%u'` or `LOWER('%s')`.
+fn key_part(side: &str) -> Option<Part> {
+    let side = argument(side, "lower").unwrap_or(side);
+    Part::parse(side.strip_prefix('\'')?.strip_suffix('\'')?)
+}
+
+/// Whether a text is a single name, literal or call, without operators.
+fn is_operand(text: &str) -> bool {
+    outline(text).chars().all(|c| is_word(c) || c == '?')
 }
 
 fn uses_key(text: &str) -> bool {
     text.replace("%%", "").contains('%')
 }
 
+/// Whether an expression certainly computes one value from a single row.
 fn is_of_one_row(column: &str) -> bool {
     let column = column.to_lowercase();
-    let is_known = |before: &str| {
-        before
-            .trim_end()
-            .rsplit(|c| !is_word(c))
-            .next()
-            .is_some_and(|name| FUNCTIONS.contains(&name))
-    };
-    !column.contains('*') && column.rsplit('(').skip(1).all(is_known)
+    !column.contains('*') && column.rsplit('(').skip(1).all(ends_with_known_function)
+}
+
+fn ends_with_known_function(text: &str) -> bool {
+    let last_word = text.trim_end().rsplit(|c| !is_word(c)).next();
+    last_word.is_some_and(|name| FUNCTIONS.contains(&name))
 }
 
 /// Returns the text between the parentheses of `function(…)`.
 fn argument<'a>(text: &'a str, function: &str) -> Option<&'a str> {
     let is_call = outline(text).strip_prefix(function)?.chars().all(|c| c == '?');
     let inner = text[function.len()..].strip_prefix('(')?.strip_suffix(')')?;
-    is_call.then_some(inner.trim())
+    if is_call { Some(inner.trim()) } else { None }
 }
 
 /// Splits a text at a keyword or an operator, except in quotes and parentheses.
@@ -214,19 +244,22 @@ fn split<'a>(text: &'a str, separator: &str) -> Vec<&'a str> {
 fn outline(text: &str) -> String {
     let mut quote = None;
     let mut depth = 0;
-    let shown = |byte: u8| {
-        match (quote, byte) {
-            (Some(open), _) if open == byte => quote = None,
-            (None, b'\'' | b'"' | b'`') => quote = Some(byte),
-            (None, b'(') => depth += 1,
-            (None, b')') => depth -= 1,
-            (None, 0..=127) if depth == 0 => return char::from(byte.to_ascii_lowercase()),
-            (None, _) if depth == 0 => return '_',
-            _ => {}
+    let mut outline = String::new();
+    for byte in text.bytes() {
+        let mut symbol = '?';
+        match byte {
+            _ if quote == Some(byte) => quote = None,
+            _ if quote.is_some() => {}
+            b'\'' | b'"' | b'`' => quote = Some(byte),
+            b'(' => depth += 1,
+            b')' => depth -= 1,
+            _ if depth != 0 => {}
+            _ if byte.is_ascii() => symbol = char::from(byte.to_ascii_lowercase()),
+            _ => symbol = '_',
         }
-        '?'
-    };
-    text.bytes().map(shown).collect()
+        outline.push(symbol);
+    }
+    outline
 }
 
 fn is_word(c: char) -> bool {
