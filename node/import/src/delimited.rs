@@ -1,13 +1,14 @@
 //! Splits a text into rows and cells (RFC 4180).
 //!
-//! The `csv` crate does not fit: it takes no blank before a quoted cell, and a stray quotation mark makes it swallow the
-//! following rows without an error.
+//! The `csv` crate does not fit: it takes no blank before a quoted cell, and a stray quotation mark
+//! makes it swallow the following rows without an error.
 
 use std::borrow::Cow;
 
 use crate::error::Unreadable;
 
-/// Cells of a file. Each takes memory, even if it is empty. Address books have about a hundred in each row.
+/// Maximum number of cells in a file. Each takes memory, even if it is empty. Address books have
+/// about a hundred in each row.
 pub(crate) const CELLS_MAX: usize = 5_000_000;
 
 /// The usual separators of cells.
@@ -48,18 +49,25 @@ impl Row {
     }
 }
 
-/// Returns the first `most` rows with content.
-pub(crate) fn rows(text: &str, separator: char, most: usize) -> Result<Vec<Row>, Unreadable> {
-    let (mut rows, mut cells) = (Vec::new(), Vec::new());
-    let (mut rest, mut line, mut first_line, mut count) = (text, 1, 1, 0);
-    while !rest.is_empty() && rows.len() < most {
+/// Returns the rows with content, up to `limit` of them.
+pub(crate) fn rows(text: &str, separator: char, limit: usize) -> Result<Vec<Row>, Unreadable> {
+    let mut rows = Vec::new();
+    let mut cells = Vec::new();
+    let mut rest = text;
+    let mut count = 0;
+    // A row has several lines if a quoted cell contains line breaks.
+    let mut line = 1;
+    let mut first_line = 1;
+    while !rest.is_empty() && rows.len() < limit {
         count += 1;
         if count > CELLS_MAX {
             return Err(Unreadable::Cells(CELLS_MAX));
         }
+
         let (content, length) = cell(rest, separator);
         cells.push(without_formula_guard(content.trim()).to_owned());
         line += rest[..length].matches('\n').count();
+
         let mut after = rest[length..].chars();
         let ends_row = after.next() != Some(separator) || after.as_str().is_empty();
         rest = after.as_str();
@@ -77,14 +85,12 @@ pub(crate) fn rows(text: &str, separator: char, most: usize) -> Result<Vec<Row>,
 
 /// Returns the content of the first cell, and the offset of the separator or line end after it.
 fn cell(text: &str, separator: char) -> (Cow<'_, str>, usize) {
-    let end_after =
-        |from: usize| text[from..].find([separator, '\n']).map_or(text.len(), |at| from + at);
     let mut from = 0;
     if let Some(inner) = text.trim_start_matches(' ').strip_prefix('"')
         && let Some(length) = quoted_length(inner)
     {
         let after = text.len() - inner.len() + length + 1;
-        let end = end_after(after);
+        let end = cell_end(text, after, separator);
         if text[after..end].trim().is_empty() {
             return (Cow::Owned(inner[..length].replace("\"\"", "\"")), end);
         }
@@ -93,8 +99,13 @@ fn cell(text: &str, separator: char) -> (Cow<'_, str>, usize) {
             from = after;
         }
     }
-    let end = end_after(from);
+    let end = cell_end(text, from, separator);
     (Cow::Borrowed(&text[..end]), end)
+}
+
+/// Returns the offset of the first separator or line end from `start` on.
+fn cell_end(text: &str, start: usize, separator: char) -> usize {
+    text[start..].find([separator, '\n']).map_or(text.len(), |offset| start + offset)
 }
 
 /// Finds the quotation mark that closes a cell.
@@ -117,12 +128,15 @@ fn without_formula_guard(cell: &str) -> &str {
 /// Removes the invisible characters that come along when text is copied from a web page or a mail.
 #[must_use]
 pub fn visible(text: &str) -> Cow<'_, str> {
-    let is_invisible = |c: char| {
-        matches!(c, '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}' | '\u{2060}')
-            || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-    };
-    match !text.is_ascii() && text.contains(is_invisible) {
-        true => Cow::Owned(text.replace(is_invisible, "")),
-        false => Cow::Borrowed(text),
+    if !text.is_ascii() && text.contains(is_invisible) {
+        Cow::Owned(text.replace(is_invisible, ""))
+    } else {
+        Cow::Borrowed(text)
     }
+}
+
+/// Whether a character is a soft hyphen, has no width, or controls the direction of writing.
+fn is_invisible(c: char) -> bool {
+    matches!(c, '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}' | '\u{2060}')
+        || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

@@ -9,10 +9,10 @@ use crate::workbook::{
     zip::Archive,
 };
 
-/// The unpacked size of a report. A ZIP archive has the limit of workbooks instead.
+/// Maximum unpacked size of a report. A ZIP archive has the limit of workbooks instead.
 pub const UNPACKED_BYTES_MAX: u64 = 32 << 20;
 
-/// Reports have five levels of elements.
+/// Maximum nesting of elements. Reports need five levels.
 const DEPTH_MAX: usize = 16;
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -24,11 +24,12 @@ pub struct Aggregate {
     pub records: Vec<Record>,
 }
 
+/// The results for a number of messages from one address.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Record {
     pub source: Option<IpAddr>,
     pub count: u64,
-    /// With a domain that is aligned with the author's.
+    /// Whether DKIM passed for a domain that is aligned with the author's. The same goes for SPF.
     pub passes_dkim: bool,
     pub passes_spf: bool,
     /// The domain of the envelope sender, which often shows who is behind an address.
@@ -51,10 +52,13 @@ pub fn unpack(file: &[u8]) -> Option<String> {
         }
         _ => file.take(UNPACKED_BYTES_MAX + 1).read_to_end(&mut text).ok()?,
     };
-    (text.len() as u64 <= UNPACKED_BYTES_MAX).then(|| String::from_utf8_lossy(&text).into_owned())
+    if text.len() as u64 > UNPACKED_BYTES_MAX {
+        return None;
+    }
+    Some(String::from_utf8_lossy(&text).into_owned())
 }
 
-/// Returns `None` if the text is no complete report.
+/// Parses an aggregate report. Returns `None` if it is invalid or incomplete.
 #[must_use]
 pub fn aggregate(text: &str) -> Option<Aggregate> {
     let mut report = Aggregate::default();
@@ -78,7 +82,8 @@ pub fn aggregate(text: &str) -> Option<Aggregate> {
                 let value = content.trim();
                 let is_pass = value.eq_ignore_ascii_case("pass");
                 match path.strip_prefix("feedback/")? {
-                    "" => return Some(report).filter(|report| !report.domain.is_empty()),
+                    "" if report.domain.is_empty() => return None,
+                    "" => return Some(report),
                     "report_metadata/org_name/" => value.clone_into(&mut report.organization),
                     "report_metadata/report_id/" => value.clone_into(&mut report.id),
                     "policy_published/domain/" => value.clone_into(&mut report.domain),
@@ -87,9 +92,8 @@ pub fn aggregate(text: &str) -> Option<Aggregate> {
                     "record/row/policy_evaluated/dkim/" => record.passes_dkim = is_pass,
                     "record/row/policy_evaluated/spf/" => record.passes_spf = is_pass,
                     "record/auth_results/spf/domain/" => value.clone_into(&mut record.spf_domain),
-                    "record/" => report
-                        .records
-                        .extend(Some(std::mem::take(&mut record)).filter(|it| it.count > 0)),
+                    "record/" if record.count == 0 => record = Record::default(),
+                    "record/" => report.records.push(std::mem::take(&mut record)),
                     _ => {}
                 }
                 path.truncate(parents.pop()?);

@@ -10,17 +10,19 @@ use crate::{
 /// Rows among which the heading is looked for. Titles and details of an export come before it.
 pub(crate) const HEAD_ROWS: usize = 50;
 
-/// The names that a row would give to the columns: only their letters, in lower case. "E-mail 1 - Value" is `emailvalue`.
+/// The names that a row would give to the columns: only their letters, in lower case.
+/// "E-mail 1 - Value" becomes `emailvalue`.
 pub(crate) struct Names(Vec<String>);
 
 impl Names {
-    fn of(row: &Row) -> Self {
-        let name = |cell: &String| {
-            // As in "Until (optional)".
-            let cell = cell.split('(').next().unwrap_or_default();
-            cell.chars().filter(|c| c.is_alphabetic()).flat_map(char::to_lowercase).collect()
-        };
-        Self(row.cells.iter().map(name).collect())
+    fn from_row(row: &Row) -> Self {
+        let mut names = Vec::new();
+        for cell in &row.cells {
+            // A remark may follow the name, as in "Until (optional)".
+            let title = cell.split('(').next().unwrap_or_default();
+            names.push(letters(title));
+        }
+        Self(names)
     }
 
     /// Returns the columns whose names pass a test.
@@ -37,6 +39,11 @@ impl Names {
     pub(crate) fn best(&self, names: &[&str]) -> Option<usize> {
         names.iter().find_map(|wanted| self.0.iter().position(|name| name == wanted))
     }
+}
+
+/// Returns only the letters of a text, in lower case.
+pub(crate) fn letters(text: &str) -> String {
+    text.chars().filter(|c| c.is_alphabetic()).flat_map(char::to_lowercase).collect()
 }
 
 /// Usual names of a column with mail addresses.
@@ -59,41 +66,52 @@ pub(crate) const MAIL: [&str; 16] = [
     "correoelectrónico",
 ];
 
-/// Returns the position of the heading and the meaning of the columns. `columns` gets a possible heading and the rows below it.
+/// Returns the position of the heading and the meaning of the columns. `columns` gets a possible
+/// heading and the rows below it.
 pub(crate) fn find<C>(
     rows: &[Row],
     columns: impl Fn(&Names, &[Row]) -> Option<C>,
 ) -> Option<(usize, C)> {
-    // The last candidate above the data wins, because a title or a row of group names can look like a heading.
+    // A title or a row of group names can look like a heading. So the widest candidate above the
+    // data wins, and the last of equally wide ones.
     let mut found = None;
+    let mut widest = 0;
     for (at, row) in rows.iter().enumerate().take(HEAD_ROWS) {
         if row.has_at_sign() {
             if found.is_some() {
                 break;
             }
         } else if !row.is_comment()
-            && let Some(columns) = columns(&Names::of(row), &rows[at + 1..])
+            && let Some(columns) = columns(&Names::from_row(row), &rows[at + 1..])
         {
             let width = row.filled().count();
-            if found.as_ref().is_none_or(|(_, _, widest)| width >= *widest) {
-                found = Some((at, columns, width));
+            if width >= widest {
+                found = Some((at, columns));
+                widest = width;
             }
         }
     }
-    found.map(|(at, columns, _)| (at, columns))
+    found
 }
 
-/// Returns the separator with which a text has the widest heading, if it has one with several columns.
+/// Returns the separator that a text declares, or else the one that gives it the widest heading.
+/// A heading with a single column does not count.
 pub(crate) fn separator<C>(
     text: &Text,
     columns: impl Fn(&Names, &[Row]) -> Option<C>,
 ) -> Result<Option<char>, Unreadable> {
-    let (mut best, mut widest) = (text.separator, 1);
-    for separator in SEPARATORS.into_iter().filter(|_| text.separator.is_none()) {
+    if text.separator.is_some() {
+        return Ok(text.separator);
+    }
+
+    let mut best = None;
+    let mut widest = 1;
+    for separator in SEPARATORS {
         let rows = delimited::rows(&text.content, separator, 2 * HEAD_ROWS)?;
         let width = find(&rows, &columns).map_or(0, |(at, _)| rows[at].cells.len());
         if width > widest {
-            (best, widest) = (Some(separator), width);
+            best = Some(separator);
+            widest = width;
         }
     }
     Ok(best)
@@ -114,10 +132,12 @@ pub(crate) fn report_titles(rows: &[Row], report: &mut Report) {
     }
 }
 
-/// Rows without an address at the top of a file that has no known heading. They are titles only if entries follow.
+/// Rows without an address at the top of a file that has no known heading. They are titles only if
+/// entries follow.
 #[derive(Default)]
 pub(crate) struct Titles {
     rows: Vec<(usize, String)>,
+    /// Whether the top of the file has ended, so that further such rows are mistakes.
     are_over: bool,
 }
 

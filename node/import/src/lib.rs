@@ -1,9 +1,15 @@
-//! Converts the files in which people keep aliases and members into the lines of a table (docs/reference/imports.md). Every
-//! row is either used or named in a [`Report`]. Lines that already have the form of the table stay as they are. Does no I/O.
+//! Converts the files in which people keep aliases and members into the lines of a table
+//! (docs/reference/imports.md). Every row is either used or named in a [`Report`]. Lines that
+//! already have the form of the table stay as they are. This crate does no I/O.
 //!
-//! From the bottom up: `source` turns bytes into a text or, with `workbook`, into rows; `delimited` splits a text into rows,
-//! and `heading` finds the one that names the columns; `scan` and `date` read single cells; `aliases` and `people` decide
-//! what the rows mean. [`feedback`] uses the same readers of ZIP and XML for the reports of other mail servers.
+//! The modules, from the bottom up:
+//!
+//! * `source` turns bytes into a text or, with `workbook`, into rows.
+//! * `delimited` splits a text into rows, and `heading` finds the one that names the columns.
+//! * `scan` and `date` read single cells.
+//! * `aliases` and `people` decide what the rows mean.
+//!
+//! [`feedback`] uses the same readers of ZIP and XML for the reports of other mail servers.
 
 mod aliases;
 mod date;

@@ -1,4 +1,4 @@
-//! The account of the rows that were left out, or that may not mean what their author intended.
+//! Remarks about the rows that were left out, or that may not mean what their author intended.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ const REMARKS_MAX: usize = 1_000;
 /// Characters of a file that a remark quotes.
 const QUOTED_CHARS_MAX: usize = 80;
 
-/// The fate of a row, the worst one first.
+/// What became of a row. The worst case comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
     /// It was meant as an entry, but has a mistake. Without a preview, the file should be refused.
@@ -22,7 +22,7 @@ pub enum Outcome {
 /// A remark about one row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Remark {
-    /// The number of the row or line, from 1. `None`: the remark is about the whole file.
+    /// The number of the row or line, from 1, or `None` if the remark is about the whole file.
     pub row: Option<usize>,
     pub outcome: Outcome,
     pub text: String,
@@ -41,7 +41,7 @@ impl fmt::Display for Remark {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     remarks: Vec<Remark>,
-    /// By outcome.
+    /// The number of remarks for each outcome, including those that were not kept.
     counts: [usize; 3],
 }
 
@@ -61,7 +61,9 @@ impl Report {
     /// Adds the remarks about another file.
     pub fn append(&mut self, other: Self) {
         self.remarks.extend(other.remarks);
-        self.counts.iter_mut().zip(other.counts).for_each(|(count, more)| *count += more);
+        for (count, other_count) in self.counts.iter_mut().zip(other.counts) {
+            *count += other_count;
+        }
     }
 
     #[must_use]

@@ -1,7 +1,7 @@
 //! Finds the addresses and names in a cell or a line, as people type and paste them.
 //!
-//! The parsers for header fields do not fit: blanks also separate addresses here, names may follow them, and whatever is
-//! not understood has to be reported.
+//! The parsers for header fields do not fit: blanks also separate addresses here, names may follow
+//! them, and whatever is not understood has to be reported.
 
 use ppsw_mail::{AddrSpec, smtp::mailbox_fault};
 
@@ -30,39 +30,61 @@ pub(crate) struct Scan {
     loose: Option<String>,
 }
 
+/// The reason why a text is not an address.
+#[derive(Debug, thiserror::Error)]
+enum AddressError {
+    #[error("add the @ and the domain")]
+    NoDomain,
+    #[error("it begins with a punctuation mark")]
+    LeadingPunctuation,
+    #[error("it has a blank or a separator in it; write a name as Name <address>")]
+    Torn,
+    #[error("only addresses are allowed")]
+    Special,
+    #[error("{0}")]
+    Syntax(String),
+}
+
+impl AddressError {
+    /// Returns the remark for the author of `text`.
+    fn explain(&self, text: &str) -> String {
+        format!("{} cannot be an address: {self}", quoted(text))
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Token<'a> {
     Word(&'a str),
     Quoted(&'a str),
+    /// The text between `<` and `>`.
     Angle(&'a str),
     Comment(&'a str),
     Separator(char),
 }
 
-/// Reads the addresses to which an alias leads. Names are allowed only where they cannot be mistyped addresses.
+/// Reads the addresses to which an alias leads. Names are allowed only where they cannot be
+/// mistyped addresses.
 ///
 /// # Errors
 /// An explanation of each mistake.
 pub fn targets(text: &str) -> Result<Vec<String>, Vec<String>> {
     if is_special(text) {
-        return Err(vec![format!(
-            "{} cannot be an address: only addresses are allowed",
-            quoted(text)
-        )]);
+        return Err(vec![AddressError::Special.explain(text)]);
     }
-    let Scan { found, mut faults, strays, loose, .. } = Scan::of(&visible(text));
+    let Scan { found, mut faults, strays, loose, .. } = Scan::new(&visible(text));
     faults.extend(strays.iter().chain(&loose).map(|text| lacks_domain(text)));
     if found.is_empty() && faults.is_empty() {
         faults.push("expected at least one address".to_owned());
     }
     if faults.is_empty() {
-        Ok(found.into_iter().map(|one| one.address).collect())
+        Ok(found.into_iter().map(|mailbox| mailbox.address).collect())
     } else {
         Err(faults)
     }
 }
 
-/// Whether a list has an item for which other mail systems would run a program, use a file, or refuse the mail.
+/// Whether a list has an item for which other mail systems would run a program, use a file, or
+/// refuse the mail.
 pub(crate) fn is_special(text: &str) -> bool {
     text.split(',')
         .any(|item| item.trim_start().trim_start_matches('"').starts_with(['|', '/', ':']))
@@ -70,17 +92,18 @@ pub(crate) fn is_special(text: &str) -> bool {
 
 /// Whether a word looks like an address that has lost its `@`.
 pub(crate) fn is_mistyped(word: &str) -> bool {
-    let is_ending =
-        |ending: &str| ending.len() >= 2 && ending.bytes().all(|byte| byte.is_ascii_lowercase());
-    !word.contains([' ', '/']) && word.rsplit_once('.').is_some_and(|(_, ending)| is_ending(ending))
+    let Some((_, ending)) = word.rsplit_once('.') else { return false };
+    let is_top_level_domain =
+        ending.len() >= 2 && ending.bytes().all(|byte| byte.is_ascii_lowercase());
+    is_top_level_domain && !word.contains([' ', '/'])
 }
 
 pub(crate) fn lacks_domain(text: &str) -> String {
-    format!("{} cannot be an address: add the @ and the domain", quoted(text))
+    AddressError::NoDomain.explain(text)
 }
 
 impl Scan {
-    pub(crate) fn of(text: &str) -> Self {
+    pub(crate) fn new(text: &str) -> Self {
         let mut scan = Self::default();
         if text.len() > TEXT_BYTES_MAX {
             scan.faults.push(format!(
@@ -88,9 +111,10 @@ impl Scan {
             ));
             return scan;
         }
+
         let tokens = tokens(text);
-        let is_separator = |token: &Token<'_>| matches!(token, Token::Separator(_));
-        let (mut at, mut surname) = (0, None);
+        let mut at = 0;
+        let mut surname = None;
         for piece in tokens.split(is_separator) {
             at += piece.len() + 1;
             let rest = tokens.get(at..).unwrap_or_default();
@@ -99,71 +123,77 @@ impl Scan {
             if has_comma && surname.is_none() && is_surname(piece, next) {
                 surname = Some(piece);
             } else {
-                scan.piece(piece, surname.take(), next);
+                scan.read_piece(piece, surname.take(), next);
             }
         }
         scan
     }
 
     /// Reads the tokens between two separators.
-    fn piece(
+    fn read_piece(
         &mut self,
         tokens: &[Token<'_>],
         surname: Option<&[Token<'_>]>,
         next_piece: &[Token<'_>],
     ) {
-        let (found, faults) = (self.found.len(), self.faults.len());
-        let (mut words, mut comments) = (Vec::new(), Vec::new());
+        let found_before = self.found.len();
+        let faults_before = self.faults.len();
+        let mut words = Vec::new();
+        let mut comments = Vec::new();
         let mut surname =
             surname.map(|tokens| tokens.iter().filter_map(word).collect::<Vec<_>>().join(" "));
         for (at, token) in tokens.iter().enumerate() {
             let next = tokens.get(at + 1);
-            match (*token, next) {
-                (Token::Angle(inner), _) => {
-                    let name = std::mem::take(&mut words).join(" ");
-                    self.has_brackets = true;
-                    self.push(
-                        inner,
-                        surname
-                            .take()
-                            .map_or_else(|| name.clone(), |last| format!("{last}, {name}")),
-                    );
-                }
-                // Mail programs repeat the address if they know no name.
-                (Token::Word(text) | Token::Quoted(text), Some(Token::Angle(inner)))
-                    if text.contains('@') =>
-                {
-                    if address(text).is_ok_and(|shown| {
-                        !address(inner).is_ok_and(|real| AddrSpec::new(&real).is_same(&shown))
-                    }) {
-                        self.faults.push(format!(
-                            "{} stands where the name of {} belongs; put a comma between them",
-                            quoted(text),
-                            quoted(inner)
-                        ));
+            match *token {
+                Token::Angle(inner) => {
+                    let mut name = std::mem::take(&mut words).join(" ");
+                    if let Some(surname) = surname.take() {
+                        name = format!("{surname}, {name}");
                     }
+                    self.has_brackets = true;
+                    self.push(inner, name);
                 }
-                (Token::Word(text), _) if text.contains('@') => {
+                Token::Word(text) | Token::Quoted(text)
+                    if text.contains('@')
+                        && let Some(Token::Angle(inner)) = next =>
+                {
+                    self.check_address_as_name(text, inner);
+                }
+                Token::Word(text) if text.contains('@') => {
                     let after = next.or_else(|| next_piece.first()).and_then(word);
-                    self.bare(&std::mem::take(&mut words), text, after);
+                    self.push_bare(&std::mem::take(&mut words), text, after);
                 }
-                (Token::Word(text), _) if is_filler(text) => {}
-                (Token::Word(text) | Token::Quoted(text), _) => words.push(text),
-                (Token::Comment(text), _) => comments.push(text),
-                (Token::Separator(_), _) => {}
+                Token::Word(text) if is_filler(text) => {}
+                Token::Word(text) | Token::Quoted(text) => words.push(text),
+                Token::Comment(text) => comments.push(text),
+                Token::Separator(_) => {}
             }
         }
-        let rest = words.join(" ");
-        if self.faults.len() > faults {
+        if self.faults.len() > faults_before {
             return;
         }
-        if self.found.len() > found {
+
+        let rest = words.join(" ");
+        if self.found.len() > found_before {
             self.name_last(rest, &words, &comments);
         } else if let Some(inner) = comments.iter().find(|comment| comment.contains('@')) {
             // Outlook shows `Anna Smith (anna@example.org)`.
             self.push(inner, rest);
         } else if !rest.is_empty() {
             self.strays.push(rest);
+        }
+    }
+
+    /// Checks an address that stands in the place of a name. Mail programs repeat the address there
+    /// if they know no name, but a different one shows that a comma is missing.
+    fn check_address_as_name(&mut self, name: &str, address: &str) {
+        let Ok(shown) = parse_address(name) else { return };
+        if !parse_address(address).is_ok_and(|real| AddrSpec::new(&real).is_same(&shown)) {
+            self.faults.push(format!(
+                "{} stands where the name of {} belongs; put a comma between them",
+                quoted(name),
+                quoted(address)
+            ));
         }
     }
 
@@ -181,25 +211,9 @@ impl Scan {
     }
 
     /// Takes an address without brackets, unless the words around it may be parts of it.
-    fn bare(&mut self, before: &[&str], text: &str, after: Option<&str>) {
-        let is_lower = |word: &str| word.starts_with(char::is_lowercase);
-        let is_cut = !AddrSpec::new(text.trim_end_matches('.')).domain().contains('.');
-        let torn = match (before, after) {
-            ([.., last], _)
-                if is_lower(last)
-                    || last.ends_with('.')
-                    || before.len() == 1 && !is_lower(text) =>
-            {
-                Some(format!("{last} {text}"))
-            }
-            (_, Some(next)) if is_cut && is_lower(next) && !next.contains('@') => {
-                Some(format!("{text} {next}"))
-            }
-            _ => None,
-        };
-        if let Some(torn) = torn {
-            let why = "it has a blank or a separator in it; write a name as Name <address>";
-            return self.faults.push(format!("{} cannot be an address: {why}", quoted(&torn)));
+    fn push_bare(&mut self, before: &[&str], text: &str, after: Option<&str>) {
+        if let Some(whole) = with_torn_part(before, text, after) {
+            return self.faults.push(AddressError::Torn.explain(&whole));
         }
         if !before.is_empty() {
             self.loose = Some(before.join(" "));
@@ -208,61 +222,84 @@ impl Scan {
     }
 
     fn push(&mut self, text: &str, name: String) {
-        match address(text) {
+        match parse_address(text) {
             Ok(address) => self.found.push(Mailbox { address, name }),
-            Err(why) => self.faults.push(why),
+            Err(error) => self.faults.push(error.explain(text.trim())),
         }
     }
 }
 
+/// Returns an address together with the neighbouring word that seems to be a part of it, if any.
+fn with_torn_part(before: &[&str], address: &str, after: Option<&str>) -> Option<String> {
+    if let Some(previous) = before.last() {
+        let is_capitalized_pair = before.len() == 1 && !address.starts_with(char::is_lowercase);
+        if previous.starts_with(char::is_lowercase)
+            || previous.ends_with('.')
+            || is_capitalized_pair
+        {
+            return Some(format!("{previous} {address}"));
+        }
+    }
+
+    let next = after?;
+    let has_full_domain = AddrSpec::new(address.trim_end_matches('.')).domain().contains('.');
+    if !has_full_domain && next.starts_with(char::is_lowercase) && !next.contains('@') {
+        return Some(format!("{address} {next}"));
+    }
+    None
+}
+
 /// Checks an address, and removes what programs put around it.
-fn address(text: &str) -> Result<String, String> {
+fn parse_address(text: &str) -> Result<String, AddressError> {
     let text = text.trim();
     let inner = text.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\'')).unwrap_or(text);
-    // A label such as `mailto:`, `SMTP:` or `To:`.
-    let label = AddrSpec::new(inner).local().split_once(':').map(|(label, _)| label);
-    let inner = match label
-        .filter(|label| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphabetic()))
-    {
-        Some(label) => inner[label.len() + 1..].split('?').next().unwrap_or_default(),
-        None => inner,
-    };
-    let inner = inner.trim_end_matches('.');
-    if !inner.contains('@') {
-        return Err(lacks_domain(text));
+    let address = without_label(inner).trim_end_matches('.');
+    if !address.contains('@') {
+        return Err(AddressError::NoDomain);
     }
-    let fault = match inner.starts_with(['/', '.', '#', '|']) {
-        true => Some("it begins with a punctuation mark".to_owned()),
-        false => mailbox_fault(inner),
-    };
-    fault.map_or_else(
-        || Ok(inner.to_owned()),
-        |why| Err(format!("{} cannot be an address: {why}", quoted(text))),
-    )
+    if address.starts_with(['/', '.', '#', '|']) {
+        return Err(AddressError::LeadingPunctuation);
+    }
+    match mailbox_fault(address) {
+        Some(fault) => Err(AddressError::Syntax(fault)),
+        None => Ok(address.to_owned()),
+    }
+}
+
+/// Removes a label such as `mailto:`, `SMTP:` or `To:`, and with it the query of a URL.
+fn without_label(text: &str) -> &str {
+    let Some((label, _)) = AddrSpec::new(text).local().split_once(':') else { return text };
+    if label.is_empty() || !label.bytes().all(|byte| byte.is_ascii_alphabetic()) {
+        return text;
+    }
+    text[label.len() + 1..].split('?').next().unwrap_or_default()
+}
+
+fn is_separator(token: &Token<'_>) -> bool {
+    matches!(token, Token::Separator(_))
+}
+
+fn is_name(token: &Token<'_>) -> bool {
+    word(token).is_some_and(|word| !word.contains('@') && !is_mistyped(word))
 }
 
 /// Whether a piece is the first half of `Jones, Ben <ben@example.org>`.
 fn is_surname(piece: &[Token<'_>], next: &[Token<'_>]) -> bool {
-    let is_name = |token: &Token<'_>| {
-        word(token).is_some_and(|word| !word.contains('@') && !is_mistyped(word))
-    };
+    let Some(last_word) = piece.last().and_then(word) else { return false };
     let given = next.iter().take_while(|token| is_name(token)).count();
     piece.iter().all(is_name)
-        && piece
-            .last()
-            .and_then(word)
-            .is_some_and(|word| word.starts_with(|c: char| c.is_alphabetic() && !c.is_lowercase()))
+        && last_word.starts_with(|c: char| c.is_alphabetic() && !c.is_lowercase())
         && matches!(next.get(given), Some(Token::Angle(_)))
         && (given == 1 || given > 1 && piece.len() == 1)
 }
 
 /// Whether a word is a bullet, a number, a label such as `To:`, or joins two addresses.
 fn is_filler(word: &str) -> bool {
-    let is_mark = |c: char| c.is_ascii_punctuation() || "•·–—".contains(c);
+    let is_bullet = word.chars().all(|c| c.is_ascii_punctuation() || "•·–—".contains(c));
     let is_number = word
         .strip_suffix('.')
         .is_some_and(|number| number.bytes().all(|byte| byte.is_ascii_digit()));
-    word.chars().all(is_mark) || is_number || word.ends_with(':') || word == "and"
+    is_bullet || is_number || word.ends_with(':') || word == "and"
 }
 
 fn word<'a>(token: &Token<'a>) -> Option<&'a str> {
@@ -272,12 +309,14 @@ fn word<'a>(token: &Token<'a>) -> Option<&'a str> {
     }
 }
 
+fn word_length(text: &str) -> usize {
+    text.find(|c: char| c.is_whitespace() || ",;|<>()\"".contains(c)).unwrap_or(text.len())
+}
+
 /// Splits a text in linear time. Brackets and quotation marks that are not closed are left out.
 fn tokens(text: &str) -> Vec<Token<'_>> {
-    let word_length = |text: &str| {
-        text.find(|c: char| c.is_whitespace() || ",;|<>()\"".contains(c)).unwrap_or(text.len())
-    };
-    let (mut all, mut rest) = (Vec::new(), text);
+    let mut all = Vec::new();
+    let mut rest = text;
     while let Some(first) = rest.chars().next() {
         let after = &rest[first.len_utf8()..];
         let close = match first {
@@ -290,6 +329,7 @@ fn tokens(text: &str) -> Vec<Token<'_>> {
         let end = close.and_then(|close| {
             after.find([first, close]).filter(|end| after[*end..].starts_with(close))
         });
+
         let mut length = end.map_or_else(|| first.len_utf8(), |end| end + 2);
         match (first, end.map(|end| &after[..end])) {
             (',' | ';' | '|' | '\t' | '\n', _) => all.push(Token::Separator(first)),

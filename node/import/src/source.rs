@@ -60,11 +60,7 @@ impl Source {
         }
         let (text, is_guessed) = decode(file)?;
         let text = visible(&text).replace("\r\n", "\n").replace('\r', "\n");
-        let start = text.trim_start().chars().take(14).collect::<String>().to_lowercase();
-        if start.starts_with("<!doctype")
-            || start.starts_with("<html>")
-            || start.starts_with("<html ")
-        {
+        if is_web_page(&text) {
             return Err(Unreadable::Format("a web page"));
         }
         if text.lines().count() > author.rows_max() {
@@ -73,17 +69,7 @@ impl Source {
         if author == Author::Manager && text.matches([',', ';', '\t']).count() > CELLS_MAX {
             return Err(Unreadable::Cells(CELLS_MAX));
         }
-        let (mut content, mut separator) = (String::with_capacity(text.len()), None);
-        for (at, line) in text.lines().enumerate() {
-            let declared = declared_separator(line).filter(|_| at == 0);
-            separator = separator.or(declared);
-            // Text that is copied from a chat or a README has a code fence. Both lines stay, so that rows keep their numbers.
-            if declared.is_none() && (!line.starts_with("```") || line.contains('@')) {
-                content.push_str(line);
-            }
-            content.push('\n');
-        }
-        Ok(Self::Text(Text { content, separator, is_guessed }))
+        Ok(Self::Text(Text::new(&text, is_guessed)))
     }
 
     pub(crate) const fn is_guessed(&self) -> bool {
@@ -91,32 +77,70 @@ impl Source {
     }
 }
 
+impl Text {
+    /// Empties the line `sep=;`, and the code fences of a text that was copied from a chat or a
+    /// README. The empty lines stay, so that rows keep their numbers.
+    fn new(text: &str, is_guessed: bool) -> Self {
+        let separator = text.lines().next().and_then(declared_separator);
+        let mut content = String::with_capacity(text.len());
+        for (index, line) in text.lines().enumerate() {
+            let is_declaration = index == 0 && separator.is_some();
+            let is_fence = line.starts_with("```") && !line.contains('@');
+            if !is_declaration && !is_fence {
+                content.push_str(line);
+            }
+            content.push('\n');
+        }
+        Self { content, separator, is_guessed }
+    }
+}
+
+fn is_web_page(text: &str) -> bool {
+    let start: String = text.trim_start().chars().take("<!doctype html".len()).collect();
+    let start = start.to_lowercase();
+    ["<!doctype", "<html>", "<html "].iter().any(|tag| start.starts_with(tag))
+}
+
 fn declared_separator(line: &str) -> Option<char> {
     let mut rest = line.trim_matches(['"', ' ']).strip_prefix("sep=")?.chars();
     let separator = rest.next().filter(|c| c.is_ascii_punctuation() || *c == '\t')?;
-    rest.all(|c| matches!(c, ',' | ';' | '\t')).then_some(separator)
+    if rest.all(|c| matches!(c, ',' | ';' | '\t')) { Some(separator) } else { None }
+}
+
+/// Recognizes UTF-16 without a byte order mark, in which every other byte of an address is zero.
+fn unmarked_utf16(sample: &[u8]) -> Option<&'static Encoding> {
+    let even_are_zero = has_alternate_zeros(sample, 0);
+    let odd_are_zero = has_alternate_zeros(sample, 1);
+    if even_are_zero == odd_are_zero {
+        return None;
+    }
+    Some(if even_are_zero { UTF_16BE } else { UTF_16LE })
+}
+
+/// Whether most of the bytes at `start`, `start + 2` and so on are zero.
+fn has_alternate_zeros(sample: &[u8], start: usize) -> bool {
+    let zeros = sample.iter().skip(start).step_by(2).filter(|byte| **byte == 0).count();
+    zeros * 4 > sample.len()
+}
+
+/// Whether a sample has more than a few control characters, both in number and in proportion.
+fn is_binary(sample: &[u8]) -> bool {
+    let controls =
+        sample.iter().filter(|byte| **byte < b' ' && !byte.is_ascii_whitespace()).count();
+    controls > 8 && controls * 16 > sample.len()
 }
 
 /// Returns the text, and whether its encoding is a guess.
 fn decode(file: &[u8]) -> Result<(Cow<'_, str>, bool), Unreadable> {
     let sample = &file[..file.len().min(SAMPLE_BYTES)];
-    // In UTF-16, every other byte of an address is zero.
-    let is_zero_at = |first: usize| {
-        let zeros = sample.iter().skip(first).step_by(2).filter(|byte| **byte == 0).count();
-        zeros * 4 > sample.len()
-    };
-    let unmarked = match (is_zero_at(0), is_zero_at(1)) {
-        (false, true) => Some((UTF_16LE, 0)),
-        (true, false) => Some((UTF_16BE, 0)),
-        _ => None,
-    };
-    if let Some((encoding, mark)) = Encoding::for_bom(file).or(unmarked) {
-        let text = encoding.decode_without_bom_handling_and_without_replacement(&file[mark..]);
-        return text.map(|text| (text, false)).ok_or_else(|| Unreadable::Encoding(encoding.name()));
+    let unmarked = unmarked_utf16(sample).map(|encoding| (encoding, 0));
+    if let Some((encoding, bom_bytes)) = Encoding::for_bom(file).or(unmarked) {
+        let text = encoding.decode_without_bom_handling_and_without_replacement(&file[bom_bytes..]);
+        let text = text.ok_or_else(|| Unreadable::Encoding(encoding.name()))?;
+        return Ok((text, false));
     }
-    let controls =
-        sample.iter().filter(|byte| **byte < b' ' && !byte.is_ascii_whitespace()).count();
-    if controls > 8 && controls * 16 > sample.len() {
+
+    if is_binary(sample) {
         return Err(Unreadable::Format("binary data"));
     }
     Ok(match std::str::from_utf8(file) {

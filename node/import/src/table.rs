@@ -12,7 +12,8 @@ pub enum Author {
 }
 
 impl Author {
-    /// Returns the limit on the rows and on the entries of a file. A whole university has fewer people than a manager may upload.
+    /// Returns the limit on the rows and on the entries of a file. A whole university has fewer
+    /// people than a manager may upload.
     pub(crate) const fn rows_max(self) -> usize {
         match self {
             Self::Manager => 500_000,
@@ -30,7 +31,8 @@ pub struct Line {
     pub text: String,
 }
 
-/// A file in the form of a table. The caller decides whether its author may use all entries, such as those without a domain.
+/// A file in the form of a table. The caller decides whether its author may use all entries, such
+/// as those without a domain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
     pub lines: Vec<Line>,
@@ -46,8 +48,9 @@ impl Table {
         self.lines.iter().flat_map(|line| [line.text.as_str(), "\n"]).collect()
     }
 
-    /// Removes the entries whose addresses depend on a guessed encoding. A wrong guess would send mail to somebody else.
-    pub(crate) fn distrust_accents(&mut self) {
+    /// Removes the entries whose addresses depend on a guessed encoding. A wrong guess would send
+    /// mail to somebody else.
+    pub(crate) fn refuse_non_ascii_addresses(&mut self) {
         let advice = "save the file as UTF-8 (in Excel: CSV UTF-8)";
         let text = format!(
             "the file is not in UTF-8, so it was read as Windows-1252; if names or notes look wrong, {advice}"
@@ -55,16 +58,25 @@ impl Table {
         let Self { lines, report, refused } = self;
         report.add(None, Outcome::Used, text);
         lines.retain(|line| {
-            let words = line.text.split_whitespace().take_while(|word| !word.starts_with('#'));
-            let mut addresses =
-                words.enumerate().filter(|(at, word)| *at == 0 || word.contains('@'));
-            let Some((_, odd)) = addresses.find(|(_, word)| !word.is_ascii()) else { return true };
-            let text = format!("the letters of {} depend on the encoding; {advice}", quoted(odd));
+            let Some(address) = non_ascii_address(&line.text) else { return true };
+            let text =
+                format!("the letters of {} depend on the encoding; {advice}", quoted(address));
             report.add(line.row, Outcome::Invalid, text);
             refused.extend(line.text.split([':', ' ', '\t']).next().map(str::to_owned));
             false
         });
     }
+}
+
+/// Returns the first key or address in a line that has characters beyond ASCII.
+fn non_ascii_address(line: &str) -> Option<&str> {
+    let words = line.split_whitespace().take_while(|word| !word.starts_with('#'));
+    for (index, word) in words.enumerate() {
+        if (index == 0 || word.contains('@')) && !word.is_ascii() {
+            return Some(word);
+        }
+    }
+    None
 }
 
 /// Reports a comment that a manager may have meant as an entry.
@@ -80,7 +92,7 @@ pub(crate) fn report_comment(report: &mut Report, author: Author, row: usize, li
 
 /// Puts a name or a note on one line, so that it can be the comment of an entry.
 pub(crate) fn one_line(text: &str) -> String {
-    let is_odd = |c: char| c.is_control() || c.is_whitespace() && c != ' ';
-    let parts = text.split(is_odd).map(str::trim).filter(|part| !part.is_empty());
+    let parts = text.split(|c: char| c.is_control() || c.is_whitespace() && c != ' ');
+    let parts = parts.map(str::trim).filter(|part| !part.is_empty());
     parts.collect::<Vec<_>>().join(" ")
 }

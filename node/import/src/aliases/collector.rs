@@ -16,6 +16,23 @@ pub const UNTIL: &str = "until=";
 /// The notes of further rows are added to that of an alias up to this length.
 const NOTE_BYTES_MAX: usize = 1_000;
 
+/// The number of a row's mistakes that its remark names.
+const FAULTS_SHOWN_MAX: usize = 3;
+
+/// The reason why a text cannot be the name of an alias.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NameError {
+    #[error("{} cannot be an alias: it is not in the domain {domain}", quoted(.text))]
+    OtherDomain { text: String, domain: String },
+    #[error(
+        "{} cannot be an alias: it has no part before the @, and addresses that catch all mail are not supported",
+        quoted(.0)
+    )]
+    CatchAll(String),
+    #[error("{} cannot be an alias: use letters, digits, dots and hyphens, without blanks", quoted(.0))]
+    Characters(String),
+}
+
 /// Formats the line of an alias.
 #[must_use]
 pub fn alias_line(alias: &str, targets: &str, note: &str, until: Option<Date>) -> String {
@@ -39,12 +56,25 @@ pub(super) struct Alias {
     pub(super) line: Option<String>,
 }
 
+impl Alias {
+    fn into_line(mut self) -> Line {
+        if let Some(text) = self.line {
+            return Line { row: self.row, text };
+        }
+        let mut seen = HashSet::new();
+        self.targets.retain(|target| seen.insert(target.clone()));
+        let text = alias_line(&self.name, &self.targets.join(", "), &self.note, self.until);
+        Line { row: self.row, text }
+    }
+}
+
 pub(super) struct Collector<'a> {
     pub(super) domain: &'a str,
     pub(super) report: Report,
     all: Vec<Alias>,
     /// Positions in `all` by name, in lower case.
     places: HashMap<String, usize>,
+    /// See [`Table::refused`].
     refused: Vec<String>,
 }
 
@@ -54,22 +84,22 @@ impl<'a> Collector<'a> {
     }
 
     /// Returns the name of an alias, which may be written as a whole address of the domain.
-    pub(super) fn name(&self, text: &str) -> Result<String, String> {
-        let odd = |why: &str| Err(format!("{} cannot be an alias: {why}", quoted(text)));
+    pub(super) fn name(&self, text: &str) -> Result<String, NameError> {
         let (name, domain) = AddrSpec::new(text).parts_or(self.domain);
         if !AddrSpec::new(&format!("x@{domain}")).is_same(&format!("x@{}", self.domain)) {
-            return odd(&format!("it is not in the domain {}", self.domain));
+            return Err(NameError::OtherDomain {
+                text: text.to_owned(),
+                domain: self.domain.to_owned(),
+            });
         }
         if name.is_empty() {
-            return odd(
-                "it has no part before the @, and addresses that catch all mail are not supported",
-            );
+            return Err(NameError::CatchAll(text.to_owned()));
         }
         if name.starts_with('#')
             || name.contains(['"', '|'])
             || mailbox_fault(&format!("{name}@alias.invalid")).is_some()
         {
-            return odd("use letters, digits, dots and hyphens, without blanks");
+            return Err(NameError::Characters(text.to_owned()));
         }
         Ok(name.to_owned())
     }
@@ -82,10 +112,12 @@ impl<'a> Collector<'a> {
 
     pub(super) fn refuse(&mut self, row: usize, alias: &str, faults: Vec<String>) {
         self.leave_out(alias);
-        // One remark for each row, so that the remarks count the rows.
-        let mut text = faults.iter().take(3).map(String::as_str).collect::<Vec<_>>().join("; ");
-        if faults.len() > 3 {
-            text += &format!("; and {} more", faults.len() - 3);
+
+        // Each row gets a single remark, so that the number of remarks is that of the rows.
+        let shown = faults.len().min(FAULTS_SHOWN_MAX);
+        let mut text = faults[..shown].join("; ");
+        if faults.len() > shown {
+            text += &format!("; and {} more", faults.len() - shown);
         }
         self.report.add(row, Outcome::Invalid, text);
     }
@@ -95,12 +127,14 @@ impl<'a> Collector<'a> {
         self.all.push(Alias { row, line: Some(line.to_owned()), ..Alias::default() });
     }
 
+    /// Adds an alias, or merges it into an earlier one with the same name.
     pub(super) fn add(&mut self, new: Alias) {
         if new.line.is_none() && (!new.name.is_ascii() || new.name.ends_with('.')) {
             let text =
                 format!("{} has unusual characters; check that it is right", quoted(&new.name));
             self.report.add(new.row, Outcome::Used, text);
         }
+
         let place = *self.places.entry(new.name.to_lowercase()).or_insert(self.all.len());
         let Some(first) = self.all.get_mut(place) else { return self.all.push(new) };
         let again = format!("{} is already in row {}", quoted(&new.name), first.row);
@@ -111,14 +145,14 @@ impl<'a> Collector<'a> {
             let fault = format!("{again}, with another last day; give both the same");
             return self.refuse(new.row, &new.name, vec![fault]);
         }
+
         first.line = None;
         first.targets.extend(new.targets);
         if first.note.len() < NOTE_BYTES_MAX && !first.note.contains(&new.note) {
-            first.note = [first.note.as_str(), &new.note].join(if first.note.is_empty() {
-                ""
-            } else {
-                "; "
-            });
+            if !first.note.is_empty() {
+                first.note.push_str("; ");
+            }
+            first.note.push_str(&new.note);
         }
         self.report.add(
             new.row,
@@ -128,17 +162,8 @@ impl<'a> Collector<'a> {
     }
 
     pub(super) fn finish(self) -> Table {
-        let line = |alias: Alias| {
-            let Alias { row, name, mut targets, note, until, line } = alias;
-            let text = line.unwrap_or_else(|| {
-                let mut seen = HashSet::new();
-                targets.retain(|target| seen.insert(target.clone()));
-                alias_line(&name, &targets.join(", "), &note, until)
-            });
-            Line { row, text }
-        };
         Table {
-            lines: self.all.into_iter().map(line).collect(),
+            lines: self.all.into_iter().map(Alias::into_line).collect(),
             report: self.report,
             refused: self.refused,
         }

@@ -9,36 +9,56 @@ use crate::{
     table::{Author, report_comment},
 };
 
-/// Returns the separator of cells if a text without a heading is a spreadsheet. The character after the alias shows it.
-pub(super) fn separator(text: &str) -> Option<char> {
-    let has_addresses = text.contains('@');
-    let first = text.lines().find(|line| without_comment(line).0.contains('@'));
-    let is_table = first.is_some_and(|line| {
-        indentation(line) == 0 && mark(without_comment(line).0).is_none_or(|mark| mark == ':')
-    });
-    // An indented line that begins with an address may continue an entry.
-    let continues = |line: &str| {
-        line.starts_with([' ', '\t'])
-            && line
-                .split_whitespace()
-                .next()
-                .is_some_and(|word| (is_table || word.ends_with(',')) && word.contains('@'))
-    };
-    let lines = text.lines().filter(|line| !continues(line)).map(|line| without_comment(line).0);
-    let lines = lines
-        .filter(|line| !line.is_empty() && line.contains('@') == has_addresses)
-        .take(HEAD_ROWS);
-    let marks: Vec<char> = lines.filter_map(mark).collect();
-    let count = |wanted: char| marks.iter().filter(|mark| **mark == wanted).count();
-    SEPARATORS.into_iter().max_by_key(|mark| count(*mark)).filter(|mark| count(*mark) > count(':'))
+/// An alias as the file has it.
+struct Entry<'a> {
+    row: usize,
+    /// The alias and its value, including any continuation lines.
+    content: &'a str,
+    comment: &'a str,
+    /// Its whole line, unless it has several.
+    line: Option<&'a str>,
 }
 
-/// Returns the separator after the first word, which is a colon for all forms of tables. `None`: the line fits both.
-fn mark(line: &str) -> Option<char> {
+/// Returns the separator of cells if a text without a heading is a spreadsheet. The most common
+/// character after the alias decides.
+pub(super) fn separator(text: &str) -> Option<char> {
+    let has_addresses = text.contains('@');
+    let first = text.lines().find(|line| content_of(line).contains('@'));
+    let is_table = first.is_some_and(|line| {
+        indentation(line) == 0 && matches!(first_separator(content_of(line)), None | Some(':'))
+    });
+
+    let separators: Vec<char> = text
+        .lines()
+        .filter(|line| !may_continue_entry(line, is_table))
+        .map(content_of)
+        .filter(|line| !line.is_empty() && line.contains('@') == has_addresses)
+        .take(HEAD_ROWS)
+        .filter_map(first_separator)
+        .collect();
+    let commonest = SEPARATORS.into_iter().max_by_key(|c| count(&separators, *c))?;
+    if count(&separators, commonest) > count(&separators, ':') { Some(commonest) } else { None }
+}
+
+fn count(separators: &[char], wanted: char) -> usize {
+    separators.iter().filter(|separator| **separator == wanted).count()
+}
+
+/// Whether a line is indented and begins with an address that may belong to the entry above.
+fn may_continue_entry(line: &str, is_table: bool) -> bool {
+    let Some(word) = line.split_whitespace().next() else { return false };
+    indentation(line) > 0 && word.contains('@') && (is_table || word.ends_with(','))
+}
+
+/// Returns the separator after the first word, which counts as a colon for all forms of tables.
+/// Returns `None` if the line fits both a table and a spreadsheet.
+fn first_separator(line: &str) -> Option<char> {
     let rest = line.trim_start_matches(|c: char| c != ' ' && c != ':' && !SEPARATORS.contains(&c));
     let after_blanks = rest.trim_start_matches(' ');
     match after_blanks.chars().next()? {
-        '\t' => (line.starts_with('"') || after_blanks.trim().contains('\t')).then_some('\t'),
+        '\t' if line.starts_with('"') || after_blanks.trim().contains('\t') => Some('\t'),
+        '\t' => None,
+        // In `name |program`, the bar begins the value.
         '|' if rest.len() > after_blanks.len() && !after_blanks.starts_with("| ") => Some(':'),
         mark if SEPARATORS.contains(&mark) => Some(mark),
         _ => Some(':'),
@@ -46,25 +66,22 @@ fn mark(line: &str) -> Option<char> {
 }
 
 pub(super) fn read(text: &str, author: Author, aliases: &mut Collector<'_>) {
-    let keep = |aliases: &mut Collector<'_>, (row, line): (usize, &str)| {
-        report_comment(&mut aliases.report, author, row, line);
-        aliases.keep(row, line);
-    };
     let mut lines = (1..).zip(text.lines());
     while let Some((row, line)) = lines.next() {
-        let (content, comment) = without_comment(line);
+        let (content, comment) = split_comment(line);
         if content.is_empty() {
-            keep(aliases, (row, line));
+            keep_comment(row, line, author, aliases);
             continue;
         }
+
         let (key, rest) = split_key(content);
         let is_virtual = !rest.trim_start().starts_with(':');
         let mut whole = content.to_owned();
         // Sendmail and Postfix continue an entry on indented lines, also after comments and empty lines.
         while let Some((next_row, next)) =
-            lines.clone().find(|(_, next)| !without_comment(next).0.is_empty())
+            lines.clone().find(|(_, next)| !content_of(next).is_empty())
         {
-            let more = without_comment(next).0;
+            let more = content_of(next);
             let (first, others) = split_key(more);
             let is_open = whole.ends_with([',', ':']) || more.starts_with(',');
             // Postfix needs no comma. In other tables, indentation without one may be an accident.
@@ -81,16 +98,26 @@ pub(super) fn read(text: &str, author: Author, aliases: &mut Collector<'_>) {
                 );
                 aliases.report.add(next_row, Outcome::Used, text);
             }
-            let between = lines.by_ref().take_while(|(row, _)| *row < next_row);
-            between.for_each(|comment| keep(aliases, comment));
+
+            // This also consumes the continuation line itself.
+            for (row, line) in lines.by_ref().take_while(|(row, _)| *row < next_row) {
+                keep_comment(row, line, author, aliases);
+            }
             whole.push(' ');
             whole.push_str(more);
         }
-        let unchanged = (whole.len() == content.len()).then_some(line.trim());
-        if let Err(faults) = entry((row, author), (&whole, comment), unchanged, aliases) {
+
+        let line = if whole.len() == content.len() { Some(line.trim()) } else { None };
+        let entry = Entry { row, content: &whole, comment, line };
+        if let Err(faults) = add_entry(entry, author, aliases) {
             aliases.refuse(row, key, faults);
         }
     }
+}
+
+fn keep_comment(row: usize, line: &str, author: Author, aliases: &mut Collector<'_>) {
+    report_comment(&mut aliases.report, author, row, line);
+    aliases.keep(row, line);
 }
 
 fn indentation(line: &str) -> usize {
@@ -102,13 +129,13 @@ fn split_key(content: &str) -> (&str, &str) {
     content.split_at(content.find(|c: char| c == ':' || c.is_whitespace()).unwrap_or(content.len()))
 }
 
-/// Adds an entry. `line` is its text in the file, unless that has several lines.
-fn entry(
-    (row, author): (usize, Author),
-    (content, comment): (&str, &str),
-    line: Option<&str>,
+/// Adds an entry, or returns an explanation of each of its mistakes.
+fn add_entry(
+    entry: Entry<'_>,
+    author: Author,
     aliases: &mut Collector<'_>,
 ) -> Result<(), Vec<String>> {
+    let Entry { row, content, comment, line } = entry;
     let (key, rest) = split_key(content);
     let value = match rest.trim_start().strip_prefix(':') {
         // In `gone :fail: moved`, the colon belongs to the value.
@@ -123,19 +150,24 @@ fn entry(
         );
         return Ok(());
     }
+
     let is_table_key = !key.is_empty() && !key.contains(['@', ',', ';']);
-    let name =
-        if is_table_key { key.to_owned() } else { aliases.name(key).map_err(|why| vec![why])? };
+    let name = if is_table_key {
+        key.to_owned()
+    } else {
+        aliases.name(key).map_err(|error| vec![error.to_string()])?
+    };
     let (until, note) = last_day(comment);
     if until.is_none() && comment.starts_with(UNTIL) {
         let text =
             format!("{} is only a note; write a last day like {UNTIL}2027-01-31", quoted(comment));
         aliases.report.add(row, Outcome::Used, text);
     }
-    let line = line.filter(|_| is_table_key).map(str::to_owned);
+
+    let line = if is_table_key { line.map(str::to_owned) } else { None };
     let mut alias = Alias { row, name, targets: Vec::new(), note: note.to_owned(), until, line };
     if value.is_empty() || is_special(value) {
-        // Such as `:fail:`. Whether it is allowed depends on the policy and the author, so the caller decides.
+        // The caller decides whether the policy and the author allow a value such as `:fail:`.
         let comment = if comment.is_empty() { String::new() } else { format!("  # {comment}") };
         alias.line = alias.line.or_else(|| Some(format!("{}{rest}{comment}", alias.name)));
     } else if let Some(items) = table_items(value) {
@@ -153,7 +185,8 @@ fn entry(
         }
         alias.targets = items;
     } else {
-        (alias.targets, alias.line) = (targets(value)?, None);
+        alias.targets = targets(value)?;
+        alias.line = None;
     }
     aliases.add(alias);
     Ok(())
@@ -173,29 +206,42 @@ fn table_items(value: &str) -> Option<Vec<String>> {
         c == ',' && !is_quoted
     });
     let items: Vec<&str> = items.map(str::trim).filter(|item| !item.is_empty()).collect();
-    let is_word =
-        |text: &str| !text.contains(|c: char| c.is_whitespace() || ";:|<>()\"".contains(c));
-    let is_named = |item: &str| {
-        let parts = item.strip_suffix('>').and_then(|rest| rest.split_once('<'));
-        parts.is_some_and(|(name, address)| !name.contains(['@', ';']) && is_word(address))
-    };
-    // As in `Jones, Ben <ben@example.org>`.
-    let is_surname = |pair: &[&str]| {
-        pair[0].starts_with(char::is_uppercase)
-            && !pair[0].contains(['@', '<'])
-            && is_named(pair[1])
-    };
-    let fits = items.iter().all(|item| is_word(item) || is_named(item))
-        && !items.windows(2).any(is_surname);
-    (fits && !items.is_empty()).then(|| items.into_iter().map(str::to_owned).collect())
+
+    let are_simple = items.iter().all(|item| is_word(item) || is_named_address(item));
+    let splits_name = items.windows(2).any(|pair| is_split_name(pair[0], pair[1]));
+    if items.is_empty() || !are_simple || splits_name {
+        return None;
+    }
+    Some(items.into_iter().map(str::to_owned).collect())
+}
+
+fn is_word(text: &str) -> bool {
+    !text.contains(|c: char| c.is_whitespace() || ";:|<>()\"".contains(c))
+}
+
+/// Whether an item has the form `Name <address>`.
+fn is_named_address(item: &str) -> bool {
+    let parts = item.strip_suffix('>').and_then(|rest| rest.split_once('<'));
+    parts.is_some_and(|(name, address)| !name.contains(['@', ';']) && is_word(address))
+}
+
+/// Whether two items are the halves of `Jones, Ben <ben@example.org>`.
+fn is_split_name(first: &str, second: &str) -> bool {
+    first.starts_with(char::is_uppercase) && !first.contains(['@', '<']) && is_named_address(second)
+}
+
+fn content_of(line: &str) -> &str {
+    split_comment(line).0
 }
 
 /// Splits off a comment, which begins with a `#` at the start of the line or after a blank.
-fn without_comment(line: &str) -> (&str, &str) {
-    let begins =
-        |(at, _): &(usize, &str)| line[..*at].chars().next_back().is_none_or(char::is_whitespace);
-    let found = line.match_indices('#').find(begins);
-    found.map_or_else(|| (line.trim(), ""), |(at, _)| (line[..at].trim(), line[at + 1..].trim()))
+fn split_comment(line: &str) -> (&str, &str) {
+    for (at, _) in line.match_indices('#') {
+        if at == 0 || line[..at].ends_with(char::is_whitespace) {
+            return (line[..at].trim(), line[at + 1..].trim());
+        }
+    }
+    (line.trim(), "")
 }
 
 /// Splits a comment into the last day and the note.

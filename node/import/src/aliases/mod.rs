@@ -26,7 +26,7 @@ pub fn aliases(file: &[u8], domain: &str, author: Author) -> Result<Table, Unrea
     match &source {
         Source::Sheet(rows) => sheet::read(rows, &mut aliases),
         Source::Text(text) => {
-            let separator = heading::separator(text, sheet::Columns::of)?;
+            let separator = heading::separator(text, sheet::Columns::recognize)?;
             match separator.or_else(|| lines::separator(&text.content)) {
                 Some(separator) => sheet::read(
                     &delimited::rows(&text.content, separator, usize::MAX)?,
@@ -38,7 +38,7 @@ pub fn aliases(file: &[u8], domain: &str, author: Author) -> Result<Table, Unrea
     }
     let mut table = aliases.finish();
     if source.is_guessed() {
-        table.distrust_accents();
+        table.refuse_non_ascii_addresses();
     }
     Ok(table)
 }

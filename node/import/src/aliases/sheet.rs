@@ -2,7 +2,7 @@
 
 use super::collector::{Alias, Collector, UNTIL};
 use crate::{
-    date::{Order, is_date},
+    date::{DateOrder, is_date},
     delimited::Row,
     heading::{self, MAIL, Names, Titles},
     report::{Outcome, quoted},
@@ -10,6 +10,7 @@ use crate::{
     table::one_line,
 };
 
+// The known titles of each column, in the form of `Names`.
 const ALIAS: [&str; 9] = [
     "alias",
     "aliases",
@@ -61,6 +62,7 @@ const LAST_DAY: [&str; 10] = [
 /// Without a heading, the last day is in the fourth column, as in our own exports.
 const USUAL_LAST_DAY: usize = 3;
 
+/// The indexes of the columns, by their meaning.
 pub(super) struct Columns {
     alias: usize,
     /// In ascending order.
@@ -70,21 +72,32 @@ pub(super) struct Columns {
 }
 
 impl Columns {
-    pub(super) fn of(names: &Names, _below: &[Row]) -> Option<Self> {
+    /// Returns `None` unless the names include an alias and its targets.
+    pub(super) fn recognize(names: &Names, _below: &[Row]) -> Option<Self> {
         let mut addresses = names.matching(|name| ADDRESS.contains(&name) || MAIL.contains(&name));
         let mut targets = names.all(&TARGETS);
         let name = names.best(&["name"]);
-        let alias =
-            names.best(&ALIAS).or_else(|| match targets.is_empty() && addresses.len() == 1 {
-                true => name,
-                false => addresses.first().copied().or(name),
-            })?;
+        let alias = match names.best(&ALIAS) {
+            Some(alias) => alias,
+            // The only column of addresses is needed for the targets.
+            None if targets.is_empty() && addresses.len() == 1 => name?,
+            None => addresses.first().copied().or(name)?,
+        };
+
         if targets.is_empty() {
             addresses.retain(|column| *column != alias);
             targets = addresses;
         }
+        if targets.is_empty() {
+            return None;
+        }
+
         let note = names.best(&NOTE).filter(|column| *column != alias);
-        (!targets.is_empty()).then(|| Self { alias, targets, note, until: names.best(&LAST_DAY) })
+        Some(Self { alias, targets, note, until: names.best(&LAST_DAY) })
+    }
+
+    fn last_day<'a>(&self, row: &'a Row) -> &'a str {
+        self.until.map_or("", |column| row.cell(column))
     }
 
     fn has(&self, column: usize) -> bool {
@@ -103,25 +116,27 @@ struct Cells<'a> {
 }
 
 pub(super) fn read(rows: &[Row], aliases: &mut Collector<'_>) {
-    match heading::find(rows, Columns::of) {
+    match heading::find(rows, Columns::recognize) {
         Some((at, columns)) => {
             heading::report_titles(&rows[..at], &mut aliases.report);
-            with_heading(&rows[at], &columns, &rows[at + 1..], aliases);
+            read_with_heading(&rows[at], &columns, &rows[at + 1..], aliases);
         }
-        None => without_heading(rows, aliases),
+        None => read_without_heading(rows, aliases),
     }
 }
 
-fn with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &mut Collector<'_>) {
-    let until = |row| columns.until.map_or("", |column| Row::cell(row, column));
-    let order = Order::of(rows.iter().map(until));
+fn read_with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &mut Collector<'_>) {
+    let order = DateOrder::infer(rows.iter().map(|row| columns.last_day(row)));
     let mut unused = std::collections::BTreeSet::new();
     for row in rows.iter().filter(|row| row.cells != heading.cells) {
         if skips_comment(row, aliases) {
             continue;
         }
-        let mut cells =
-            Cells { alias: row.cell(columns.alias), until: until(row), ..Cells::default() };
+        let mut cells = Cells {
+            alias: row.cell(columns.alias),
+            until: columns.last_day(row),
+            ..Cells::default()
+        };
         for (column, cell) in row.filled() {
             // Further targets spill into columns without a name.
             let spills =
@@ -143,6 +158,7 @@ fn with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &mut Co
         }
         add(row.number, &cells, order, aliases);
     }
+
     for column in unused {
         let text = format!(
             "column {} ({}) is left out; the known headings are alias, targets, note and until",
@@ -153,15 +169,16 @@ fn with_heading(heading: &Row, columns: &Columns, rows: &[Row], aliases: &mut Co
     }
 }
 
-fn without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
-    let first_column = |row: &Row| row.filled().next().map(|(column, _)| column);
+/// Reads rows whose first used column has the aliases.
+fn read_without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
     let left = rows
         .iter()
         .filter(|row| row.has_at_sign())
-        .filter_map(first_column)
+        .filter_map(|row| row.filled().next())
+        .map(|(column, _)| column)
         .min()
         .unwrap_or_default();
-    let order = Order::of(rows.iter().map(|row| row.cell(left + USUAL_LAST_DAY)));
+    let order = DateOrder::infer(rows.iter().map(|row| row.cell(left + USUAL_LAST_DAY)));
     let mut titles = Titles::default();
     for row in rows {
         if skips_comment(row, aliases) {
@@ -174,39 +191,46 @@ fn without_heading(rows: &[Row], aliases: &mut Collector<'_>) {
             titles.add(row.number, &row.text(", "), &mut aliases.report);
             continue;
         }
+
         titles.end(&mut aliases.report);
         if row.cell(left).contains('@')
             && let Err(why) = aliases.name(row.cell(left))
         {
             let hint =
                 "if the aliases are not in the first column, add a heading such as targets, alias";
-            aliases.refuse(row.number, row.cell(left), vec![why, hint.to_owned()]);
+            aliases.refuse(row.number, row.cell(left), vec![why.to_string(), hint.to_owned()]);
             continue;
         }
-        let mut cells = Cells { alias: row.cell(left), ..Cells::default() };
-        for (column, cell) in row.filled().filter(|(column, _)| *column > left) {
-            let is_first = cells.targets.is_empty();
-            if targets(cell).is_ok()
-                || cell.contains('@') && (is_first || !cell.contains(' '))
-                || is_mistyped(cell) && cells.notes.is_empty()
-            {
-                cells.targets.push(cell);
-            } else if is_date(cell) && column == left + USUAL_LAST_DAY {
-                cells.until = cell;
-            } else {
-                if is_date(cell) || cell.contains('@') {
-                    let text = format!(
-                        "{} is taken for a note; name the columns in a first row, such as alias, targets, until",
-                        quoted(cell)
-                    );
-                    aliases.report.add(row.number, Outcome::Used, text);
-                }
-                cells.notes.push(cell);
-            }
-        }
+        let cells = guess_cells(row, left, aliases);
         add(row.number, &cells, order, aliases);
     }
     titles.refuse(&mut aliases.report);
+}
+
+/// Sorts the cells after the alias, which is in the column `left`, by what they look like.
+fn guess_cells<'a>(row: &'a Row, left: usize, aliases: &mut Collector<'_>) -> Cells<'a> {
+    let mut cells = Cells { alias: row.cell(left), ..Cells::default() };
+    for (column, cell) in row.filled().filter(|(column, _)| *column > left) {
+        let is_first = cells.targets.is_empty();
+        if targets(cell).is_ok()
+            || cell.contains('@') && (is_first || !cell.contains(' '))
+            || is_mistyped(cell) && cells.notes.is_empty()
+        {
+            cells.targets.push(cell);
+        } else if is_date(cell) && column == left + USUAL_LAST_DAY {
+            cells.until = cell;
+        } else {
+            if is_date(cell) || cell.contains('@') {
+                let text = format!(
+                    "{} is taken for a note; name the columns in a first row, such as alias, targets, until",
+                    quoted(cell)
+                );
+                aliases.report.add(row.number, Outcome::Used, text);
+            }
+            cells.notes.push(cell);
+        }
+    }
+    cells
 }
 
 fn skips_comment(row: &Row, aliases: &mut Collector<'_>) -> bool {
@@ -217,7 +241,8 @@ fn skips_comment(row: &Row, aliases: &mut Collector<'_>) -> bool {
     row.is_comment()
 }
 
-fn add(row: usize, cells: &Cells<'_>, order: Order, aliases: &mut Collector<'_>) {
+/// Adds the alias of a row, or reports all its mistakes.
+fn add(row: usize, cells: &Cells<'_>, order: DateOrder, aliases: &mut Collector<'_>) {
     let mut faults = Vec::new();
     let mut alias = Alias { row, note: one_line(&cells.notes.join("\n")), ..Alias::default() };
     match aliases.name(cells.alias) {
@@ -225,8 +250,9 @@ fn add(row: usize, cells: &Cells<'_>, order: Order, aliases: &mut Collector<'_>)
             faults.push("expected an alias, found an empty cell".to_owned())
         }
         Ok(name) => alias.name = name.to_lowercase(),
-        Err(why) => faults.push(why),
+        Err(error) => faults.push(error.to_string()),
     }
+
     for cell in &cells.targets {
         match targets(cell) {
             Ok(more) => alias.targets.extend(more),
@@ -236,14 +262,16 @@ fn add(row: usize, cells: &Cells<'_>, order: Order, aliases: &mut Collector<'_>)
     if cells.targets.is_empty() {
         faults.push(format!("{} has no address to forward to", quoted(cells.alias)));
     }
+
     match order.read(cells.until) {
         _ if cells.until.is_empty() => {}
         Ok(date) => alias.until = Some(date),
-        Err(why) => faults.push(why),
+        Err(error) => faults.push(error.to_string()),
     }
     if alias.until.is_none() && alias.note.starts_with(UNTIL) {
         faults
             .push(format!("a note cannot begin with {UNTIL}; put the date into the column until"));
     }
+
     if faults.is_empty() { aliases.add(alias) } else { aliases.refuse(row, cells.alias, faults) }
 }

@@ -48,7 +48,8 @@ impl Collector {
             }
             Entry::Vacant(free) => free.insert(row),
         };
-        // Such addresses are valid, but more often a bullet or a wrong keyboard layout has got into them.
+
+        // Such an address is valid, but usually comes from a bullet or a wrong keyboard layout.
         let local = AddrSpec::new(address).local();
         let is_unusual =
             !local.is_ascii() || !local.starts_with(|c: char| c.is_ascii_alphanumeric());
@@ -70,22 +71,26 @@ impl Collector {
         }
     }
 
-    /// Reads a text, and reports the addresses that may be torn. Those that certainly are become faults.
+    /// Reads a text, and reports the addresses that may be [`torn`]. Certain cases become faults.
     fn scan(&mut self, row: usize, text: &str) -> Scan {
-        let mut scan = Scan::of(text);
-        let found: HashSet<&str> = scan.found.iter().map(|one| one.address.as_str()).collect();
-        let mut wrong = HashSet::new();
+        let mut scan = Scan::new(text);
         // A text without an address may be too long to be read.
-        let all = if found.is_empty() { Vec::new() } else { torn::find(text) };
-        for one in all.iter().filter(|one| found.contains(one.address)) {
-            if one.is_certain {
-                wrong.insert(one.address);
-                scan.faults.push(one.explanation());
+        if scan.found.is_empty() {
+            return scan;
+        }
+
+        let found: HashSet<&str> =
+            scan.found.iter().map(|mailbox| mailbox.address.as_str()).collect();
+        let mut wrong = HashSet::new();
+        for torn in torn::find(text).iter().filter(|torn| found.contains(torn.address)) {
+            if torn.is_certain {
+                wrong.insert(torn.address);
+                scan.faults.push(torn.explanation());
             } else {
-                self.report.add(row, Outcome::Used, one.explanation());
+                self.report.add(row, Outcome::Used, torn.explanation());
             }
         }
-        scan.found.retain(|one| !wrong.contains(one.address.as_str()));
+        scan.found.retain(|mailbox| !wrong.contains(mailbox.address.as_str()));
         scan
     }
 
@@ -96,14 +101,17 @@ impl Collector {
         if found.is_empty() && faults.is_empty() {
             faults.push(lacks_domain(field));
         }
-        faults.into_iter().for_each(|fault| self.report.add(row, Outcome::Invalid, fault));
+        for fault in faults {
+            self.report.add(row, Outcome::Invalid, fault);
+        }
+
         if found.len() > 1 && !name.is_empty() {
             let text =
                 format!("{} has {} addresses, and all of them are used", quoted(name), found.len());
             self.report.add(row, Outcome::Used, text);
         }
-        for one in &found {
-            self.add(row, &one.address, if name.is_empty() { &one.name } else { name });
+        for mailbox in &found {
+            self.add(row, &mailbox.address, if name.is_empty() { &mailbox.name } else { name });
         }
         found
     }
@@ -111,20 +119,24 @@ impl Collector {
     /// Adds everybody in a row whose columns have no names.
     pub(super) fn add_row(&mut self, row: usize, text: &str, comment: &str) {
         let Scan { found, mut faults, strays, has_brackets, .. } = self.scan(row, text);
-        if let [one] = found.as_slice()
+        if let [mailbox] = found.as_slice()
             && faults.is_empty()
             && let Some(state) = strays.iter().find(|stray| status::is_inactive(stray))
         {
-            let text = status::explanation(&one.address, state);
+            let text = status::explanation(&mailbox.address, state);
             return self.report.add(row, Outcome::Skipped, text);
         }
+
         let (mistyped, strays): (Vec<_>, Vec<_>) =
             strays.into_iter().partition(|stray| is_mistyped(stray));
         faults.extend(mistyped.iter().map(|word| lacks_domain(word)));
         if found.is_empty() && faults.is_empty() {
             return self.titles.add(row, text, &mut self.report);
         }
-        faults.into_iter().for_each(|fault| self.report.add(row, Outcome::Invalid, fault));
+        for fault in faults {
+            self.report.add(row, Outcome::Invalid, fault);
+        }
+
         let strays =
             strays.iter().map(String::as_str).filter(|stray| stray.contains(char::is_alphabetic));
         let mut name = comment.to_owned();
@@ -140,8 +152,12 @@ impl Collector {
             // The other cells of the row, of which the first two are usually the name.
             name = strays.take(2).collect::<Vec<_>>().join(" ");
         }
-        for one in &found {
-            self.add(row, &one.address, if one.name.is_empty() { &name } else { &one.name });
+        for mailbox in &found {
+            self.add(
+                row,
+                &mailbox.address,
+                if mailbox.name.is_empty() { &name } else { &mailbox.name },
+            );
         }
     }
 

@@ -1,4 +1,5 @@
-//! People in a text without named columns: our own tables, the lists of Mailman and Sympa, and pasted `To` lines.
+//! Reads people from a text without named columns: our own tables, the lists of Mailman and Sympa,
+//! and pasted `To` lines.
 
 use ppsw_mail::smtp::mailbox_fault;
 
@@ -13,7 +14,7 @@ pub(super) fn read(text: &str, people: &mut Collector) {
     let mut has_heading = false;
     let mut is_top = true;
     for (row, line) in (1..).zip(text.lines()) {
-        let (content, comment) = without_comment(line.trim());
+        let (content, comment) = split_comment(line.trim());
         if content.is_empty() {
             report_comment(&mut people.report, people.author, row, line);
             people.keep(row, line);
@@ -23,7 +24,7 @@ pub(super) fn read(text: &str, people: &mut Collector) {
             has_heading = true;
         } else if is_plain_address(content) {
             people.add_line(row, content, line.trim());
-        } else if has_heading || !local_users(row, content, line, people) {
+        } else if has_heading || !add_local_users(row, content, line, people) {
             people.add_row(row, content, comment);
         }
         is_top &= !content.contains('@');
@@ -31,20 +32,22 @@ pub(super) fn read(text: &str, people: &mut Collector) {
 }
 
 /// Splits off a comment, which begins with a `#` at the start of the line or between blanks.
-fn without_comment(line: &str) -> (&str, &str) {
+fn split_comment(line: &str) -> (&str, &str) {
     if let Some(rest) = line.strip_prefix('#') {
         // Rows of a spreadsheet can be numbered `#1`, `#2`.
         let after = rest.trim_start_matches(|c: char| c.is_ascii_digit());
         let is_numbered = after.len() < rest.len() && after.starts_with([',', ';', '\t']);
         return if is_numbered { (after, "") } else { ("", rest) };
     }
-    let begins = |(at, _): &(usize, &str)| {
-        line[..*at].ends_with(char::is_whitespace)
-            && line[at + 1..].chars().next().is_none_or(char::is_whitespace)
-    };
-    line.match_indices('#')
-        .find(begins)
-        .map_or((line, ""), |(at, _)| (line[..at].trim_end(), line[at + 1..].trim()))
+    for (at, _) in line.match_indices('#') {
+        let before = &line[..at];
+        let after = &line[at + 1..];
+        let has_blank_after = after.is_empty() || after.starts_with(char::is_whitespace);
+        if before.ends_with(char::is_whitespace) && has_blank_after {
+            return (before.trim_end(), after.trim());
+        }
+    }
+    (line, "")
 }
 
 fn is_plain_address(text: &str) -> bool {
@@ -54,25 +57,32 @@ fn is_plain_address(text: &str) -> bool {
         && mailbox_fault(text).is_none()
 }
 
-/// Adds a line that names users without their domain, as tables may. Returns false if it is no such line.
-fn local_users(row: usize, content: &str, line: &str, people: &mut Collector) -> bool {
-    let is_user = |item: &str| {
-        item.starts_with(char::is_alphanumeric)
-            && item.chars().all(|c| c.is_alphanumeric() || "._+-".contains(c))
-    };
-    let is_lower =
-        |item: &str| item.starts_with(char::is_lowercase) && !item.contains(char::is_uppercase);
-    let items = || content.split(',').map(str::trim).filter(|item| !item.is_empty());
+fn is_user(item: &str) -> bool {
+    item.starts_with(char::is_alphanumeric)
+        && item.chars().all(|c| c.is_alphanumeric() || "._+-".contains(c))
+}
+
+fn is_lower(item: &str) -> bool {
+    item.starts_with(char::is_lowercase) && !item.contains(char::is_uppercase)
+}
+
+fn items(content: &str) -> impl Iterator<Item = &str> {
+    content.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+/// Adds a line that names users without their domain, as tables may. Returns false for other lines.
+fn add_local_users(row: usize, content: &str, line: &str, people: &mut Collector) -> bool {
     let is_alone = is_user(content);
     // Next to addresses, a word is more often a name. Only operators have a reason to mix them.
     let is_mixed = people.author == Author::Operator
-        && items().any(is_user)
-        && items().all(|item| is_user(item) && is_lower(item) || is_plain_address(item))
+        && items(content).any(is_user)
+        && items(content).all(|item| is_user(item) && is_lower(item) || is_plain_address(item))
         && !torn::find(content).iter().any(|torn| torn.is_certain);
     if !is_alone && !is_mixed {
         return false;
     }
-    for item in items() {
+
+    for item in items(content) {
         let is_doubtful = is_user(item) && (!is_alone || !is_lower(item) || is_mistyped(item));
         if is_doubtful && people.author == Author::Operator {
             let text = format!(

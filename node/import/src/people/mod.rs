@@ -28,12 +28,12 @@ pub fn people(file: &[u8], author: Author) -> Result<Table, Unreadable> {
     match &source {
         Source::Sheet(rows) => sheet::read(rows, &mut people),
         Source::Text(text) if records::is_vcard(&text.content) => {
-            records::vcards(&text.content, &mut people)
+            records::read_vcards(&text.content, &mut people)
         }
         Source::Text(text) if records::is_sympa(&text.content) => {
-            records::sympa(&text.content, &mut people)
+            records::read_sympa(&text.content, &mut people)
         }
-        Source::Text(text) => match heading::separator(text, sheet::Columns::of)? {
+        Source::Text(text) => match heading::separator(text, sheet::Columns::recognize)? {
             Some(separator) => {
                 sheet::read(&delimited::rows(&text.content, separator, usize::MAX)?, &mut people)
             }
@@ -42,13 +42,13 @@ pub fn people(file: &[u8], author: Author) -> Result<Table, Unreadable> {
     }
     let mut table = people.finish()?;
     if source.is_guessed() {
-        table.distrust_accents();
+        table.refuse_non_ascii_addresses();
     }
     Ok(table)
 }
 
-/// Converts a file to a table whose entries are single words, such as addresses and domains. Each line or cell is one entry, and the
-/// caller checks them.
+/// Converts a file to a table whose entries are single words, such as addresses and domains. Each
+/// line or cell is one entry, and the caller checks them.
 ///
 /// # Errors
 /// The format is unknown, or the file is damaged or too large.
@@ -60,13 +60,15 @@ pub fn words(file: &[u8], author: Author) -> Result<Table, Unreadable> {
             delimited::rows(&text.content, text.separator.unwrap_or(','), usize::MAX)?
         }
     };
+
     let mut lines = Vec::new();
     for row in &rows {
-        match row.is_comment() {
-            true => lines.push(Line { row: row.number, text: one_line(&row.text(", ")) }),
-            false => lines.extend(
-                row.filled().map(|(_, cell)| Line { row: row.number, text: one_line(cell) }),
-            ),
+        if row.is_comment() {
+            lines.push(Line { row: row.number, text: one_line(&row.text(", ")) });
+            continue;
+        }
+        for (_, cell) in row.filled() {
+            lines.push(Line { row: row.number, text: one_line(cell) });
         }
     }
     Ok(Table { lines, report, ..Table::default() })

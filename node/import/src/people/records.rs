@@ -3,6 +3,11 @@
 use super::collector::Collector;
 use crate::report::{Outcome, quoted};
 
+/// The number of lines by which a dump of Sympa is recognized.
+const SAMPLE_LINES: usize = 12;
+
+const VCARD_START: &str = "BEGIN:VCARD";
+
 /// One person.
 #[derive(Default)]
 struct Record<'a> {
@@ -23,20 +28,26 @@ impl Record<'_> {
 
 /// Whether a text is Sympa's `member.dump`: paragraphs with a line `key value` for each attribute.
 pub(super) fn is_sympa(text: &str) -> bool {
-    let is_attribute = |line: &str| {
-        let key = line.split_whitespace().next().unwrap_or_default();
-        key.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_') || line.starts_with('#')
-    };
-    let first = || text.lines().map(str::trim).filter(|line| !line.is_empty()).take(12);
-    first().any(|line| line.split_whitespace().next() == Some("email") && line.contains('@'))
-        && first().all(is_attribute)
+    let mut sample = text.lines().map(str::trim).filter(|line| !line.is_empty()).take(SAMPLE_LINES);
+    let has_email = sample.clone().any(|line| key_of(line) == "email" && line.contains('@'));
+    has_email && sample.all(|line| line.starts_with('#') || is_attribute(line))
 }
 
-pub(super) fn sympa(text: &str, people: &mut Collector) {
+fn key_of(line: &str) -> &str {
+    line.split_whitespace().next().unwrap_or_default()
+}
+
+fn is_attribute(line: &str) -> bool {
+    key_of(line).bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_')
+}
+
+pub(super) fn read_sympa(text: &str, people: &mut Collector) {
     let mut record: Option<Record<'_>> = None;
     for (row, line) in (1..).zip(text.lines().map(str::trim).chain([""])) {
         if line.is_empty() {
-            record.take().into_iter().for_each(|record| record.add_to(people));
+            if let Some(record) = record.take() {
+                record.add_to(people);
+            }
         } else if !line.starts_with('#') {
             let record = record.get_or_insert_with(|| Record { row, ..Record::default() });
             match line.split_once(char::is_whitespace).unwrap_or((line, "")) {
@@ -63,31 +74,46 @@ pub(super) fn sympa(text: &str, people: &mut Collector) {
 
 /// Whether a text consists of vCards (RFC 6350), as address books export them.
 pub(super) fn is_vcard(text: &str) -> bool {
-    text.trim_start().get(..11).is_some_and(|start| start.eq_ignore_ascii_case("BEGIN:VCARD"))
+    let start = text.trim_start().get(..VCARD_START.len());
+    start.is_some_and(|start| start.eq_ignore_ascii_case(VCARD_START))
 }
 
-pub(super) fn vcards(text: &str, people: &mut Collector) {
+/// Joins folded lines. Each result has the number of its first line.
+fn unfold(text: &str) -> Vec<(usize, String)> {
     let mut unfolded: Vec<(usize, String)> = Vec::new();
     for (row, line) in (1..).zip(text.lines()) {
-        match (line.strip_prefix([' ', '\t']), unfolded.last_mut()) {
-            (Some(rest), Some((_, last))) => last.push_str(rest),
-            _ => unfolded.push((row, line.to_owned())),
+        if let Some(rest) = line.strip_prefix([' ', '\t'])
+            && let Some((_, last)) = unfolded.last_mut()
+        {
+            last.push_str(rest);
+        } else {
+            unfolded.push((row, line.to_owned()));
         }
     }
+    unfolded
+}
+
+pub(super) fn read_vcards(text: &str, people: &mut Collector) {
+    let unfolded = unfold(text);
     let mut record: Option<Record<'_>> = None;
     for (row, line) in &unfolded {
         let (key, value) = line.split_once(':').unwrap_or((line, ""));
-        // As in `item1.EMAIL;TYPE=WORK`.
+        // A key may have a group and parameters, as in `item1.EMAIL;TYPE=WORK`.
         let key = key.split(';').next().and_then(|key| key.rsplit('.').next()).unwrap_or_default();
-        match (key.to_ascii_uppercase().as_str(), &mut record) {
-            ("BEGIN", _) => {
-                let before = record.replace(Record { row: *row, ..Record::default() });
-                before.into_iter().for_each(|record| record.add_to(people));
+        if key.eq_ignore_ascii_case("BEGIN") {
+            if let Some(previous) = record {
+                previous.add_to(people);
             }
-            ("FN", Some(record)) => record.name = value,
-            ("EMAIL", Some(record)) if !value.trim().is_empty() => record.addresses.push(value),
-            _ => {}
+            record = Some(Record { row: *row, ..Record::default() });
+        } else if let Some(record) = &mut record {
+            match key.to_ascii_uppercase().as_str() {
+                "FN" => record.name = value,
+                "EMAIL" if !value.trim().is_empty() => record.addresses.push(value),
+                _ => {}
+            }
         }
     }
-    record.into_iter().for_each(|record| record.add_to(people));
+    if let Some(last) = record {
+        last.add_to(people);
+    }
 }

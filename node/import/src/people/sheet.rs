@@ -1,4 +1,5 @@
-//! People in the rows of a spreadsheet or an address book. The heading says which column has their addresses.
+//! Reads people from the rows of a spreadsheet or an address book. The heading says which column
+//! has their addresses.
 
 use std::collections::HashSet;
 
@@ -35,6 +36,7 @@ const FAMILY_NAME: [&str; 5] = ["lastname", "familyname", "surname", "nachname",
 /// Columns with addresses that are considered. Address books have three or four.
 const ADDRESS_COLUMNS_MAX: usize = 16;
 
+/// The indexes of the columns, by their meaning.
 pub(super) struct Columns {
     /// The first of them that has content counts.
     addresses: Vec<usize>,
@@ -46,26 +48,30 @@ pub(super) struct Columns {
 }
 
 impl Columns {
-    pub(super) fn of(names: &Names, below: &[Row]) -> Option<Self> {
-        let has_addresses = |column: &usize| {
-            below.iter().take(heading::HEAD_ROWS).any(|row| row.cell(*column).contains('@'))
-        };
+    /// Returns `None` unless a column has mail addresses.
+    pub(super) fn recognize(names: &Names, below: &[Row]) -> Option<Self> {
         let display = names.best(&["emaildisplayname"]);
         let mut addresses = names.all(&MAIL);
         addresses.truncate(ADDRESS_COLUMNS_MAX);
         if addresses.is_empty() {
-            // Such as "College e-mail". A second one may be that of a parent or a supervisor.
+            // Take the first column with a name such as "College e-mail". A second one may be that
+            // of a parent or a supervisor.
             let mut likely =
                 names.all(&VAGUE).into_iter().chain(names.matching(|name| name.contains("mail")));
-            addresses.push(likely.find(has_addresses)?);
+            addresses.push(likely.find(|column| has_addresses(below, *column))?);
         }
+
         let mut name: Vec<usize> =
             [names.best(&GIVEN_NAME), names.best(&FAMILY_NAME)].into_iter().flatten().collect();
         if name.len() < 2 {
             name.extend(names.best(&FULL_NAME));
         }
-        Some(Self { addresses, name, display, status: StatusColumns::of(names) })
+        Some(Self { addresses, name, display, status: StatusColumns::recognize(names) })
     }
+}
+
+fn has_addresses(rows: &[Row], column: usize) -> bool {
+    rows.iter().take(heading::HEAD_ROWS).any(|row| row.cell(column).contains('@'))
 }
 
 /// Whether a line is the heading of a single column.
@@ -75,9 +81,13 @@ pub(super) fn is_heading(line: &str) -> bool {
 }
 
 pub(super) fn read(rows: &[Row], people: &mut Collector) {
-    let Some((at, columns)) = heading::find(rows, Columns::of) else {
-        return rows.iter().for_each(|row| people.add_row(row.number, &row.text("\t"), ""));
+    let Some((at, columns)) = heading::find(rows, Columns::recognize) else {
+        for row in rows {
+            people.add_row(row.number, &row.text("\t"), "");
+        }
+        return;
     };
+
     heading::report_titles(&rows[..at], &mut people.report);
     let heading = &rows[at];
     // Exports of several pages repeat their heading.
@@ -87,12 +97,12 @@ pub(super) fn read(rows: &[Row], people: &mut Collector) {
                 format!("{} is a comment, because it begins with #", quoted(&row.text(", ")));
             people.report.add(row.number, Outcome::Skipped, text);
         } else {
-            person(row, heading, &columns, people);
+            add_person(row, heading, &columns, people);
         }
     }
 }
 
-fn person(row: &Row, heading: &Row, columns: &Columns, people: &mut Collector) {
+fn add_person(row: &Row, heading: &Row, columns: &Columns, people: &mut Collector) {
     let parts = columns.name.iter().map(|column| row.cell(*column)).filter(|part| !part.is_empty());
     let name = parts.collect::<Vec<_>>().join(" ");
     let Some(mut column) =
@@ -107,6 +117,7 @@ fn person(row: &Row, heading: &Row, columns: &Columns, people: &mut Collector) {
         let text = status::explanation(row.cell(column), &state);
         return people.report.add(row.number, Outcome::Skipped, text);
     }
+
     // A separator in an address moves its end into the next cell.
     if let Some(torn) = torn::in_domain(row.cell(column), row.cell(column + 1)) {
         if torn.is_certain {
@@ -116,7 +127,8 @@ fn person(row: &Row, heading: &Row, columns: &Columns, people: &mut Collector) {
             people.report.add(row.number, Outcome::Used, torn.explanation());
         }
     }
-    if row.cell(column).get(..3).is_some_and(|start| start.eq_ignore_ascii_case("/o=")) {
+
+    if is_exchange_address(row.cell(column)) {
         let Some(display) = columns.display.filter(|column| row.cell(*column).contains('@')) else {
             let text = format!(
                 "{} has only an internal Exchange address; enter the mail address instead",
@@ -126,20 +138,42 @@ fn person(row: &Row, heading: &Row, columns: &Columns, people: &mut Collector) {
         };
         column = display;
     }
-    let found = match Some(column) == columns.display {
-        true => {
-            let found = Scan::of(row.cell(column)).found;
-            let field = found.first().map_or_else(|| row.cell(column), |one| one.address.as_str());
-            people.add_field(row.number, field, &name)
-        }
-        false => people.add_field(row.number, row.cell(column), &name),
+
+    let cell = row.cell(column);
+    let added = if Some(column) == columns.display {
+        let found = Scan::new(cell).found;
+        let field = found.first().map_or(cell, |mailbox| mailbox.address.as_str());
+        people.add_field(row.number, field, &name)
+    } else {
+        people.add_field(row.number, cell, &name)
     };
-    let key = |one: &Mailbox| AddrSpec::new(&one.address).key();
-    let used: HashSet<String> = found.iter().map(key).collect();
+    report_other_addresses(row, heading, column, &added, people);
+}
+
+/// Whether a cell has an X.500 name, by which Exchange knows its own users.
+fn is_exchange_address(cell: &str) -> bool {
+    cell.starts_with("/o=") || cell.starts_with("/O=")
+}
+
+fn address_key(mailbox: &Mailbox) -> String {
+    AddrSpec::new(&mailbox.address).key()
+}
+
+/// Reports the cells of a row that have addresses other than those `added` from `column`.
+fn report_other_addresses(
+    row: &Row,
+    heading: &Row,
+    column: usize,
+    added: &[Mailbox],
+    people: &mut Collector,
+) {
+    let used: HashSet<String> = added.iter().map(address_key).collect();
     for (other, cell) in row.filled().filter(|(other, cell)| *other != column && cell.contains('@'))
     {
-        if let Some(unused) = Scan::of(cell).found.iter().find(|one| !used.contains(&key(one))) {
-            let (address, place) = (quoted(&unused.address), quoted(heading.cell(column)));
+        let found = Scan::new(cell).found;
+        if let Some(unused) = found.iter().find(|mailbox| !used.contains(&address_key(mailbox))) {
+            let address = quoted(&unused.address);
+            let place = quoted(heading.cell(column));
             let text = format!(
                 "{address} in column {} is left out, because the column {place} is used",
                 other + 1

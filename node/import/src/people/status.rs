@@ -1,6 +1,10 @@
 //! Recognizes the people whom an export lists although they should get no mail.
 
-use crate::{delimited::Row, heading::Names, report::quoted};
+use crate::{
+    delimited::Row,
+    heading::{Names, letters},
+    report::quoted,
+};
 
 /// The states of such people, with only their letters.
 const INACTIVE: [&str; 36] = [
@@ -56,8 +60,16 @@ const STATE: [&str; 7] = [
 /// Names of a column that says "no" for such people.
 const ACTIVE: [&str; 4] = ["active", "subscribed", "optin", "optedin"];
 
-fn letters(text: &str) -> String {
-    text.chars().filter(|c| c.is_alphabetic()).flat_map(char::to_lowercase).collect()
+const YES: [&str; 5] = ["yes", "y", "true", "1", "x"];
+const NO: [&str; 4] = ["no", "n", "false", "0"];
+
+fn is_one_of(cell: &str, words: &[&str]) -> bool {
+    words.iter().any(|word| cell.eq_ignore_ascii_case(word))
+}
+
+fn begins_with_inactive_state(cell: &str) -> bool {
+    let state = letters(cell);
+    INACTIVE.iter().any(|word| state.starts_with(word))
 }
 
 /// Whether a cell is nothing but such a state. Without a heading, anything longer may be a name.
@@ -78,7 +90,7 @@ pub(super) struct StatusColumns {
 }
 
 impl StatusColumns {
-    pub(super) fn of(names: &Names) -> Self {
+    pub(super) fn recognize(names: &Names) -> Self {
         Self {
             states: names.matching(|name| name.contains("status") || STATE.contains(&name)),
             inactive: names.all(&INACTIVE),
@@ -88,17 +100,13 @@ impl StatusColumns {
 
     /// Returns the column which says that the person in a row should get no mail.
     pub(super) fn objection(&self, row: &Row) -> Option<usize> {
-        let objects = |(column, cell): &(usize, &str)| {
-            let is_in = |columns: &[usize]| columns.binary_search(column).is_ok();
-            let says = |words: &[&str]| words.iter().any(|word| cell.eq_ignore_ascii_case(word));
-            let has_state = || {
-                let state = letters(cell);
-                INACTIVE.iter().any(|word| state.starts_with(word))
-            };
-            is_in(&self.states) && has_state()
-                || is_in(&self.inactive) && says(&["yes", "y", "true", "1", "x"])
-                || is_in(&self.active) && says(&["no", "n", "false", "0"])
-        };
-        row.filled().find(objects).map(|(column, _)| column)
+        let (column, _) = row.filled().find(|(column, cell)| self.forbids_mail(*column, cell))?;
+        Some(column)
+    }
+
+    fn forbids_mail(&self, column: usize, cell: &str) -> bool {
+        self.states.binary_search(&column).is_ok() && begins_with_inactive_state(cell)
+            || self.inactive.binary_search(&column).is_ok() && is_one_of(cell, &YES)
+            || self.active.binary_search(&column).is_ok() && is_one_of(cell, &NO)
     }
 }

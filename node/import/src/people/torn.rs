@@ -1,5 +1,5 @@
-//! Finds addresses in which a comma, a semicolon or a blank has taken the place of a dot. One half is then a valid address of
-//! somebody else, and the other looks like a name.
+//! Finds torn addresses: those in which a comma, a semicolon or a blank has taken the place of a
+//! dot. One half is then a valid address of somebody else, and the other looks like a name.
 
 use ppsw_mail::AddrSpec;
 
@@ -22,7 +22,8 @@ pub(super) struct Torn<'a> {
 
 impl Torn<'_> {
     pub(super) fn explanation(&self) -> String {
-        let (address, whole) = (quoted(self.address), quoted(&self.whole));
+        let address = quoted(self.address);
+        let whole = quoted(&self.whole);
         let verdict = if self.is_certain { "seems to be" } else { "is used, but may be" };
         format!(
             "{address} {verdict} only a part of {whole}; correct it, or write a name as Name <address>"
@@ -38,9 +39,13 @@ pub(super) fn find(text: &str) -> Vec<Torn<'_>> {
         let words: Vec<&str> =
             cell.split([',', ';', ' ']).filter(|word| !word.is_empty()).collect();
         for (at, word) in words.iter().enumerate().filter(|(_, word)| word.contains('@')) {
-            let after = words.get(at + 1).and_then(|next| in_domain(word, next));
-            let before = || in_local_part(words[..at].last()?, word, at == 1);
-            all.extend(after.or_else(before));
+            if let Some(next) = words.get(at + 1)
+                && let Some(torn) = in_domain(word, next)
+            {
+                all.push(torn);
+            } else if let Some(previous) = words[..at].last() {
+                all.extend(in_local_part(previous, word, at == 1));
+            }
         }
     }
     all
@@ -48,11 +53,12 @@ pub(super) fn find(text: &str) -> Vec<Torn<'_>> {
 
 /// Recognizes `bob@example.ac,uk`.
 pub(super) fn in_domain<'a>(word: &'a str, next: &str) -> Option<Torn<'a>> {
-    let (address, next) = (word.trim_end_matches('.'), next.trim_end_matches('.'));
+    let address = word.trim_end_matches('.');
+    let next = next.trim_end_matches('.');
     if !is_fragment(next, address) || !next.bytes().all(|byte| byte.is_ascii_alphabetic()) {
         return None;
     }
-    let is_among = |labels: &[&str], label: &str| labels.contains(&label.to_lowercase().as_str());
+
     let domain = AddrSpec::new(address).domain();
     let is_lower = !next.contains(char::is_uppercase);
     let has_same_case =
@@ -60,28 +66,39 @@ pub(super) fn in_domain<'a>(word: &'a str, next: &str) -> Option<Torn<'a>> {
     let is_country =
         next.len() == 2 && is_among(&SECOND_LEVEL, domain.rsplit('.').next().unwrap_or_default());
     let is_ending = is_country || is_among(&TOP_LEVEL, next);
-    let is_possible = next.len() <= 2 || word.ends_with('.');
-    (is_ending || is_possible && has_same_case).then(|| Torn {
+    let may_be_ending = has_same_case && (next.len() <= 2 || word.ends_with('.'));
+    if !is_ending && !may_be_ending {
+        return None;
+    }
+    Some(Torn {
         address,
         whole: format!("{address}.{next}"),
         is_certain: is_ending && has_same_case,
     })
 }
 
-/// Recognizes `anna,smith@example.org`. A capital letter marks a name, unless the address begins with one too.
-fn in_local_part<'a>(last: &str, word: &'a str, is_first: bool) -> Option<Torn<'a>> {
+fn is_among(labels: &[&str], label: &str) -> bool {
+    labels.contains(&label.to_lowercase().as_str())
+}
+
+/// Recognizes `anna,smith@example.org`. A capital letter marks `previous` as a name, unless it is
+/// the first word of its cell and the address begins with a capital too.
+fn in_local_part<'a>(previous: &str, word: &'a str, is_first: bool) -> Option<Torn<'a>> {
     let address = word.trim_end_matches('.');
-    let fits =
-        last.starts_with(char::is_lowercase) || is_first && address.starts_with(char::is_uppercase);
-    (fits && is_fragment(last, address)).then(|| Torn {
+    let case_fits = previous.starts_with(char::is_lowercase)
+        || is_first && address.starts_with(char::is_uppercase);
+    if !case_fits || !is_fragment(previous, address) {
+        return None;
+    }
+    Some(Torn {
         address,
-        whole: format!("{}.{address}", last.trim_end_matches('.')),
+        whole: format!("{}.{address}", previous.trim_end_matches('.')),
         is_certain: false,
     })
 }
 
-/// Whether a word could be missing from an address. One that the address already has is the person's name, and one with dots is
-/// reported as an address of its own.
+/// Whether a word could be missing from an address. One that the address already has is the
+/// person's name, and one with dots is reported as an address of its own.
 fn is_fragment(word: &str, address: &str) -> bool {
     let mut parts = AddrSpec::new(address).local().split(['.', '_', '-', '+']);
     word.starts_with(char::is_alphabetic)

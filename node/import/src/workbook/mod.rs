@@ -21,6 +21,9 @@ use crate::{
     report::{Outcome, Report, quoted},
 };
 
+/// The ids of the built-in number formats that show a date.
+const DATE_FORMATS: [usize; 5] = [14, 15, 16, 17, 22];
+
 /// Returns the rows of the first visible sheet that has addresses, and reports the other sheets
 /// that have some.
 pub(crate) fn read(
@@ -30,15 +33,11 @@ pub(crate) fn read(
 ) -> Result<Vec<Row>, Unreadable> {
     let mut archive = Archive::open(file)?;
     let Some(index) = archive.text("xl/workbook.xml")? else {
-        return Err(Unreadable::Format(match () {
-            () if archive.has("content.xml") => "an OpenDocument file",
-            () if archive.has("word/document.xml") => "a Word document",
-            () if archive.has("xl/workbook.bin") => "a binary workbook (.xlsb)",
-            () => "a ZIP archive without a workbook",
-        }));
+        return Err(Unreadable::Format(describe_other_format(&archive)));
     };
     let paths = paths(&archive.text("xl/_rels/workbook.xml.rels")?.unwrap_or_default())?;
-    let is_1904 = Reader::new(&index).find("workbookPr")?.is_some_and(|it| it.is_set("date1904"));
+    let properties = Reader::new(&index).find("workbookPr")?;
+    let is_1904 = properties.is_some_and(|properties| properties.is_set("date1904"));
     let mut book = Workbook {
         strings: strings(&archive.text("xl/sharedStrings.xml")?.unwrap_or_default())?,
         date_styles: date_styles(&archive.text("xl/styles.xml")?.unwrap_or_default())?,
@@ -47,24 +46,28 @@ pub(crate) fn read(
         rows_max,
         archive,
     };
-    let mut chosen: Option<(Vec<Row>, bool)> = None;
+
+    let mut chosen: Option<Vec<Row>> = None;
+    let mut chosen_has_addresses = false;
     let mut sheets = Reader::new(&index);
     while let Some(sheet) = sheets.find("sheet")? {
         let path = sheet.get("id").and_then(|id| paths.get(&id));
-        let content = path.map(|path| book.archive.text(path)).transpose()?.flatten();
+        let content = match path {
+            Some(path) => book.archive.text(path)?,
+            None => None,
+        };
+        let content = content.ok_or(Unreadable::Damaged("a sheet is missing"))?;
         let name = quoted(&sheet.get("name").unwrap_or_default());
-        let (rows, hidden_rows) =
-            book.rows(&content.ok_or(Unreadable::Damaged("a sheet is missing"))?)?;
+        let (rows, hidden_rows) = book.rows(&content)?;
+
         let has_addresses = rows.iter().any(Row::has_at_sign);
         let is_hidden = sheet.get("state").is_some_and(|state| state != "visible");
-        if has_addresses && (is_hidden || matches!(chosen, Some((_, true)))) {
+        if has_addresses && (is_hidden || chosen_has_addresses) {
             let text = format!(
                 "the sheet {name} has addresses, but only the first visible sheet with addresses is read"
             );
             report.add(None, Outcome::Skipped, text);
-        } else if has_addresses
-            || !is_hidden && chosen.as_ref().is_none_or(|(rows, _)| rows.is_empty())
-        {
+        } else if has_addresses || !is_hidden && chosen.as_ref().is_none_or(Vec::is_empty) {
             if has_addresses && hidden_rows {
                 report.add(
                     None,
@@ -72,10 +75,24 @@ pub(crate) fn read(
                     format!("the sheet {name} has hidden or filtered rows, which are read too"),
                 );
             }
-            chosen = Some((rows, has_addresses));
+            chosen = Some(rows);
+            chosen_has_addresses = has_addresses;
         }
     }
-    chosen.map(|(rows, _)| rows).ok_or(Unreadable::Damaged("it has no visible sheet"))
+    chosen.ok_or(Unreadable::Damaged("it has no visible sheet"))
+}
+
+/// Says what an archive without a workbook seems to be.
+fn describe_other_format(archive: &Archive<'_>) -> &'static str {
+    if archive.has("content.xml") {
+        "an OpenDocument file"
+    } else if archive.has("word/document.xml") {
+        "a Word document"
+    } else if archive.has("xl/workbook.bin") {
+        "a binary workbook (.xlsb)"
+    } else {
+        "a ZIP archive without a workbook"
+    }
 }
 
 /// Returns the paths of the workbook's parts by their ids.
@@ -135,20 +152,27 @@ fn strings(document: &str) -> Result<Vec<String>, Unreadable> {
 
 /// Returns for each style whether it shows numbers as dates.
 fn date_styles(document: &str) -> Result<Vec<bool>, Unreadable> {
-    let mut own = HashMap::new();
+    // A workbook may add formats, and redefine the built-in ones.
+    let mut is_date_format = HashMap::from(DATE_FORMATS.map(|id| (id, true)));
     let mut reader = Reader::new(document);
     while let Some(format) = reader.find("numFmt")? {
-        let code = format.get("formatCode").map(|code| code.to_lowercase());
-        let is_date = code.map(|code| ["yy", "mmm", "dd"].iter().any(|part| code.contains(part)));
-        own.extend(format.number("numFmtId").zip(is_date));
+        if let Some(code) = format.get("formatCode")
+            && let Some(id) = format.number("numFmtId")
+        {
+            let code = code.to_lowercase();
+            is_date_format.insert(id, ["yy", "mmm", "dd"].iter().any(|part| code.contains(part)));
+        }
     }
-    let is_date = |id: usize| own.get(&id).copied().unwrap_or(matches!(id, 14..=17 | 22));
+
     let mut styles = Vec::new();
     let mut reader = Reader::new(document);
     reader.find("cellXfs")?;
     while let Some(event) = reader.read()? {
         match event {
-            Event::Start("xf", style) => styles.push(style.number("numFmtId").is_some_and(is_date)),
+            Event::Start("xf", style) => {
+                let is_date = style.number("numFmtId").and_then(|id| is_date_format.get(&id));
+                styles.push(is_date == Some(&true));
+            }
             Event::End("cellXfs") => break,
             _ => {}
         }
@@ -202,7 +226,7 @@ impl Workbook<'_> {
                     let column =
                         attributes.get("r").and_then(|name| column(&name)).unwrap_or(next_column);
                     next_column = column + 1;
-                    let text = self.shown(attributes, value.take())?;
+                    let text = self.cell_text(attributes, value.take())?;
                     self.place(&mut row, column, text)?;
                 }
                 event if cell.is_some() => value.add(event),
@@ -233,7 +257,7 @@ impl Workbook<'_> {
     }
 
     /// Returns the text of a cell with this value.
-    fn shown(&mut self, cell: Attributes<'_>, value: String) -> Result<String, Unreadable> {
+    fn cell_text(&mut self, cell: Attributes<'_>, value: String) -> Result<String, Unreadable> {
         let is_date =
             cell.number("s").is_some_and(|style| self.date_styles.get(style) == Some(&true));
         match cell.get("t").as_deref() {
@@ -258,7 +282,9 @@ impl Workbook<'_> {
 /// Returns the column of a cell such as `AB12`, from 0.
 fn column(name: &str) -> Option<usize> {
     let letters = name.bytes().take_while(u8::is_ascii_uppercase).take(4);
-    letters
-        .fold(0_usize, |column, letter| column * 26 + usize::from(letter - b'A') + 1)
-        .checked_sub(1)
+    let mut number = 0_usize;
+    for letter in letters {
+        number = number * 26 + usize::from(letter - b'A') + 1;
+    }
+    number.checked_sub(1)
 }

@@ -10,7 +10,7 @@ use quick_xml::{
 
 use crate::error::Unreadable;
 
-/// The library remembers all open elements. Workbooks have about ten levels.
+/// Maximum nesting, because the library remembers all open elements. Workbooks need about ten.
 const DEPTH_MAX: usize = 64;
 
 /// A piece of a document. Names have no prefix, and an empty element also has an end.
@@ -28,8 +28,12 @@ impl Attributes<'_> {
         let mut all = self.0.attributes();
         // The check for duplicates would store every name.
         all.with_checks(false);
-        let found = all.map_while(Result::ok).find(|it| it.key.local_name().into_inner() == wanted);
-        found.map(|it| unescaped(&it.value))
+        for attribute in all.map_while(Result::ok) {
+            if attribute.key.local_name().into_inner() == wanted {
+                return Some(unescaped(&attribute.value));
+            }
+        }
+        None
     }
 
     pub(crate) fn number(&self, wanted: &str) -> Option<usize> {

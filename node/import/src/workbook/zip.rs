@@ -14,12 +14,14 @@ use zip::{
 
 use crate::error::Unreadable;
 
-/// Unpacked content of a workbook. A small archive can claim, or really contain, gigabytes.
+/// Maximum unpacked size of a workbook. A small archive can claim, or really contain, gigabytes.
 const UNPACKED_MIB_MAX: usize = 64;
 
 /// Bytes that may be read to list the files. The library needs many times as much memory for them,
 /// and starts again for each false end record.
 const DIRECTORY_BYTES_MAX: usize = 2 << 20;
+
+const UNUSUAL_PACKING: Unreadable = Unreadable::Damaged("it is packed in an unusual way");
 
 pub(crate) struct Archive<'a> {
     files: ZipArchive<Metered<'a>>,
@@ -39,6 +41,7 @@ impl<'a> Archive<'a> {
             _ => Unreadable::Damaged("it is incomplete"),
         })?;
         left.set(usize::MAX);
+
         let names = files.file_names_raw().map(String::from_utf8_lossy);
         let indexes = names.map(|name| name.replace('\\', "/").to_lowercase()).zip(0..).collect();
         Ok(Self { files, indexes, budget: UNPACKED_MIB_MAX << 20 })
@@ -56,15 +59,16 @@ impl<'a> Archive<'a> {
     /// Unpacks a text file. Returns `None` if the archive does not have it.
     pub(crate) fn text(&mut self, name: &str) -> Result<Option<String>, Unreadable> {
         let Some(&index) = self.indexes.get(&name.to_lowercase()) else { return Ok(None) };
-        let unusual = |_| Unreadable::Damaged("it is packed in an unusual way");
-        let entry = self.files.by_index_data(index).map_err(unusual)?;
+        let entry = self.files.by_index_data(index).map_err(|_| UNUSUAL_PACKING)?;
         let size = entry.size();
         // Packed bytes count too, because many names can point to the same ones.
         let cost = size.max(entry.compressed_size());
         self.spend(usize::try_from(cost).unwrap_or(usize::MAX))?;
+
         let mut content = Vec::new();
         // The library stops after the claimed size, and verifies the checksum.
-        let unpacked = self.files.by_index(index).map_err(unusual)?.read_to_end(&mut content);
+        let mut file = self.files.by_index(index).map_err(|_| UNUSUAL_PACKING)?;
+        let unpacked = file.read_to_end(&mut content);
         if unpacked.is_err() || content.len() as u64 != size {
             return Err(Unreadable::Damaged("it cannot be unpacked"));
         }
