@@ -19,7 +19,7 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// Makes an error of a reply with another code.
+    /// Returns the reply if it has this code, and otherwise an error.
     pub fn want(self, code: u16) -> io::Result<Self> {
         if self.code == code {
             return Ok(self);
@@ -34,6 +34,12 @@ pub struct SendError {
     /// Whether the content was sent in full, so that the server may have the message.
     pub in_doubt: bool,
     pub source: io::Error,
+}
+
+impl SendError {
+    fn before_final_dot(source: io::Error) -> Self {
+        Self { in_doubt: false, source }
+    }
 }
 
 /// A session with a server.
@@ -135,14 +141,14 @@ impl Client {
         recipients: &[impl AsRef<str>],
         content: &[u8],
     ) -> Result<Reply, SendError> {
-        let before = |source| SendError { in_doubt: false, source };
-        let go_on = self.envelope(sender, recipients).map_err(before)?;
-        if go_on.code != 354 {
-            return Ok(go_on);
+        let reply = self.envelope(sender, recipients).map_err(SendError::before_final_dot)?;
+        if reply.code != 354 {
+            return Ok(reply);
         }
+
         let mut stuffed = stuff(content);
         stuffed.extend_from_slice(b".\r\n");
-        self.send_raw(&stuffed).map_err(before)?;
+        self.send_raw(&stuffed).map_err(SendError::before_final_dot)?;
         self.reply().map_err(|source| SendError { in_doubt: true, source })
     }
 
@@ -152,9 +158,10 @@ impl Client {
         loop {
             let line = self.connection.line()?;
             let line = line.trim_end();
-            let bad =
-                || io::Error::new(io::ErrorKind::InvalidData, format!("no reply line: {line:?}"));
-            let code = line.get(..3).and_then(|code| code.parse().ok()).ok_or_else(bad)?;
+            let Some(code) = line.get(..3).and_then(|code| code.parse().ok()) else {
+                let message = format!("no reply line: {line:?}");
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+            };
             text.push_str(line.get(4..).unwrap_or_default());
             if line.as_bytes().get(3) != Some(&b'-') {
                 return Ok(Reply { code, text });

@@ -1,4 +1,4 @@
-//! The client's end of a connection, plain or with TLS. It sends and reads anything.
+//! The client's end of a connection, plain or with TLS. It carries bytes, and knows no SMTP.
 
 use std::{
     io::{self, Read, Write},
@@ -100,7 +100,7 @@ impl Connection {
             None => self.stream.read(&mut chunk),
         };
         let length = read.map_err(|error| match error.kind() {
-            // How Linux reports the timeout of a socket.
+            // Linux reports the timeout of a socket in this way.
             io::ErrorKind::WouldBlock => io::ErrorKind::TimedOut.into(),
             _ => error,
         })?;

@@ -19,7 +19,7 @@ pub fn stuff(content: &[u8]) -> Vec<u8> {
 
 /// Position of the reader within a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum At {
+enum Position {
     /// After CRLF, or at the beginning.
     LineStart,
     /// After a dot at the beginning of a line. The dot is not in the output yet.
@@ -35,44 +35,44 @@ enum At {
 /// Removes transparency dots from a stream that arrives in pieces.
 #[derive(Debug)]
 pub(super) struct Unstuffer {
-    at: At,
+    position: Position,
 }
 
 impl Unstuffer {
     pub(super) fn new() -> Self {
-        Self { at: At::LineStart }
+        Self { position: Position::LineStart }
     }
 
     /// Reads `input`, and appends the content to `out`. When the message ends, returns how many
     /// bytes of `input` belonged to it.
     pub(super) fn feed(&mut self, input: &[u8], out: &mut Vec<u8>) -> Option<usize> {
-        let mut at = self.at;
+        let mut position = self.position;
         for (index, &byte) in input.iter().enumerate() {
-            at = match (at, byte) {
-                (At::LineStart, b'.') => At::Dot,
-                (At::Dot, b'\r') => At::DotCr,
-                (At::DotCr, b'\n') => return Some(index + 1),
-                (At::DotCr, _) => {
+            position = match (position, byte) {
+                (Position::LineStart, b'.') => Position::Dot,
+                (Position::Dot, b'\r') => Position::DotCr,
+                (Position::DotCr, b'\n') => return Some(index + 1),
+                (Position::DotCr, _) => {
                     // The line has more than a dot and a CR: the dot is transparency, and the CR is
                     // content.
                     out.extend_from_slice(&[b'\r', byte]);
-                    if byte == b'\r' { At::Cr } else { At::Text }
+                    if byte == b'\r' { Position::Cr } else { Position::Text }
                 }
-                (At::Cr, b'\n') => {
+                (Position::Cr, b'\n') => {
                     out.push(byte);
-                    At::LineStart
+                    Position::LineStart
                 }
                 (_, b'\r') => {
                     out.push(byte);
-                    At::Cr
+                    Position::Cr
                 }
                 _ => {
                     out.push(byte);
-                    At::Text
+                    Position::Text
                 }
             };
         }
-        self.at = at;
+        self.position = position;
         None
     }
 }
@@ -97,7 +97,9 @@ mod tests {
             let mut sent = [&stuff(&body)[..], b".\r\n"].concat();
             let length = sent.len();
             sent.extend_from_slice(b"QUIT\r\n");
-            let (mut unstuffer, mut out, mut taken) = (Unstuffer::new(), Vec::new(), 0);
+            let mut unstuffer = Unstuffer::new();
+            let mut out = Vec::new();
+            let mut taken = 0;
             for chunk in sent.chunks(cut) {
                 if let Some(more) = unstuffer.feed(chunk, &mut out) {
                     taken += more;

@@ -42,18 +42,19 @@ pub enum At {
 /// Reaction to STARTTLS.
 #[derive(Clone)]
 pub enum StartTls {
+    /// Replies with 220, and completes the handshake.
     Works(Arc<ServerConfig>),
-    /// 454.
+    /// Replies with 454.
     Refused,
-    /// 220, and then no handshake.
+    /// Replies with 220, and closes the connection.
     Breaks,
-    /// 220, and a further reply in plaintext before the handshake.
+    /// Replies with 220, and sends a further reply in plaintext before the handshake.
     Injects(Arc<ServerConfig>),
-    /// These last words, if any, and the end of the connection.
+    /// Sends this reply, if any, and closes the connection.
     HangsUp(Option<&'static str>),
-    /// 220, and then silence.
+    /// Replies with 220, and then stays silent.
     Stalls,
-    /// A handshake, and then the same as `HangsUp`.
+    /// Completes the handshake, and then behaves like `HangsUp`.
     HangsUpAfter(Arc<ServerConfig>, Option<&'static str>),
 }
 
@@ -123,13 +124,15 @@ impl Default for Script {
 pub struct Taken {
     pub mail: String,
     pub rcpts: Vec<String>,
-    /// Content without dot-stuffing; `complete`: the final dot arrived.
+    /// The content, without dot-stuffing.
     pub data: Vec<u8>,
+    /// Whether the final dot or the last chunk has arrived.
     pub complete: bool,
     /// Whether the content came in chunks.
     pub chunks: bool,
 }
 
+/// Everything that a server has received, over all its connections.
 #[derive(Default)]
 pub struct Seen {
     pub taken: Mutex<Vec<Taken>>,
@@ -139,6 +142,7 @@ pub struct Seen {
     pub peers: Mutex<Vec<IpAddr>>,
 }
 
+/// A running server. Dropping it closes the listener.
 pub struct Server {
     pub address: SocketAddr,
     pub seen: Arc<Seen>,
@@ -154,17 +158,7 @@ impl Server {
         let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
         let seen = Arc::new(Seen::default());
-        let seeing = Arc::clone(&seen);
-        let task = tokio::spawn(async move {
-            loop {
-                let (stream, peer) = listener.accept().await.unwrap();
-                seeing.peers.lock().unwrap().push(peer.ip());
-                seeing.connections.fetch_add(1, Ordering::SeqCst);
-                let script = script.clone();
-                let seen = Arc::clone(&seeing);
-                tokio::spawn(async move { talk(stream, &script, &seen).await });
-            }
-        });
+        let task = tokio::spawn(accept_connections(listener, script, Arc::clone(&seen)));
         Self { address, seen, task: task.abort_handle() }
     }
 
@@ -189,21 +183,34 @@ impl Drop for Server {
     }
 }
 
-fn by_word(replies: &[(&'static str, &'static str)], text: &str) -> &'static str {
-    replies.iter().find(|(word, _)| text.contains(word)).map_or("250 ok", |(_, reply)| reply)
+async fn accept_connections(listener: TcpListener, script: Script, seen: Arc<Seen>) {
+    loop {
+        let (stream, peer) = listener.accept().await.unwrap();
+        seen.peers.lock().unwrap().push(peer.ip());
+        seen.connections.fetch_add(1, Ordering::SeqCst);
+        let script = script.clone();
+        let seen = Arc::clone(&seen);
+        tokio::spawn(async move { serve(stream, &script, &seen).await });
+    }
 }
 
-/// Serves one connection. Returns `None` when it is over.
-async fn talk(stream: TcpStream, script: &Script, seen: &Seen) -> Option<()> {
+/// Returns the first reply whose word occurs in a command, or else a success.
+fn reply_for(replies: &[(&'static str, &'static str)], command: &str) -> &'static str {
+    replies.iter().find(|(word, _)| command.contains(word)).map_or("250 ok", |(_, reply)| reply)
+}
+
+/// Serves one connection. Here and in the functions below, `None` means that it has ended.
+async fn serve(stream: TcpStream, script: &Script, seen: &Seen) -> Option<()> {
     let mut client = Connection::new(stream, IDLE_MAX);
-    let mut offers = script.starttls.as_ref();
+    let mut starttls = script.starttls.as_ref();
     if script.close == Some(At::Greeting) {
         return None;
     }
     if let Some(greets) = &script.greets {
         greets.notified().await;
     }
-    say(&mut client, script.greeting).await?;
+    send_reply(&mut client, script.greeting).await?;
+
     let mut taken = Taken::default();
     let mut mails = 0;
     let mut surplus = false;
@@ -212,70 +219,35 @@ async fn talk(stream: TcpStream, script: &Script, seen: &Seen) -> Option<()> {
         seen.commands.lock().unwrap().push(line.clone());
         let verb = line.split(' ').next().unwrap().to_uppercase();
         let (at, reply) = match verb.as_str() {
-            "EHLO" | "LHLO" if offers.is_some() => (Some(At::Ehlo), "250-here\r\n250 STARTTLS"),
+            "EHLO" | "LHLO" if starttls.is_some() => (Some(At::Ehlo), "250-here\r\n250 STARTTLS"),
             "EHLO" | "LHLO" => (Some(At::Ehlo), script.ehlo),
             "STARTTLS" => {
-                let config = match offers.take()? {
-                    StartTls::Refused => {
-                        say(&mut client, "454 4.7.0 not now").await?;
-                        continue;
-                    }
-                    StartTls::Breaks => {
-                        say(&mut client, "220 go on").await?;
-                        return None;
-                    }
-                    StartTls::HangsUp(words) => {
-                        say(&mut client, (*words)?).await?;
-                        return None;
-                    }
-                    StartTls::Stalls => {
-                        say(&mut client, "220 go on").await?;
-                        return std::future::pending().await;
-                    }
-                    StartTls::HangsUpAfter(config, words) => {
-                        say(&mut client, "220 go on").await?;
-                        let acceptor = TlsAcceptor::from(Arc::clone(config));
-                        let mut stream = acceptor.accept(client.into_stream()).await.ok()?;
-                        // Unread input would make the end of the connection overtake the words.
-                        stream.read_buf(&mut Vec::with_capacity(512)).await.ok()?;
-                        say(&mut Connection::new(stream, IDLE_MAX), (*words)?).await?;
-                        return None;
-                    }
-                    StartTls::Works(config) => {
-                        say(&mut client, "220 go on").await?;
-                        config
-                    }
-                    StartTls::Injects(config) => {
-                        say(&mut client, "220 go on\r\n250 done").await?;
-                        config
-                    }
-                };
-                let acceptor = TlsAcceptor::from(Arc::clone(config));
-                let stream = acceptor.accept(client.into_stream()).await.ok()?;
-                client = Connection::new(stream, IDLE_MAX);
+                client = start_tls(client, starttls.take()?).await?;
                 continue;
             }
             "HELO" => (Some(At::Ehlo), script.helo),
             "MAIL" => {
-                (taken, surplus) = (Taken { mail: line.clone(), ..Taken::default() }, false);
+                taken = Taken { mail: line.clone(), ..Taken::default() };
+                surplus = false;
                 mails += 1;
                 match script.mails_max {
-                    Some((most, reply)) if mails > most => (Some(At::Mail), reply),
+                    Some((limit, reply)) if mails > limit => (Some(At::Mail), reply),
                     _ => (Some(At::Mail), script.mail),
                 }
             }
-            "RCPT" | "DATA" if script.mails_max.is_some_and(|(most, _)| mails > most) => {
+            "RCPT" | "DATA" if script.mails_max.is_some_and(|(limit, _)| mails > limit) => {
                 (None, "503 5.5.1 MAIL first")
             }
             "RCPT" => {
                 if let Some(hook) = &script.at_rcpt {
                     hook();
                 }
-                let mut reply = by_word(&script.rcpt, &line);
-                if let Some((most, too_many)) = script.rcpts_max
-                    && taken.rcpts.len() >= most
+                let mut reply = reply_for(&script.rcpt, &line);
+                if let Some((limit, too_many)) = script.rcpts_max
+                    && taken.rcpts.len() >= limit
                 {
-                    (reply, surplus) = (too_many, true);
+                    reply = too_many;
+                    surplus = true;
                 }
                 if reply.starts_with('2') && script.mail.starts_with('2') {
                     taken.rcpts.push(line.clone());
@@ -287,42 +259,88 @@ async fn talk(stream: TcpStream, script: &Script, seen: &Seen) -> Option<()> {
                     return None;
                 }
                 let reply = if surplus { script.data_after_surplus } else { script.data };
-                say(&mut client, reply).await?;
+                send_reply(&mut client, reply).await?;
                 if reply.starts_with("354") {
-                    data(&mut client, script, seen, std::mem::take(&mut taken)).await?;
+                    receive_data(&mut client, script, seen, std::mem::take(&mut taken)).await?;
                 }
                 continue;
             }
             "AUTH" => (None, script.auth),
             "BDAT" => {
-                let mut words = line.split(' ').skip(1);
-                let length = words.next()?.parse().ok()?;
-                taken.data.extend(client.bytes(length).await.ok()?);
-                let first = !std::mem::replace(&mut taken.chunks, true);
-                if words.next() != Some("LAST") || (first && !script.chunk.starts_with('2')) {
-                    say(&mut client, script.chunk).await?;
-                } else if script.chunk.starts_with('2') {
-                    taken.complete = true;
-                    answer_dot(&mut client, script, seen, std::mem::take(&mut taken)).await?;
-                } else {
-                    say(&mut client, "503 5.5.1 no transaction").await?;
-                }
+                receive_chunk(&mut client, script, seen, &mut taken, &line).await?;
                 continue;
             }
             "QUIT" => (None, "221 bye"),
             _ => (None, "250 ok"),
         };
+
         if at.is_some() && at == script.close {
             return None;
         }
-        say(&mut client, reply).await?;
+        send_reply(&mut client, reply).await?;
         if verb == "QUIT" || reply.starts_with("421") {
             return None;
         }
     }
 }
 
-async fn data(
+/// Reacts to STARTTLS, and returns the connection on which the session goes on.
+async fn start_tls(mut client: Connection, reaction: &StartTls) -> Option<Connection> {
+    let reply = match reaction {
+        StartTls::Refused => "454 4.7.0 not now",
+        StartTls::HangsUp(last_reply) => (*last_reply)?,
+        StartTls::Injects(_) => "220 go on\r\n250 done",
+        _ => "220 go on",
+    };
+    send_reply(&mut client, reply).await?;
+
+    let config = match reaction {
+        StartTls::Refused => return Some(client),
+        StartTls::Breaks | StartTls::HangsUp(_) => return None,
+        StartTls::Stalls => return std::future::pending().await,
+        StartTls::Works(config) | StartTls::Injects(config) | StartTls::HangsUpAfter(config, _) => {
+            config
+        }
+    };
+    let acceptor = TlsAcceptor::from(Arc::clone(config));
+    let mut stream = acceptor.accept(client.into_stream()).await.ok()?;
+
+    if let StartTls::HangsUpAfter(_, last_reply) = reaction {
+        // Closing a socket with unread input resets it, and the client might miss the reply.
+        stream.read_buf(&mut Vec::with_capacity(512)).await.ok()?;
+        send_reply(&mut Connection::new(stream, IDLE_MAX), (*last_reply)?).await?;
+        return None;
+    }
+    Some(Connection::new(stream, IDLE_MAX))
+}
+
+/// Reads the chunk that a `BDAT` command announces, and answers.
+async fn receive_chunk(
+    client: &mut Connection,
+    script: &Script,
+    seen: &Seen,
+    taken: &mut Taken,
+    command: &str,
+) -> Option<()> {
+    let mut words = command.split(' ').skip(1);
+    let length = words.next()?.parse().ok()?;
+    taken.data.extend(client.bytes(length).await.ok()?);
+    let is_first = !taken.chunks;
+    let is_last = words.next() == Some("LAST");
+    taken.chunks = true;
+
+    if is_last && script.chunk.starts_with('2') {
+        taken.complete = true;
+        answer_dot(client, script, seen, std::mem::take(taken)).await
+    } else if is_last && !is_first {
+        send_reply(client, "503 5.5.1 no transaction").await
+    } else {
+        send_reply(client, script.chunk).await
+    }
+}
+
+/// Reads the content after `DATA`, and answers.
+async fn receive_data(
     client: &mut Connection,
     script: &Script,
     seen: &Seen,
@@ -362,15 +380,15 @@ async fn answer_dot(
     }
     if script.lmtp {
         for rcpt in &taken.rcpts {
-            say(client, by_word(&script.dot, rcpt)).await?;
+            send_reply(client, reply_for(&script.dot, rcpt)).await?;
         }
     } else {
-        say(client, by_word(&script.dot, "")).await?;
+        send_reply(client, reply_for(&script.dot, "")).await?;
     }
     Some(())
 }
 
-async fn say(client: &mut Connection, reply: &str) -> Option<()> {
+async fn send_reply(client: &mut Connection, reply: &str) -> Option<()> {
     client.reply(reply);
     client.flush().await.ok()
 }

@@ -126,7 +126,8 @@ pub fn path<'a>(argument: &'a str, keyword: &str) -> Option<&'a str> {
         return None;
     }
     let rest = argument[keyword.len()..].trim_start().strip_prefix('<')?;
-    let (mut quoted, mut escaped) = (false, false);
+    let mut quoted = false;
+    let mut escaped = false;
     for (index, c) in rest.char_indices() {
         match c {
             _ if escaped => escaped = false,
