@@ -326,12 +326,18 @@ impl DeliveryContext {
             return None;
         }
         let active_rules = (self.deps.active_rules)();
-        let synonyms = || {
-            let configuration = self.deps.router.current().configuration();
-            configuration.map(|it| it.synonyms(user)).unwrap_or_default()
+        let now = self.deps.clock.now();
+        let lock = active_rules.locks.of_person(user, || self.synonyms(user), now)?;
+        let until = if lock.until_ms > 0 { Some(UnixMs(lock.until_ms)) } else { None };
+        Some((lock_text(lock), until))
+    }
+
+    /// Returns the names that mean the same person as `user`.
+    fn synonyms(&self, user: &str) -> Vec<String> {
+        let Some(configuration) = self.deps.router.current().configuration() else {
+            return Vec::new();
         };
-        let lock = active_rules.locks.of_person(user, synonyms, self.deps.clock.now())?;
-        Some((lock_text(lock), (lock.until_ms > 0).then_some(UnixMs(lock.until_ms))))
+        configuration.synonyms(user)
     }
 
     /// Locks the numbers of the standing rules that keep mail waiting here.

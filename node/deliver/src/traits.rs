@@ -279,11 +279,10 @@ impl ConfiguredRouter {
     #[must_use]
     #[allow(clippy::expect_used, reason = "two constant rules, which a test of retry.rs parses")]
     pub fn new(configuration: watch::Receiver<Arc<Configuration>>, dns: Arc<dyn Dns>) -> Self {
-        let parse = |text: &str| text.parse::<RetryRule>().expect("a constant rule");
         let rules = Arc::new(RetryRules {
             for_all: None,
-            for_own_domains: parse(RULE_OURS),
-            for_other_domains: parse(RULE_OTHERS),
+            for_own_domains: RULE_OURS.parse().expect("a constant rule"),
+            for_other_domains: RULE_OTHERS.parse().expect("a constant rule"),
         });
         let changes = ChangeCounter { configuration: configuration.clone(), count: 0 };
         Self {

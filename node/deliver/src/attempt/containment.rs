@@ -11,7 +11,9 @@ use metrics::counter;
 use ppsw_base::{Cache, MessageId, Quarantine, Reason, Status, lru_cache};
 use ppsw_control::Verb;
 use ppsw_observe::maillog::{AddressEvent, OperatorEvent};
-use ppsw_spool::queue::{Delivered, MessageState, Outcome, QueuedMessage, Replica, Verdict};
+use ppsw_spool::queue::{
+    Delivered, MessageState, Outcome, QueuedMessage, RecordError, Replica, Verdict,
+};
 use ppsw_sys::{
     blocking,
     contain::{Panicked, Reasons, Suspects, Task, Work, faults},
@@ -199,7 +201,7 @@ impl Containment {
         true
     }
 
-    /// Gives a message a fresh start.
+    /// Forgets the crashes and panics that a message is suspected of.
     pub(crate) fn clear_crash_record(&self, id: MessageId) {
         self.suspects.settle(id);
         self.panic_counts.invalidate(&id);
@@ -212,7 +214,7 @@ async fn defer(
     replica: &Arc<Replica>,
     id: MessageId,
     delay: Duration,
-) -> Result<(), String> {
+) -> Result<(), RecordError> {
     // The attempt may have recorded a part of its results.
     let Some(message) = replica.get(id) else { return Ok(()) };
     let now = context.deps.clock.now();
@@ -226,7 +228,8 @@ async fn defer(
     });
     let results: Vec<Delivered> = results.collect();
     let outcome = Outcome { message: id, results: results.clone(), ..Outcome::default() };
-    replica.record(outcome, OPERATE_TIMEOUT).await.map_err(|error| error.to_string())?;
+    replica.record(outcome, OPERATE_TIMEOUT).await?;
+
     let sender = message.envelope.sender.as_str();
     for result in &results {
         let event = AddressEvent {

@@ -67,7 +67,10 @@ impl DeliveryContext {
 
     /// Records a bounce. A deferral needs no record, because the queue keeps its obstacle.
     pub(crate) fn note_bounce(&self, message: &QueuedMessage, result: &AddressResult) {
-        let (Verdict::Failed, Some(obstacle)) = (&result.verdict, &result.obstacle) else { return };
+        if !matches!(result.verdict, Verdict::Failed) {
+            return;
+        }
+        let Some(obstacle) = &result.obstacle else { return };
         for ((step, name), failures) in of_bounce(message, obstacle) {
             self.deps.flow.failed(step, &name, &failures);
         }
@@ -161,8 +164,11 @@ impl AttemptContext<'_> {
 
     /// Describes the deferral of an address for which routing has found no server.
     pub(super) fn routing_obstacle(&self, result: &AddressResult) -> Option<Box<Obstacle>> {
-        let blame = if result.status == Status::DIRECTORY { Blame::Hop } else { Blame::Message };
         // Mail for somebody who has left is meant to wait.
-        (result.status != Status::OWNER_CHANGED).then(|| self.obstacle(None, result, blame))
+        if result.status == Status::OWNER_CHANGED {
+            return None;
+        }
+        let blame = if result.status == Status::DIRECTORY { Blame::Hop } else { Blame::Message };
+        Some(self.obstacle(None, result, blame))
     }
 }

@@ -1,4 +1,4 @@
-//! Whether this node may still make one delivery.
+//! Decides whether this node may still send a message to one destination.
 
 use std::sync::atomic::Ordering;
 

@@ -1,4 +1,5 @@
-//! Makes outcomes of results, and finds the recipients that they finish. Pure.
+//! Turns the results of addresses into an outcome, which is the entry that the queue records, and
+//! finds the recipients that it finishes. This module does no I/O.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 

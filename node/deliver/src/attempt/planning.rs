@@ -71,7 +71,7 @@ impl Attempt<'_> {
             let mut results = targets.iter().flatten().map(|target| &target.result);
             let has_work =
                 results.any(|it| matches!(it, RouteResult::Deliver(_) | RouteResult::Expand(_)));
-            has_work.then_some(Routed { at, recipients, targets, is_whole: false })
+            if has_work { Some(Routed { at, recipients, targets, is_whole: false }) } else { None }
         };
         tokio::select! {
             biased;

@@ -160,7 +160,7 @@ pub(super) async fn transmit(
         routing,
         round,
         cancellation,
-        signatures: Signatures::new(ShortDomains::of(&message.envelope, plan, routing)),
+        signatures: Signatures::new(ShortDomains::from_plan(&message.envelope, plan, routing)),
         wait_budget: WaitBudget::new(context, &attempt.activity, unended),
         is_marked: OnceCell::new(),
     };

@@ -354,7 +354,7 @@ impl AttemptContext<'_> {
 /// with each attempt, in case the host does object to this message.
 fn throttled_wait(cause: Cause, attempts: u32) -> Option<Duration> {
     let is_brief = matches!(cause, Cause::Throttled { .. }) && attempts < THROTTLED_ATTEMPTS_MAX;
-    is_brief.then(|| Duration::from_secs(1 << attempts))
+    if is_brief { Some(Duration::from_secs(1 << attempts)) } else { None }
 }
 
 /// Kind of the report about a success, which we send if the next hop does not. Mailboxes and

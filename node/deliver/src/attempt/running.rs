@@ -16,7 +16,7 @@ struct State {
     cancellation: CancellationToken,
     /// An operator's command is being applied, so no round may begin.
     has_command: bool,
-    /// When an address may be due that no round has.
+    /// The next time at which an address outside the current rounds may be due.
     review_at: Option<UnixMs>,
     /// When addresses were last made due.
     woken_at: Option<UnixMs>,
@@ -60,7 +60,7 @@ impl Running {
         self.0.locked().has_command = has_command;
     }
 
-    /// Has the message looked at again, at this time at the latest.
+    /// Schedules a review of the message for this time at the latest.
     pub(crate) fn review_by(&self, at: UnixMs) {
         self.0.locked().review_by(at);
     }

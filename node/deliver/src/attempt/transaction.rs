@@ -88,7 +88,7 @@ pub(crate) async fn run(
     let outgoing = Outgoing { context, replica, message, routing, delivery, was_too_large: false };
     let turn = (&permit, is_own);
     let mut result = send_copy(outgoing, fence, signatures, turn).await;
-    // An addition must not cost the message.
+    // A message must not bounce because a banner or a disclaimer has made it too large.
     if result.as_ref().is_ok_and(|sent| sent.has_addition && sent.answers.iter().all(is_too_large))
     {
         delivery.final_dot.note_answer();
@@ -231,18 +231,17 @@ async fn send_to_hosts(
         envelope_id: if keeps { envelope.envelope_id.clone() } else { String::new() },
     };
     let mut recipients: Vec<_> = delivery.addresses.iter().map(|a| a.rcpt.clone()).collect();
-    if let Some(editor) = Editor::of(routing, delivery) {
+    if let Some(editor) = Editor::for_delivery(routing, delivery) {
         editor.rewrite_envelope(&mut mail, &mut recipients);
     }
     let first = delivery.addresses.first().map_or("", |to| to.rcpt.address.as_str());
-    let retry = |error| routing.retry(first, &error);
     let transmission = Transmission {
         destination: &delivery.destination,
         is_own,
         message: Some(((replica.id(), message.id), &delivery.addresses)),
         connection_counter: &|| permit.connection_counter(),
         personality: &envelope.origin.personality,
-        retry_rule: &retry,
+        retry_rule: &|error| routing.retry(first, &error),
         mail: &mail,
         recipients: &recipients,
         body: &|| Box::new(copy.reader(replica, message)),

@@ -1,4 +1,5 @@
-//! Mail that waits for its turn: how long its attempt stays, and how it ages without one.
+//! Handles mail that waits for a slot at its destination. Decides how long its attempt keeps
+//! waiting, and when the mail causes a delay warning or expires without having been sent.
 
 use std::{
     sync::Mutex,
@@ -18,10 +19,12 @@ use super::{
 };
 use crate::{context::DeliveryContext, scheduling::destinations::WaitReason};
 
-/// An attempt stays for so long if it only waits for one of a few transactions to end, which saves routing the message twice.
+/// How long an attempt waits for a slot if only a few transactions are ahead of it. Waiting saves
+/// routing the message twice.
 const SHORT_WAIT: Duration = Duration::from_secs(10);
 
-/// An attempt with several transactions stays for so long after each, because routing a long list is slow.
+/// How long an attempt with several transactions waits after each, because routing a long list
+/// again is slow.
 const BETWEEN_TRANSACTIONS: Duration = Duration::from_secs(5);
 
 /// A waiting message is routed again after this time, because the DNS may have changed. An old message has also waited for

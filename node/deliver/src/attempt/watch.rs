@@ -60,8 +60,8 @@ impl Attempt<'_> {
         false
     }
 
-    /// Never returns. It polls for all transactions, of which there can be thousands, because a lease expires without
-    /// an event.
+    /// Polls whether the attempt may go on, because a lease expires without an event. One poll
+    /// serves all transactions, of which there can be thousands. Never returns.
     pub(super) async fn watch(&self) {
         let clock = &self.context.deps.clock;
         let mut last_round = clock.instant();
@@ -105,7 +105,7 @@ impl Attempt<'_> {
             self.running.review_by(message.not_before);
             return None;
         }
-        (message.state == MessageState::Queued).then_some(cancellation)
+        if message.state == MessageState::Queued { Some(cancellation) } else { None }
     }
 
     /// Defers the addresses that may have the message already, so that the next leader does not send it again. Their

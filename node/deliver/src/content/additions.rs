@@ -162,8 +162,10 @@ impl Outgoing<'_> {
         provenance: &Provenance,
     ) -> Result<Option<bool>, LogError> {
         if provenance.kind == SenderKind::Stranger {
-            let is_forwarded = self.delivery.is_forwarded(self.message);
-            return Ok(is_forwarded.then(|| alignment::is_proven(provenance)));
+            if !self.delivery.is_forwarded(self.message) {
+                return Ok(None);
+            }
+            return Ok(Some(alignment::is_proven(provenance)));
         }
         // A store that forwards a message sends our own seal back.
         let domain = AddrSpec::new(&provenance.author).domain();

@@ -45,7 +45,7 @@ pub(crate) struct Editor {
 
 impl Editor {
     /// Returns `None` if the transport changes nothing.
-    pub(crate) fn of(routing: &dyn Routing, delivery: &Delivery) -> Option<Self> {
+    pub(crate) fn for_delivery(routing: &dyn Routing, delivery: &Delivery) -> Option<Self> {
         let changes = delivery.destination.client.changes.clone()?;
         Some(Self {
             configuration: routing.configuration()?,
@@ -54,14 +54,14 @@ impl Editor {
         })
     }
 
-    /// Like [`Self::of`], but the editor also completes short domains.
+    /// Like [`Self::for_delivery`], but the editor also completes short domains.
     pub(crate) fn with_short_domains(
         routing: &dyn Routing,
         delivery: &Delivery,
         widened: &ShortDomains,
     ) -> Option<Self> {
         if widened.is_empty() {
-            return Self::of(routing, delivery);
+            return Self::for_delivery(routing, delivery);
         }
         let changes = delivery.destination.client.changes.clone().unwrap_or_default();
         Some(Self {

@@ -17,7 +17,7 @@ use crate::{attempt::plan::Plan, traits::Routing};
 pub(crate) struct ShortDomains(BTreeMap<String, String>);
 
 impl ShortDomains {
-    pub(crate) fn of(envelope: &Envelope, plan: &Plan, routing: &dyn Routing) -> Self {
+    pub(crate) fn from_plan(envelope: &Envelope, plan: &Plan, routing: &dyn Routing) -> Self {
         let mut domains = BTreeMap::new();
         for address in plan.deliveries.iter().flat_map(|delivery| &delivery.addresses) {
             let Some(given) = address.parents.first() else { continue };

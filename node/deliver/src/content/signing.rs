@@ -78,17 +78,18 @@ impl Signatures {
         provenance_of_copy: Option<&Provenance>,
     ) -> Result<Bytes, LogError> {
         let Outgoing { context, replica, message, routing, delivery, .. } = outgoing;
-        let own_hash = copy.changes_body().then(Box::<SharedHash>::default);
+        let own_hash = if copy.changes_body() { Some(Box::<SharedHash>::default()) } else { None };
         let hash = own_hash.as_deref().unwrap_or(&self.body_hash);
         let to = &delivery.destination;
         let form = Form {
             strip_nul: to.strip_nul && message.envelope.nul_count > 0,
             fold_long_lines: copy.folds_long_lines,
         };
-        let more = &routing.options().dkim_sign_headers;
+        let extra_fields = &routing.options().dkim_sign_headers;
         if kind_of(&message.envelope) == SenderKind::ListPost {
             return Box::pin(fields_for_list_member(outgoing, copy, form, hash)).await;
         }
+
         let ring = context.deps.dkim_keys.current().await;
         if ring.is_empty() {
             return Ok(Bytes::new());
@@ -97,33 +98,40 @@ impl Signatures {
             Some(known) => Cow::Borrowed(known),
             None => Box::pin(provenance(replica, message, routing)).await?,
         };
-        // The signature of a changed copy is valid only for this delivery.
-        let is_changed = copy.replaces_header();
-        let unshared = OnceCell::new();
-        let make = async |signer: Signer<'_>| {
+
+        let author_domain = signing_domain(&provenance).map(canonical);
+        let (signer, cache) = if let Some(domain) = author_domain.as_deref()
+            && routing.dkim_signs_for(domain)
+            && !ring.of(domain).is_empty()
+        {
+            (Signer::Dkim(domain, extra_fields), Some(&self.by_author[form.index()]))
+        } else {
+            let authentication = match &provenance.authentication {
+                Some(authentication) if !authentication.results.is_empty() => authentication,
+                _ => return Ok(Bytes::new()),
+            };
+            if let Some(domain) = &to.client.arc_seal {
+                (Signer::Arc(domain, authentication), None)
+            } else if let Some(domain) = &routing.options().srs_domain
+                && delivery.is_forwarded(message)
+            {
+                (Signer::Arc(domain, authentication), Some(&self.by_forwarder[form.index()]))
+            } else {
+                return Ok(Bytes::new());
+            }
+        };
+
+        let sign_copy = async |signer: Signer<'_>| {
             let mut body = copy.reader(replica, message);
             let now = context.deps.clock.now();
             Box::pin(sign(&ring, signer, &mut body, form, hash, now)).await
         };
-        let slot = form.index();
-        let author_domain = signing_domain(&provenance).map(canonical);
-        if let Some(domain) = author_domain.as_deref()
-            && routing.dkim_signs_for(domain)
-            && !ring.of(domain).is_empty()
-        {
-            let cell = if is_changed { &unshared } else { &self.by_author[slot] };
-            let signature = cell.get_or_try_init(|| make(Signer::Dkim(domain, more)));
-            return signature.await.cloned();
-        }
-        let found = provenance.authentication.as_ref().filter(|found| !found.results.is_empty());
-        match (found, &to.client.arc_seal, &routing.options().srs_domain) {
-            (Some(found), Some(domain), _) => make(Signer::Arc(domain, found)).await,
-            (Some(found), None, Some(domain)) if delivery.is_forwarded(message) => {
-                let cell = if is_changed { &unshared } else { &self.by_forwarder[slot] };
-                let seal = cell.get_or_try_init(|| make(Signer::Arc(domain, found)));
-                seal.await.cloned()
+        match cache {
+            // The signature of a changed copy is valid only for this delivery.
+            Some(cache) if !copy.replaces_header() => {
+                cache.get_or_try_init(|| sign_copy(signer)).await.cloned()
             }
-            _ => Ok(Bytes::new()),
+            _ => sign_copy(signer).await,
         }
     }
 }
@@ -158,7 +166,7 @@ async fn provenance<'a>(
     Ok(Cow::Owned(routing.infer_provenance(&message.envelope, Authors::of(&header)).await))
 }
 
-/// Returns the fields before a post: how this member leaves, and the signature of the list's domain.
+/// Returns the fields before a post: those for unsubscribing, and the signature of the list's domain.
 async fn fields_for_list_member(
     outgoing: Outgoing<'_>,
     copy: &MessageCopy,
@@ -181,15 +189,17 @@ async fn fields_for_list_member(
     let ring = context.deps.dkim_keys.current().await;
     let now = context.deps.clock.now();
     let mut body = copy.clone().with_fields_before(fields.clone()).reader(replica, message);
-    let more = &routing.options().dkim_sign_headers;
-    let signature = sign(&ring, Signer::Dkim(&domain, more), &mut body, form, hash, now).await?;
+    let extra_fields = &routing.options().dkim_sign_headers;
+    let signature =
+        sign(&ring, Signer::Dkim(&domain, extra_fields), &mut body, form, hash, now).await?;
     // A disclaimer breaks the signature that the list has made for the author.
     let mut for_author = Bytes::new();
     if let Some(provenance) = message.envelope.provenance.as_ref().filter(|_| copy.changes_body())
         && let Some(domain) = signing_domain(provenance).filter(|it| routing.dkim_signs_for(it))
     {
         let mut body = copy.reader(replica, message);
-        for_author = sign(&ring, Signer::Dkim(domain, more), &mut body, form, hash, now).await?;
+        for_author =
+            sign(&ring, Signer::Dkim(domain, extra_fields), &mut body, form, hash, now).await?;
     }
     if signature.is_empty() && for_author.is_empty() {
         return Ok(fields);

@@ -8,10 +8,11 @@ use ppsw_control::{Verb, Wanted};
 use ppsw_observe::maillog::OperatorEvent;
 use ppsw_spool::{
     group::{ProposeError, Reply},
-    queue::{Outcome, QueuedMessage, RecordError, Replica, Schedule, Verdict},
+    queue::{Outcome, QueuedMessage, Replica, Schedule, Verdict},
 };
 use ppsw_sys::limits::OPERATE_TIMEOUT;
 
+use super::error::OperationError;
 use crate::{
     attempt::{
         dsn_options::{has_sibling_addresses, sender_for},
@@ -37,16 +38,15 @@ pub(crate) async fn redirect(
     recipients: &[u32],
     to: &str,
     wanted: &Wanted,
-) -> Result<(), String> {
+) -> Result<(), OperationError> {
     if !is_sendable(to) {
-        return Err(format!("{to} is not valid in an SMTP command"));
+        return Err(OperationError::InvalidAddress(to.to_owned()));
     }
-    if recipients.len() > REDIRECTED_RECIPIENTS_MAX {
-        return Err(format!(
-            "{} of its recipients match, but only {REDIRECTED_RECIPIENTS_MAX} can be redirected at once; use --recipient to select fewer",
-            recipients.len()
-        ));
+    let count = recipients.len();
+    if count > REDIRECTED_RECIPIENTS_MAX {
+        return Err(OperationError::TooManyRecipients { count, limit: REDIRECTED_RECIPIENTS_MAX });
     }
+
     let mut redirected = Vec::new();
     let mut result = Ok(());
     for (number, attempt) in open_recipients(message, recipients) {
@@ -64,17 +64,17 @@ pub(crate) async fn redirect(
     result
 }
 
-/// Ends recipients. The same log entry contains the report for the sender.
+/// Fails recipients for good. The same log entry contains the report for the sender, if any.
 pub(crate) async fn give_up(
     context: &DeliveryContext,
     replica: &Arc<Replica>,
     message: &Arc<QueuedMessage>,
     recipients: &[u32],
     wanted: &Wanted,
-) -> Result<(), String> {
+) -> Result<(), OperationError> {
     let (notifies_sender, text) = match wanted.verb {
         Verb::Bounce if message.envelope.sender.is_empty() => {
-            return Err("it has no sender to notify; use `drop`".to_owned());
+            return Err(OperationError::NullSender);
         }
         Verb::Bounce => (true, CANCELLED),
         Verb::Reject { .. } => (true, "a moderator has rejected the message"),
@@ -87,20 +87,24 @@ pub(crate) async fn give_up(
     let results: Vec<_> =
         finished.iter().map(|number| operator_result(message, *number, text)).collect();
     let mut outcome = Outcome { finished, ..outcome_of(message.id, &results) };
+
     let routing = context.deps.router.current();
     let attempted = context.attempt_context(message, &*routing);
-    match context.deps.list_processor.notice(replica, message, &wanted.verb).await? {
+    let notices = context.deps.list_processor.notice(replica, message, &wanted.verb).await;
+    match notices.map_err(OperationError::NewMessage)? {
         Some(notices) => outcome.creates.extend(notices),
         None if notifies_sender => {
             let added = context.add_reports(replica, &attempted, &results, &mut outcome).await;
-            added.map_err(|error| error.to_string())?;
+            added.map_err(|error| OperationError::NewMessage(error.to_string()))?;
         }
         None => {}
     }
+
     let completes = completes(message, &outcome);
     let created = outcome.creates.clone();
     record(replica, outcome).await?;
-    // Before `Completed`, because readers of the log expect nothing after it.
+
+    // This is logged before `Completed`, because readers of the log expect nothing after that.
     log_operator(context, message, recipients, wanted);
     if notifies_sender {
         context.log(&attempted, &results);
@@ -114,12 +118,9 @@ pub(crate) async fn give_up(
 }
 
 /// Records the outcome of an operator's verb.
-pub(crate) async fn record(replica: &Arc<Replica>, outcome: Outcome) -> Result<(), String> {
-    match replica.record(outcome, OPERATE_TIMEOUT).await {
-        Ok(_) => Ok(()),
-        Err(RecordError::Propose(error)) => Err(describe_unknown_result(&error)),
-        Err(error @ RecordError::Refused(_)) => Err(error.to_string()),
-    }
+pub(crate) async fn record(replica: &Arc<Replica>, outcome: Outcome) -> Result<(), OperationError> {
+    replica.record(outcome, OPERATE_TIMEOUT).await?;
+    Ok(())
 }
 
 pub(crate) fn log_operator(
@@ -182,19 +183,9 @@ fn operator_result(message: &QueuedMessage, number: u32, text: &str) -> AddressR
 }
 
 /// Turns the queue's answer to a change into a result. A refusal is an error.
-pub(crate) fn into_result(answer: Result<Reply, ProposeError>) -> Result<(), String> {
-    match answer {
-        Ok(Reply::Refused(why)) => Err(why),
-        Ok(_) => Ok(()),
-        Err(error) => Err(describe_unknown_result(&error)),
-    }
-}
-
-fn describe_unknown_result(error: &ProposeError) -> String {
-    match error {
-        ProposeError::NotLeader { .. } => {
-            "its partition has moved to another node; try again".to_owned()
-        }
-        error => format!("the change may or may not have been made: {error}"),
+pub(crate) fn into_result(answer: Result<Reply, ProposeError>) -> Result<(), OperationError> {
+    match answer? {
+        Reply::Refused(why) => Err(OperationError::Refused(why)),
+        _ => Ok(()),
     }
 }

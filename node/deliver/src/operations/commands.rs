@@ -15,15 +15,16 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     actions::{give_up, into_result, log_operator, redirect},
+    error::OperationError,
     release::release_copy,
 };
 use crate::{deliverer::Deliverer, scheduling::claim::Claim};
 
 /// An attempt hangs if it computes, or waits for a program, for this time without a pause.
-const HANG: Duration = Duration::from_secs(1);
+const HANG_TIME: Duration = Duration::from_secs(1);
 
 /// How often a command looks whether an attempt has ended.
-const ALONE_POLL: Duration = Duration::from_millis(20);
+const CLAIM_POLL: Duration = Duration::from_millis(20);
 
 impl Deliverer {
     /// Applies an operator's verb to one message, or to these of its recipients.
@@ -37,6 +38,16 @@ impl Deliverer {
         recipients: &[u32],
         wanted: &Wanted,
     ) -> Result<(), String> {
+        self.apply_verb(replica, id, recipients, wanted).await.map_err(|error| error.to_string())
+    }
+
+    async fn apply_verb(
+        &self,
+        replica: &Arc<Replica>,
+        id: MessageId,
+        recipients: &[u32],
+        wanted: &Wanted,
+    ) -> Result<(), OperationError> {
         // No attempt begins meanwhile, so the mail log names the operator before it shows an attempt.
         let stops = wanted.verb == Verb::Hold || wanted.verb.is_about_recipients();
         let _lock = self.dispatcher.claims.lock_for_operator((replica.id(), id), stops);
@@ -48,7 +59,8 @@ impl Deliverer {
             // Verbs that only change a date do not wait for an attempt that is running.
             _ => self.dispatcher.claims.claim(replica, id),
         };
-        let message = replica.get(id).ok_or("it is no longer in the queue")?;
+
+        let message = replica.get(id).ok_or(OperationError::NotQueued)?;
         let context = &self.dispatcher.context;
         let now = context.deps.clock.now();
         let held = message.state == MessageState::Held;
@@ -56,11 +68,12 @@ impl Deliverer {
             && !held
             && matches!(wanted.verb, Verb::Release | Verb::ReleaseQuarantined | Verb::Retry)
         {
-            return Err(format!("{why}; unlock the user first (`ppswctl user unlock`)"));
+            return Err(OperationError::UserLocked(why));
         }
         refuse_while_parked(&message, recipients, &wanted.verb, now)?;
+
         match &wanted.verb {
-            Verb::Hold if held => return Err("it is already held".to_owned()),
+            Verb::Hold if held => return Err(OperationError::AlreadyHeld),
             Verb::Release
             | Verb::ReleaseQuarantined
             | Verb::ReleaseCopy
@@ -70,14 +83,14 @@ impl Deliverer {
             | Verb::ExpireSilently
                 if !held =>
             {
-                return Err("it is not held".to_owned());
+                return Err(OperationError::NotHeld);
             }
-            Verb::Retry if held => return Err("it is held; use `release`".to_owned()),
+            Verb::Retry if held => return Err(OperationError::Held),
             Verb::Hold => into_result(replica.hold(id, OPERATE_TIMEOUT).await)?,
             Verb::Retry => into_result(replica.wake_all(id, now, OPERATE_TIMEOUT).await)?,
             // Rules, filters and lists record why they hold a message.
             Verb::ReleaseQuarantined if message.envelope.quarantine.is_none() => {
-                return Err("an operator holds it, so only an operator can release it".to_owned());
+                return Err(OperationError::HeldByOperator);
             }
             Verb::Release | Verb::ReleaseQuarantined => {
                 into_result(replica.release(id, Some(now), OPERATE_TIMEOUT).await)?;
@@ -127,11 +140,11 @@ impl Deliverer {
             loop {
                 match self.dispatcher.claims.claim(replica, id) {
                     Some(claim) => return claim,
-                    None => sleep(ALONE_POLL).await,
+                    None => sleep(CLAIM_POLL).await,
                 }
             }
         };
-        timeout(HANG, take).await.ok()
+        timeout(HANG_TIME, take).await.ok()
     }
 
     /// Waits until no attempt for the message runs, and prevents new ones while the claim is held.
@@ -141,7 +154,7 @@ impl Deliverer {
         replica: &Arc<Replica>,
         id: MessageId,
         verb: &Verb,
-    ) -> Result<Option<Claim>, String> {
+    ) -> Result<Option<Claim>, OperationError> {
         let clock = &self.dispatcher.context.deps.clock;
         let suspects = &self.dispatcher.containment.suspects;
         let begun = clock.instant();
@@ -156,14 +169,13 @@ impl Deliverer {
             }
             let waited = clock.instant().saturating_duration_since(begun);
             hangs &= suspects.is_executing(id);
-            if drops && (suspects.is_suspect(id) || (hangs && waited >= HANG)) {
+            if drops && (suspects.is_suspect(id) || (hangs && waited >= HANG_TIME)) {
                 return Ok(None);
             }
             if waited >= OPERATE_TIMEOUT {
-                return Err("a delivery attempt is running; hold the message, and try again later"
-                    .to_owned());
+                return Err(OperationError::AttemptRunning);
             }
-            sleep(ALONE_POLL).await;
+            sleep(CLAIM_POLL).await;
         }
     }
 }
@@ -174,7 +186,7 @@ fn refuse_while_parked(
     recipients: &[u32],
     verb: &Verb,
     now: UnixMs,
-) -> Result<(), String> {
+) -> Result<(), OperationError> {
     let parked = Vec::from_iter(message.parked(recipients, now));
     let is_refused = match verb {
         // The other addresses are retried.
@@ -185,7 +197,7 @@ fn refuse_while_parked(
         verb => verb.is_about_recipients(),
     };
     if is_refused && !parked.is_empty() {
-        return Err("the previous leader has sent it, and is waiting for the answer; try again when its drain has ended".to_owned());
+        return Err(OperationError::Parked);
     }
     Ok(())
 }
@@ -195,13 +207,13 @@ fn refuse_during_takeover(
     deliverer: &Deliverer,
     replica: &Arc<Replica>,
     id: MessageId,
-) -> Result<(), String> {
+) -> Result<(), OperationError> {
     let now = deliverer.dispatcher.context.deps.clock.now();
     match replica.get(id) {
-        Some(message) if message.not_before > now => Err(format!(
-            "the previous leader may still be delivering it; try again in {} s",
-            message.not_before.since(now).as_secs() + 1
-        )),
+        Some(message) if message.not_before > now => {
+            let seconds = message.not_before.since(now).as_secs() + 1;
+            Err(OperationError::Takeover { seconds })
+        }
         _ => Ok(()),
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod actions;
 pub(crate) mod commands;
+mod error;
 pub mod recheck;
 pub(crate) mod release;
 pub(crate) mod standing_rules;

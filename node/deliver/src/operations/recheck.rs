@@ -52,7 +52,7 @@ enum RecheckResult {
 }
 
 impl Rechecker {
-    /// Never returns.
+    /// Checks the waiting messages at regular intervals. Never returns.
     pub async fn run(self) {
         loop {
             sleep(PERIOD).await;
@@ -88,7 +88,7 @@ impl Rechecker {
             RecheckResult::Suspicious(quarantine) => {
                 let reason = quarantine.reason.clone();
                 let judged = partition.judge(message.id, &quarantine, OPERATE_TIMEOUT).await;
-                let result = crate::into_result(judged);
+                let result = crate::into_result(judged).map_err(|error| error.to_string());
                 if result.is_ok() {
                     self.log.operated(&OperatorEvent {
                         id: message.id,

@@ -11,7 +11,10 @@ use ppsw_mail::message::Header;
 use ppsw_spool::log::LogError;
 use ppsw_spool::queue::{BodyReader, Delivered, Outcome, QueuedMessage, Replica, Verdict};
 
-use super::actions::{log_operator, open_recipients, record};
+use super::{
+    actions::{log_operator, open_recipients, record},
+    error::OperationError,
+};
 use crate::{attempt::ledger::completes, content::derived::derive, context::DeliveryContext};
 
 /// A message without the mark that we have added, which would send it to the spam folder.
@@ -25,7 +28,7 @@ impl BodySource for WithoutSpamMark {
     async fn next(&mut self) -> Result<Option<Bytes>, LogError> {
         let bytes = self.reader.next().await?;
         let is_first = !std::mem::replace(&mut self.has_begun, true);
-        // The fields that we have added come first, and by themselves.
+        // The fields that we have added come first, in a chunk of their own.
         if is_first
             && let Some(added) = &bytes
             && !added.windows(3).any(|it| it == b"\n\r\n")
@@ -45,18 +48,19 @@ pub(crate) async fn release_copy(
     message: &Arc<QueuedMessage>,
     recipients: &[u32],
     wanted: &Wanted,
-) -> Result<(), String> {
+) -> Result<(), OperationError> {
     let original = &message.envelope;
     let is_infected =
         original.provenance.as_ref().is_some_and(|it| it.filters == FilterVerdict::Malware);
     if is_infected || !original.quarantine.as_ref().is_some_and(|quarantine| quarantine.is_spam) {
-        return Err("it is not held as spam, so only an administrator can release it".to_owned());
+        return Err(OperationError::NotSpam);
     }
     let open: Vec<_> = open_recipients(message, recipients).collect();
     if open.is_empty() {
-        return Err("it has already been released".to_owned());
+        return Err(OperationError::AlreadyReleased);
     }
-    let id = context.deps.queues.new_id().ok_or("this node cannot create messages")?;
+
+    let id = context.deps.queues.new_id().ok_or(OperationError::NoMessageId)?;
     let mut envelope = Envelope {
         recipients: open.iter().map(|(_, attempt)| attempt.recipient.clone()).collect(),
         // The time in quarantine must not count against its retries.
@@ -78,7 +82,9 @@ pub(crate) async fn release_copy(
     }
     let mut content =
         WithoutSpamMark { reader: BodyReader::new(Arc::clone(replica), message), has_begun: false };
-    let copy = derive(replica, id, envelope, &mut content).await?;
+    let copy =
+        derive(replica, id, envelope, &mut content).await.map_err(OperationError::NewMessage)?;
+
     let results = open.iter().map(|(number, attempt)| {
         let text = format!("released as {id}");
         Delivered::of_recipient(*number, attempt, Verdict::Delivered, text, Reason::Other)
@@ -92,6 +98,7 @@ pub(crate) async fn release_copy(
     };
     let completes = completes(message, &outcome);
     record(replica, outcome).await?;
+
     log_operator(context, message, recipients, wanted);
     context.log_created(message.id, &[copy]);
     if completes {

@@ -48,7 +48,7 @@ struct Search {
     is_new_leader: bool,
 }
 
-/// Never returns. Also notes outages.
+/// Searches the partitions whenever a reason has ended, and notes outages. Never returns.
 pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
     let context = &dispatcher.context;
     let mut searched: BTreeMap<PartitionId, Searched> = BTreeMap::new();
@@ -75,7 +75,11 @@ pub(crate) async fn follow(dispatcher: &Arc<Dispatcher>) {
                 context: Arc::clone(context),
                 now,
                 suspending: suspending(context, now),
-                retry_rules: (clock > last.clock).then(|| context.deps.router.current()),
+                retry_rules: if clock > last.clock {
+                    Some(context.deps.router.current())
+                } else {
+                    None
+                },
                 is_new_leader: current.term != last.term,
             };
             let Some(unreached) = search_and_wake(dispatcher, &replica, search).await else {
@@ -122,7 +126,8 @@ async fn search_and_wake(
         return Some(unreached);
     }
     info!(partition = replica.id(), "retrying mail whose reason to wait has ended");
-    wake_all(dispatcher, ended).await.is_empty().then_some(unreached)
+    let failed = wake_all(dispatcher, ended).await;
+    if failed.is_empty() { Some(unreached) } else { None }
 }
 
 impl Search {

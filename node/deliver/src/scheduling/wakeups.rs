@@ -136,5 +136,5 @@ fn is_queued(dispatcher: &Dispatcher, message: MessageKey) -> bool {
 fn queuing_replica(context: &DeliveryContext, (partition, id): MessageKey) -> Option<Arc<Replica>> {
     let mut replicas = context.deps.queues.partitions().into_iter();
     let replica = replicas.find(|replica| replica.id() == partition)?;
-    (replica.leading_term().is_some() && replica.are_open(id, &[])).then_some(replica)
+    if replica.leading_term().is_some() && replica.are_open(id, &[]) { Some(replica) } else { None }
 }

@@ -253,25 +253,25 @@ impl ProgramResult {
         let name = program.words.first().map_or("", String::as_str);
         let output = String::from_utf8_lossy(&self.output).into_owned();
         let first = output.lines().map(str::trim).find(|line| !line.is_empty());
-        let said = first.map_or_else(String::new, |line| format!(": {line}"));
+        let output_suffix = first.map_or_else(String::new, |line| format!(": {line}"));
         let status = first.and_then(Status::find);
         let text = match self.end {
             ProgramExit::Exited(0) => {
                 return (RecipientResult::Delivered(Diagnostic::default()), String::new());
             }
             ProgramExit::Exited(code) => format!(
-                "child process of {transport} transport returned {code}{} (command: {name}){said}",
+                "child process of {transport} transport returned {code}{} (command: {name}){output_suffix}",
                 exit_code_meaning(code)
             ),
             ProgramExit::TimedOut => {
                 let time = Duration::from_secs(program.timeout.as_secs());
                 let time = format_duration(time);
                 format!(
-                    "child process of {transport} transport timed out after {time} (command: {name}){said}"
+                    "child process of {transport} transport timed out after {time} (command: {name}){output_suffix}"
                 )
             }
             ProgramExit::Killed(signal) => format!(
-                "child process of {transport} transport was ended by signal {signal} (command: {name}){said}"
+                "child process of {transport} transport was ended by signal {signal} (command: {name}){output_suffix}"
             ),
         };
         let why = Diagnostic { text: printable(&text), status, reply: None };

@@ -110,19 +110,19 @@ impl Programs {
     ///
     /// # Errors
     /// The change that an administrator must make.
-    pub async fn prepare(&self, order: &ProgramRequest) -> Result<Prepared, String> {
+    pub async fn prepare(&self, request: &ProgramRequest) -> Result<Prepared, String> {
         if self.is_confined {
             return Err("a node of `ppswd dev --policy` runs no programs".to_owned());
         }
-        let mut environment = BTreeMap::from_iter(order.environment.clone());
+        let mut environment = BTreeMap::from_iter(request.environment.clone());
         environment.insert("HOST".to_owned(), self.host.clone());
         environment.insert("PATH".to_owned(), PATH.to_owned());
         environment.insert("SHELL".to_owned(), "/bin/sh".to_owned());
         if let Some(smtp) = self.local_smtp {
             environment.insert("PPSW_SMTP".to_owned(), smtp.to_string());
         }
-        let purpose = Purpose::Pipe { user: order.user.clone() };
-        Launch { words: order.argv.clone(), environment, purpose }.prepare().await
+        let purpose = Purpose::Pipe { user: request.user.clone() };
+        Launch { words: request.argv.clone(), environment, purpose }.prepare().await
     }
 
     /// Runs a program with this input, and waits for its end.
@@ -132,12 +132,12 @@ impl Programs {
     pub async fn run(
         program: Prepared,
         input: File,
-        order: &ProgramRequest,
+        request: &ProgramRequest,
     ) -> Result<ProgramResult, String> {
-        match start_and_wait(program, input, order).await {
+        match start_and_wait(program, input, request).await {
             Ok(result) => Ok(result),
             Err(error) => {
-                let name = order.argv.first().map_or("", String::as_str);
+                let name = request.argv.first().map_or("", String::as_str);
                 Err(format!("cannot run {name}: {error}"))
             }
         }
@@ -181,14 +181,14 @@ fn cannot_write(error: io::Error) -> String {
 async fn start_and_wait(
     program: Prepared,
     input: File,
-    order: &ProgramRequest,
+    request: &ProgramRequest,
 ) -> io::Result<ProgramResult> {
     let (output, writer) = output_pipe()?;
     let errors = writer.try_clone()?;
     // The program can end this process too, for example by using up the memory.
     let _executing = Scope::delegate();
     let process = program.start([input.into(), writer, errors]).await?;
-    wait(process, output, order).await
+    wait(process, output, request).await
 }
 
 /// Waits for the end of a program. When its time is over, kills it with all processes that it has
@@ -196,12 +196,12 @@ async fn start_and_wait(
 async fn wait(
     mut process: Process,
     output: Receiver,
-    order: &ProgramRequest,
+    request: &ProgramRequest,
 ) -> io::Result<ProgramResult> {
-    let kept: Arc<Mutex<Vec<u8>>> = Arc::default();
-    let reading = read(output, Arc::clone(&kept), order.max_output);
+    let captured: Arc<Mutex<Vec<u8>>> = Arc::default();
+    let reading = read(output, Arc::clone(&captured), request.max_output);
     let mut reading = tokio::spawn(reading);
-    let end = match timeout(order.timeout, process.wait()).await {
+    let end = match timeout(request.timeout, process.wait()).await {
         Ok(status) => {
             let status = status?;
             match status.code() {
@@ -218,20 +218,20 @@ async fn wait(
     if timeout(PIPE_OUTPUT_TIMEOUT, &mut reading).await.is_err() {
         reading.abort();
     }
-    let output = std::mem::take(&mut *kept.locked());
+    let output = std::mem::take(&mut *captured.locked());
     Ok(ProgramResult { end, output })
 }
 
-/// Reads to the end, but keeps only the first `most` bytes.
-async fn read(mut output: Receiver, kept: Arc<Mutex<Vec<u8>>>, most: u64) {
-    let most = usize::try_from(most).unwrap_or(usize::MAX);
+/// Reads to the end, but keeps only the first `limit` bytes.
+async fn read(mut output: Receiver, captured: Arc<Mutex<Vec<u8>>>, limit: u64) {
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let mut chunk = [0; 4096];
     while let Ok(length) = output.read(&mut chunk).await {
         if length == 0 {
             break;
         }
-        let mut kept = kept.locked();
-        let room = most.saturating_sub(kept.len()).min(length);
-        kept.extend_from_slice(&chunk[..room]);
+        let mut captured = captured.locked();
+        let room = limit.saturating_sub(captured.len()).min(length);
+        captured.extend_from_slice(&chunk[..room]);
     }
 }

@@ -38,7 +38,7 @@ pub struct DmarcReporter {
 }
 
 impl DmarcReporter {
-    /// Never returns.
+    /// Sends the reports about each finished day. Never returns.
     pub async fn run(self) {
         let mut job = OnLeader::every(daily::SETTLED, || self.plane.leads_control());
         loop {

@@ -43,7 +43,7 @@ impl Reporter {
         web.with_limits(sts::FETCH).for_policies().public_only()
     }
 
-    /// Never returns.
+    /// Sends the reports about each finished day. Never returns.
     pub async fn run(&self) {
         let mut job = OnLeader::every(daily::SETTLED, || self.plane.leads_control());
         loop {

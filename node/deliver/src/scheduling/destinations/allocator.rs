@@ -32,7 +32,8 @@ const RESERVATION_TIME: Duration = Duration::from_secs(2);
 /// One turn in so many goes to mail that was tried before, even while fresh mail waits.
 const RETRY_TURN: usize = 8;
 
-/// The longest time between two looks at all queues, whose limits other nodes change, and the shortest.
+/// The longest and the shortest time between two passes over all queues. These are needed because
+/// other nodes change the limits.
 const ROUND_INTERVAL_MAX: Duration = Duration::from_millis(100);
 const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(2);
 
@@ -277,7 +278,8 @@ impl SlotAllocator {
         }
     }
 
-    /// Ends an attempt. With `keeps`, the entries stay that it has asked for. Returns whether there are any.
+    /// Ends an attempt. With `keeps`, the entries that it has asked for stay in their queues.
+    /// Returns whether there are any.
     pub(super) fn end_attempt(&mut self, message: MessageId, keeps: bool, now: Instant) -> bool {
         let mut void = Vec::new();
         let mut waits = false;
@@ -302,10 +304,10 @@ impl SlotAllocator {
     }
 
     /// Removes the entries of all partitions but these.
-    pub(super) fn keep_partitions(&mut self, kept: &[PartitionId], now: Instant) {
+    pub(super) fn keep_partitions(&mut self, partitions: &[PartitionId], now: Instant) {
         let mut void = Vec::new();
         for (key, entry) in &self.entries {
-            if !kept.contains(&entry.partition) {
+            if !partitions.contains(&entry.partition) {
                 void.push(*key);
             }
         }

@@ -48,7 +48,7 @@ pub(super) struct ReplyCodes {
 }
 
 impl ReplyCodes {
-    pub(super) const fn of(reason: Reason) -> Option<Self> {
+    pub(super) const fn from_reason(reason: Reason) -> Option<Self> {
         match reason {
             Reason::Reply { code, status } => Some(Self { code, status }),
             _ => None,

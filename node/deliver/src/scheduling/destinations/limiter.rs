@@ -42,7 +42,7 @@ pub(super) struct Limits {
     pub(super) rate: Option<f64>,
 }
 
-/// A node's business with a destination.
+/// A node's current use of a destination.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Demand {
     /// Transactions that run or wait.
@@ -88,7 +88,7 @@ pub(super) struct RateLimiter {
     peers: BTreeMap<u64, Peer>,
     /// The connections that this node claimed in its last two announcements.
     claimed_connections: [u32; 2],
-    /// When the messages that all nodes have started are paid for.
+    /// The time by which the rate would have allowed all messages that the nodes have started.
     rate_used_until: Instant,
     /// When this node started its last message.
     last_start: Option<Instant>,

@@ -176,8 +176,8 @@ impl DestinationQueues {
     }
 
     /// Forgets the waiting mail of all partitions but these.
-    pub(crate) fn keep_partitions(&self, kept: &[PartitionId]) {
-        self.with_allocator(|allocator, now| allocator.keep_partitions(kept, now));
+    pub(crate) fn keep_partitions(&self, partitions: &[PartitionId]) {
+        self.with_allocator(|allocator, now| allocator.keep_partitions(partitions, now));
     }
 
     /// Has deferred addresses tried again now.

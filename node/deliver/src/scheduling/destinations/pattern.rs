@@ -86,9 +86,9 @@ impl<S: AsRef<str>> MailPattern<S> {
         }
         let mut shared = 0;
         for part in 0..PARTS {
-            if let Some(ours) = self.part(part)
-                && let Some(theirs) = other.part(part)
-                && ours.eq_ignore_ascii_case(theirs)
+            if let Some(value) = self.part(part)
+                && let Some(other_value) = other.part(part)
+                && value.eq_ignore_ascii_case(other_value)
             {
                 shared |= mask_of_part(part);
             }
@@ -103,11 +103,11 @@ impl<S: AsRef<str>> MailPattern<S> {
     /// Returns a pattern with only these parts.
     pub(super) fn keeping_only_parts(&self, mask: PartMask) -> MailPattern {
         let mut parts: [Option<Box<str>>; PARTS] = Default::default();
-        for (part, kept) in parts.iter_mut().enumerate() {
+        for (part, slot) in parts.iter_mut().enumerate() {
             if mask & mask_of_part(part) != 0
                 && let Some(value) = self.part(part)
             {
-                *kept = Some(value.to_ascii_lowercase().into());
+                *slot = Some(value.to_ascii_lowercase().into());
             }
         }
         MailPattern { is_own: self.is_own, parts }

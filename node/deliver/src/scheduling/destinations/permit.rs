@@ -22,7 +22,7 @@ use crate::attempt::plan::Address;
 /// A message that has been tried this often is no longer woken when other mail succeeds.
 const WOKEN_ATTEMPTS_MAX: u32 = 5;
 
-/// Dropping it frees its slot.
+/// The right to run one transaction. Dropping it frees its slot.
 pub(crate) struct Permit<'a> {
     queues: &'a DestinationQueues,
     request: PermitRequest<'a>,
@@ -51,7 +51,7 @@ impl<'a> Permit<'a> {
         for sent in sent {
             let RecipientResult::Deferred { why, cause, .. } = &mut sent.answer else { continue };
             let Cause::Reply { to, code, full: false } = *cause else { continue };
-            let Some(codes) = ReplyCodes::of(why.reason()) else { continue };
+            let Some(codes) = ReplyCodes::from_reason(why.reason()) else { continue };
             // Greylisting may have the same codes.
             let is_unknown = why.reply.as_ref().is_some_and(|reply| !reply.meaning().is_known);
             let allocator = self.queues.allocator.locked();
@@ -86,7 +86,7 @@ impl<'a> Permit<'a> {
         if let Some((deferral, ..)) = &mut deferred {
             for (address, sent) in request.delivery.addresses.iter().zip(sent) {
                 let reason = sent.answer.diagnostic().map(|why| why.reason());
-                if reason.and_then(ReplyCodes::of) == Some(deferral.codes) {
+                if reason.and_then(ReplyCodes::from_reason) == Some(deferral.codes) {
                     deferral.addresses.extend(address.in_queue());
                 }
             }
@@ -167,7 +167,7 @@ impl<'a> Permit<'a> {
         let Schedule { attempts, reason: last, .. } = address.schedule;
         deferral.awaits_retry =
             attempts < WOKEN_ATTEMPTS_MAX && !matches!(cause, Cause::Throttled { .. });
-        let is_repeated = ReplyCodes::of(last) == Some(deferral.codes);
+        let is_repeated = ReplyCodes::from_reason(last) == Some(deferral.codes);
         Some((deferral, is_repeated, &why.text))
     }
 }

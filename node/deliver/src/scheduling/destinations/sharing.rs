@@ -208,7 +208,7 @@ fn slowdown_from_proto(slowdown: pb::Slowdown, now: Instant) -> Option<Slowdown>
     let reason = read_reason(codes, &slowdown.reason);
     Some(Slowdown {
         cause: SlowdownCause {
-            codes: ReplyCodes::of(reason),
+            codes: ReplyCodes::from_reason(reason),
             is_about_source_ip: slowdown.of_source,
         },
         reduction_count: slowdown.epoch,

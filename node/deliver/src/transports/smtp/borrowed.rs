@@ -71,7 +71,8 @@ impl Transmitter {
         hosts: &[HostAddress],
         path: Path,
         wanted: &[usize],
-        (begin, since): (Instant, Instant),
+        begin: Instant,
+        since: Instant,
     ) -> Vec<DeliveryAnswer> {
         let fence =
             UntilReached { fence: transmission.fence, down: &self.down_hosts, hosts, since };

@@ -601,7 +601,9 @@ impl Transmitter {
             }
             Err(error) => {
                 let mut replies = HostReplies::without_session(&error, recipients.len());
-                if let (SessionError::Tls(_), Some(source)) = (&error, candidate.demands.source()) {
+                if matches!(error, SessionError::Tls(_))
+                    && let Some(source) = candidate.demands.source()
+                {
                     replies.name_tls_policy(source);
                 }
                 HostReplies { failure: Some(Box::new((connection, error))), ..replies }

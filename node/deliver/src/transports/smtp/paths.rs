@@ -1,7 +1,9 @@
-//! Tries a destination from the addresses of peers, if this node cannot connect to it or is blocked by it.
-//! [`ppsw_healing::paths`] makes the decisions.
+//! Tries a destination from the addresses of peers, if this node cannot connect to it or is blocked
+//! by it. A path is either direct or through one peer, and a detour is a path through a peer that
+//! is remembered because it has worked. [`ppsw_healing::paths`] makes the decisions.
 //!
-//! The peer only carries the bytes. This node speaks SMTP and TLS, so its lease and attempt mark apply as always.
+//! The peer only carries the bytes. This node speaks SMTP and TLS, so its lease and attempt mark
+//! apply as always.
 
 use std::time::Instant;
 
@@ -25,7 +27,15 @@ use super::{Transmission, Transmitter, checks::DetourConnections, is_without_rou
 /// The answers of one path, for all recipients of the transmission.
 struct PathAnswers {
     path: Path,
-    sent: Vec<DeliveryAnswer>,
+    results: Vec<DeliveryAnswer>,
+}
+
+/// A delivery that has succeeded through a peer.
+struct PeerDelivery<'a> {
+    /// The index of the recipient.
+    index: usize,
+    host: &'a HostAddress,
+    peer: NodeId,
 }
 
 impl Transmission<'_> {
@@ -45,13 +55,13 @@ impl Transmitter {
         let mut direct = None;
         if !self.is_unreachable(transmission, &hosts) {
             let all: Vec<usize> = (0..transmission.recipients.len()).collect();
-            let sent = self.try_directly(transmission, &hosts, &all, begin).await;
-            self.note_accepted(transmission, &sent);
-            let has_obstacle = sent.iter().any(|sent| obstacle(sent).is_some());
+            let results = self.try_directly(transmission, &hosts, &all, begin).await;
+            self.note_accepted(transmission, &results);
+            let has_obstacle = results.iter().any(|result| obstacle(result).is_some());
             if !has_obstacle || hosts.iter().all(|host| transmission.egress(host).is_none()) {
-                return sent;
+                return results;
             }
-            direct = Some(sent);
+            direct = Some(results);
         }
         // Boxed, so that the future of every transmission does not grow.
         Box::pin(self.try_all_paths(transmission, &hosts, direct, begin)).await
@@ -65,12 +75,13 @@ impl Transmitter {
         wanted: &[usize],
         begin: Instant,
     ) -> Vec<DeliveryAnswer> {
-        let mut sent = self.try_hosts(transmission, hosts, Path::Direct, wanted, begin).await;
-        if let Some(is_ipv6) = sent.iter().find_map(is_blocked_over_ipv6) {
+        let mut results = self.try_hosts(transmission, hosts, Path::Direct, wanted, begin).await;
+        if let Some(is_ipv6) = results.iter().find_map(is_blocked_over_ipv6) {
             // Boxed, so that the future of every transmission does not grow.
-            Box::pin(self.try_other_family(transmission, hosts, is_ipv6, &mut sent, begin)).await;
+            Box::pin(self.try_other_family(transmission, hosts, is_ipv6, &mut results, begin))
+                .await;
         }
-        sent
+        results
     }
 
     /// Tries the recipients again whose mail has failed because of our address in one IP family, as when an IPv6 address lacks a
@@ -80,7 +91,7 @@ impl Transmitter {
         transmission: &Transmission<'_>,
         hosts: &[HostAddress],
         is_ipv6: bool,
-        sent: &mut [DeliveryAnswer],
+        results: &mut [DeliveryAnswer],
         begin: Instant,
     ) {
         let mut others = hosts.to_vec();
@@ -88,16 +99,16 @@ impl Transmitter {
         if others.is_empty() {
             return;
         }
-        let mut blocked = Vec::from_iter(0..sent.len());
-        blocked.retain(|index| is_blocked_over_ipv6(&sent[*index]) == Some(is_ipv6));
-        transmission.fence.settled(sent).await;
+        let mut blocked = Vec::from_iter(0..results.len());
+        blocked.retain(|index| is_blocked_over_ipv6(&results[*index]) == Some(is_ipv6));
+        transmission.fence.settled(results).await;
         let again = self.try_hosts(transmission, &others, Path::Direct, &blocked, begin).await;
         for index in blocked.into_iter().filter(|index| is_final(&again[*index])) {
-            let refused = std::mem::replace(&mut sent[index], again[index].clone());
+            let refused = std::mem::replace(&mut results[index], again[index].clone());
             let Some((host, why)) = refused.host.zip(refused.answer.diagnostic()) else { continue };
             let reply = &why.text;
             tracing::warn!(address = %host.address, reply, "our address is refused, so the other IP family is used");
-            sent[index].other_host_replies.push((host, reply.clone()));
+            results[index].other_host_replies.push((host, reply.clone()));
         }
     }
 
@@ -108,8 +119,8 @@ impl Transmitter {
             return false;
         }
         for host in hosts {
-            if let Some(ends) = self.connection_addresses(transmission, host)
-                && detours.is_unreachable(ends, self.clock.instant())
+            if let Some(endpoints) = self.connection_addresses(transmission, host)
+                && detours.is_unreachable(endpoints, self.clock.instant())
             {
                 return true;
             }
@@ -128,35 +139,38 @@ impl Transmitter {
         let Lenders { mut present, is_one_away } = self.connector.lenders();
         let proven = self.recently_accepted_peers(transmission, hosts);
         present.sort_by_key(|node| !proven.contains(node));
+
         let is_unreachable = direct.is_none();
         let mut search = Search::new(transmission.recipients.len(), &present, is_unreachable);
         let since = self.clock.instant();
         let mut tried: Vec<PathAnswers> = Vec::new();
         while let Some((path, wanted)) = search.next_path() {
             if let Some(last) = tried.last() {
-                transmission.fence.settled(&last.sent).await;
+                transmission.fence.settled(&last.results).await;
             }
             let wanted =
                 self.without_backed_off_recipients(transmission, hosts, path, wanted, &mut search);
-            let sent = match direct.take() {
-                Some(sent) => sent,
+            let results = match direct.take() {
+                Some(results) => results,
                 None if path == Path::Direct => {
                     self.try_directly(transmission, hosts, &wanted, begin).await
                 }
                 None => {
-                    self.try_through_peer(transmission, hosts, path, &wanted, (begin, since)).await
+                    self.try_through_peer(transmission, hosts, path, &wanted, begin, since).await
                 }
             };
+
             for index in wanted {
-                let outcome = outcome(&sent[index], path);
+                let outcome = outcome(&results[index], path);
                 search.hear(index, path, outcome);
-                self.note_peer_backoff(transmission.domain(index), path, &sent[index], outcome);
+                self.note_peer_backoff(transmission.domain(index), path, &results[index], outcome);
             }
             if path == Path::Direct && is_unreachable {
-                self.note_accepted(transmission, &sent);
+                self.note_accepted(transmission, &results);
             }
-            tried.push(PathAnswers { path, sent });
+            tried.push(PathAnswers { path, results });
         }
+
         if is_one_away {
             search.await_peer();
         }
@@ -173,15 +187,15 @@ impl Transmitter {
         hosts: &[HostAddress],
     ) -> Vec<NodeId> {
         let detours = self.detours.locked();
-        let mut lenders = Vec::new();
+        let mut peers = Vec::new();
         for host in hosts {
-            if let Some(ends) = self.connection_addresses(transmission, host)
-                && let Some(lender) = detours.lender(ends, self.clock.instant())
+            if let Some(endpoints) = self.connection_addresses(transmission, host)
+                && let Some(peer) = detours.lender(endpoints, self.clock.instant())
             {
-                lenders.push(lender);
+                peers.push(peer);
             }
         }
-        lenders
+        peers
     }
 
     /// Takes out the recipients for which the peer has just failed, and gives them that result again.
@@ -210,23 +224,31 @@ impl Transmitter {
         wanted
     }
 
-    fn note_peer_backoff(&self, domain: &str, path: Path, sent: &DeliveryAnswer, outcome: Outcome) {
-        let (Path::Through(peer), Some(host)) = (path, &sent.host) else { return };
-        if matches!(outcome, Outcome::Declined { obstacle: Some(_), .. }) || sent.is_throttled() {
+    fn note_peer_backoff(
+        &self,
+        domain: &str,
+        path: Path,
+        result: &DeliveryAnswer,
+        outcome: Outcome,
+    ) {
+        let Path::Through(peer) = path else { return };
+        let Some(host) = &result.host else { return };
+        if matches!(outcome, Outcome::Declined { obstacle: Some(_), .. }) || result.is_throttled() {
             self.detours.locked().rest(peer, host.address, domain, outcome, self.clock.instant());
         }
     }
 
     /// Ends the detours that the answers of the direct path have shown to be needless.
-    fn note_accepted(&self, transmission: &Transmission<'_>, sent: &[DeliveryAnswer]) {
+    fn note_accepted(&self, transmission: &Transmission<'_>, results: &[DeliveryAnswer]) {
         let mut detours = self.detours.locked();
         if detours.is_empty() {
             return;
         }
-        for (index, sent) in sent.iter().enumerate() {
-            if let (RecipientResult::Delivered(_), Some(host)) = (&sent.answer, &sent.host)
-                && let Some(ends) = self.connection_addresses(transmission, host)
-                && detours.accepted(ends, transmission.domain(index))
+        for (index, result) in results.iter().enumerate() {
+            if matches!(result.answer, RecipientResult::Delivered(_))
+                && let Some(host) = &result.host
+                && let Some(endpoints) = self.connection_addresses(transmission, host)
+                && detours.accepted(endpoints, transmission.domain(index))
             {
                 tracing::info!(address = %host.address, "delivering directly again");
             }
@@ -240,27 +262,28 @@ impl Transmitter {
         hosts: &[HostAddress],
         search: &Search,
         tried: &[PathAnswers],
-        lenders: &[NodeId],
+        peers: &[NodeId],
     ) {
         let now = self.clock.instant();
         let delivered = first_delivered_by_peer(transmission, search, tried);
-        let Some((index, host, through)) = delivered else { return };
+        let Some(PeerDelivery { index, host, peer }) = delivered else { return };
         let Ok(direct) = self.connection_key(transmission, host, Path::Direct) else { return };
-        let Ok(borrowed) = self.connection_key(transmission, host, Path::Through(through)) else {
+        let Ok(borrowed) = self.connection_key(transmission, host, Path::Through(peer)) else {
             return;
         };
-        let ends = (direct.from, host.address);
+
+        let endpoints = (direct.from, host.address);
         let obstacle = search.obstacle(index).unwrap_or(Obstacle::Unreachable);
         let carried = Carried {
             host: printable(&host.name),
             domain: transmission.domain(index).to_owned(),
             obstacle,
-            through,
-            untried: lenders.iter().copied().skip_while(|node| *node != through).skip(1).collect(),
+            through: peer,
+            untried: peers.iter().copied().skip_while(|node| *node != peer).skip(1).collect(),
             way: DetourConnections { name: host.name.clone(), direct, borrowed }.into(),
         };
-        if self.detours.locked().carried(ends, carried, now) {
-            tracing::warn!(host = host.name, address = %host.address, ?obstacle, node = through, "delivering through another node");
+        if self.detours.locked().carried(endpoints, carried, now) {
+            tracing::warn!(host = host.name, address = %host.address, ?obstacle, node = peer, "delivering through another node");
             for host in hosts {
                 self.down_hosts.retry_waiting_mail(host.address);
             }
@@ -268,29 +291,28 @@ impl Transmitter {
     }
 }
 
-/// Returns the index of the first recipient that was delivered through a peer, with its host and that peer.
 fn first_delivered_by_peer<'a>(
     transmission: &Transmission<'_>,
     search: &Search,
     tried: &'a [PathAnswers],
-) -> Option<(usize, &'a HostAddress, NodeId)> {
+) -> Option<PeerDelivery<'a>> {
     for index in 0..transmission.recipients.len() {
         let Choice::Of(path @ Path::Through(peer)) = search.choice(index) else { continue };
         let Some(answers) = tried.iter().find(|it| it.path == path) else { continue };
-        let sent = &answers.sent[index];
-        if let Some(host) = &sent.host
-            && matches!(sent.answer, RecipientResult::Delivered(_))
+        let result = &answers.results[index];
+        if let Some(host) = &result.host
+            && matches!(result.answer, RecipientResult::Delivered(_))
         {
-            return Some((index, host, peer));
+            return Some(PeerDelivery { index, host, peer });
         }
     }
     None
 }
 
 /// Returns the obstacle that a recipient has met. After one, the host certainly lacks the message.
-fn obstacle(sent: &DeliveryAnswer) -> Option<Obstacle> {
-    let why = match &sent.answer {
-        RecipientResult::Deferred { .. } if sent.is_unreached => {
+fn obstacle(result: &DeliveryAnswer) -> Option<Obstacle> {
+    let why = match &result.answer {
+        RecipientResult::Deferred { .. } if result.is_unreached => {
             return Some(Obstacle::Unreachable);
         }
         RecipientResult::Failed(why) => why,
@@ -302,32 +324,32 @@ fn obstacle(sent: &DeliveryAnswer) -> Option<Obstacle> {
     if why.reply.as_ref()?.blocks_our_address() { Some(Obstacle::Blocked) } else { None }
 }
 
-/// If a recipient has failed for good because of our address, tells the family of that address.
-fn is_blocked_over_ipv6(sent: &DeliveryAnswer) -> Option<bool> {
-    let RecipientResult::Failed(why) = &sent.answer else { return None };
-    let is_ipv6 = sent.host.as_ref()?.address.is_ipv6();
-    why.reply.as_ref()?.blocks_our_address().then_some(is_ipv6)
+/// If a recipient has failed for good because of our address, returns whether that is an IPv6 one.
+fn is_blocked_over_ipv6(result: &DeliveryAnswer) -> Option<bool> {
+    let RecipientResult::Failed(why) = &result.answer else { return None };
+    let is_ipv6 = result.host.as_ref()?.address.is_ipv6();
+    if why.reply.as_ref()?.blocks_our_address() { Some(is_ipv6) } else { None }
 }
 
 /// Whether no other path may be tried, because a server has the message or may have it.
-fn is_final(sent: &DeliveryAnswer) -> bool {
-    matches!(outcome(sent, Path::Direct), Outcome::Accepted | Outcome::Uncertain)
+fn is_final(result: &DeliveryAnswer) -> bool {
+    matches!(outcome(result, Path::Direct), Outcome::Accepted | Outcome::Uncertain)
 }
 
-fn outcome(sent: &DeliveryAnswer, path: Path) -> Outcome {
-    let is_standing_in = path != Path::Direct;
-    match &sent.answer {
+fn outcome(result: &DeliveryAnswer, path: Path) -> Outcome {
+    let is_through_peer = path != Path::Direct;
+    match &result.answer {
         RecipientResult::Delivered(_) => Outcome::Accepted,
-        answer if is_standing_in && is_without_route(answer) => Outcome::Unavailable,
+        answer if is_through_peer && is_without_route(answer) => Outcome::Unavailable,
         RecipientResult::Failed(_) => {
-            Outcome::Declined { is_permanent: true, obstacle: obstacle(sent) }
+            Outcome::Declined { is_permanent: true, obstacle: obstacle(result) }
         }
         RecipientResult::Deferred { why, elsewhere: true, .. } => {
             // A refusal of the whole session defers mail, but gives no hope for this peer.
             let is_refused = why.reply.as_ref().is_some_and(|reply| reply.code >= 500);
             Outcome::Declined {
-                is_permanent: is_standing_in && is_refused,
-                obstacle: obstacle(sent),
+                is_permanent: is_through_peer && is_refused,
+                obstacle: obstacle(result),
             }
         }
         _ => Outcome::Uncertain,
@@ -341,33 +363,43 @@ fn best_answer(index: usize, search: &Search, tried: &[PathAnswers]) -> Delivery
     let (chosen, others): (Vec<&PathAnswers>, Vec<&PathAnswers>) =
         tried.iter().partition(|it| it.path == path);
     let Some(chosen) = chosen.first() else { return DeliveryAnswer::new(RecipientResult::Fenced) };
-    let mut sent = chosen.sent[index].clone();
-    if let (Choice::Wait, RecipientResult::Failed(why)) = (choice, &mut sent.answer) {
+    let mut result = chosen.results[index].clone();
+    if matches!(choice, Choice::Wait)
+        && let RecipientResult::Failed(why) = &mut result.answer
+    {
         why.text.push_str(" (the mail waits, because another node may be accepted)");
-        sent.answer = RecipientResult::deferred(std::mem::take(why));
+        result.answer = RecipientResult::deferred(std::mem::take(why));
     }
+
     for other in others {
-        let DeliveryAnswer { host: Some(host), answer, .. } = &other.sent[index] else { continue };
-        let Some(theirs) = answer.diagnostic() else { continue };
-        let text = match other.path {
-            Path::Direct => theirs.text.clone(),
-            Path::Through(node) => format!("through node {node}: {theirs}"),
+        let DeliveryAnswer { host: Some(host), answer, .. } = &other.results[index] else {
+            continue;
         };
-        match (&mut sent.answer, &theirs.reply) {
+        let Some(diagnostic) = answer.diagnostic() else { continue };
+        let text = match other.path {
+            Path::Direct => diagnostic.text.clone(),
+            Path::Through(node) => format!("through node {node}: {diagnostic}"),
+        };
+        match &mut result.answer {
             // If this node cannot connect, only that reply tells people why the mail still waits.
-            (RecipientResult::Deferred { why, .. }, Some(_)) if sent.is_unreached => {
+            RecipientResult::Deferred { why, .. }
+                if diagnostic.reply.is_some() && result.is_unreached =>
+            {
                 why.text = format!("{why}; {text}");
             }
             // The mail fails anyway, and the sender needs to know if the recipient does not exist.
-            (RecipientResult::Failed(why), Some(reply)) if is_about_recipient(reply) => {
-                *why = Diagnostic { text: text.clone(), ..theirs.clone() };
+            RecipientResult::Failed(why)
+                if let Some(reply) = &diagnostic.reply
+                    && is_about_recipient(reply) =>
+            {
+                *why = Diagnostic { text: text.clone(), ..diagnostic.clone() };
                 continue;
             }
             _ => {}
         }
-        sent.other_host_replies.push((host.clone(), text));
+        result.other_host_replies.push((host.clone(), text));
     }
-    sent
+    result
 }
 
 fn is_about_recipient(reply: &ServerReply) -> bool {
