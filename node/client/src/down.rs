@@ -181,14 +181,14 @@ impl DownHosts {
         self.hosts.locked().get(&address).is_some_and(|down| down.is_back && down.until >= since)
     }
 
-    /// Has the mail of a host that is down tried again, because another node can reach it.
+    /// Schedules a retry for the mail of a host that is down, because another node can reach it.
     pub fn retry_waiting_mail(&self, address: SocketAddr) {
         if let Some(down) = self.hosts.locked().get_mut(&address) {
             self.mail_to_retry.locked().take_from(&mut down.waiting);
         }
     }
 
-    /// Notes that deferred addresses should follow when this host is back, if it is down.
+    /// If the host is down, notes that these deferred addresses must be retried when it is back.
     pub fn add_waiting(
         &self,
         address: SocketAddr,
@@ -219,7 +219,8 @@ impl DownHosts {
         }
     }
 
-    /// Has a host probed that an earlier leader could not reach, so that an address follows when it answers.
+    /// Schedules probes of a host that an earlier leader could not reach, so that the waiting mail
+    /// is retried when it answers.
     pub fn inherit(&self, target: ProbeTarget, message: MessageKey, deferred: FinalAddress) {
         let now = self.clock.instant();
         let address = target.connection.to;
@@ -232,7 +233,7 @@ impl DownHosts {
             *down = DownHost::new(Cause::Other, now);
         }
         if down.probe_target.is_none() {
-            down.early_probe_at = target.is_own.then_some(now);
+            down.early_probe_at = if target.is_own { Some(now) } else { None };
             down.probe_target = Some(target);
         }
         down.waiting.insert(message, deferred);
@@ -332,15 +333,16 @@ impl DownHosts {
         let hosts = self.hosts.locked();
         let mut records = Vec::new();
         for (address, down) in hosts.iter().filter(|(_, down)| down.is_current(now)) {
-            let Some((word, _)) = KEPT_CAUSES.iter().find(|(_, cause)| *cause == down.cause) else {
+            let Some((word, _)) = STORED_CAUSES.iter().find(|(_, cause)| *cause == down.cause)
+            else {
                 continue;
             };
-            let kept = StoredDownHost {
+            let stored = StoredDownHost {
                 cause: (*word).to_owned(),
                 since: unix_now.0.saturating_sub(millis(now.saturating_duration_since(down.since))),
                 until: unix_now.plus(down.until.saturating_duration_since(now)).0,
             };
-            if let Ok(json) = serde_json::to_vec(&kept) {
+            if let Ok(json) = serde_json::to_vec(&stored) {
                 records.push((address.to_string().into_bytes(), json));
             }
         }
@@ -352,15 +354,15 @@ impl DownHosts {
         let now = self.clock.instant();
         let unix_now = self.clock.now();
         let mut hosts = self.hosts.locked();
-        for (address, kept) in records.iter().take(HOSTS_KNOWN_MAX) {
+        for (address, stored) in records.iter().take(HOSTS_KNOWN_MAX) {
             let address = std::str::from_utf8(address).ok().and_then(|text| text.parse().ok());
             let Some(address) = address else { continue };
-            let Ok(kept) = serde_json::from_slice::<StoredDownHost>(kept) else { continue };
-            let cause = KEPT_CAUSES.iter().find(|(word, _)| *word == kept.cause);
+            let Ok(stored) = serde_json::from_slice::<StoredDownHost>(stored) else { continue };
+            let cause = STORED_CAUSES.iter().find(|(word, _)| *word == stored.cause);
             let cause = cause.map_or(Cause::Other, |(_, cause)| *cause);
-            let age = unix_now.since(UnixMs(kept.since));
+            let age = unix_now.since(UnixMs(stored.since));
             // A clock that was ahead must not keep a host down for ever.
-            let wait = UnixMs(kept.until).since(unix_now).min(probe_interval(age));
+            let wait = UnixMs(stored.until).since(unix_now).min(probe_interval(age));
             let since = now.checked_sub(age).unwrap_or(now);
             hosts
                 .entry(address)
@@ -378,7 +380,7 @@ struct StoredDownHost {
 }
 
 /// Causes that are kept over a restart, with their names in the store.
-const KEPT_CAUSES: [(&str, Cause); 7] = [
+const STORED_CAUSES: [(&str, Cause); 7] = [
     ("refused", Cause::Refused),
     ("timeout-connect", Cause::TimeoutConnect),
     ("timeout", Cause::Timeout),

@@ -95,7 +95,7 @@ impl SessionPool {
     }
 
     fn transaction_limit(&self, host: SocketAddr) -> u32 {
-        // Few hosts have a limit, and `get` keeps books even about a miss.
+        // Few hosts have a limit, and `get` updates the cache's statistics even for a miss.
         if !self.transaction_limits.contains_key(&host) {
             return u32::MAX;
         }

@@ -34,7 +34,7 @@ pub async fn race(
     let attempts =
         [attempt(&**connector, first, false, limit), attempt(&**connector, rival, true, limit)];
     let (has_other_family_won, to, result) = match ppsw_dial::race(attempts).await {
-        Ok(Attempt { is_other_family, to, result }) => (is_other_family, to, Some(result)),
+        Ok(Finisher { is_other_family, to, result }) => (is_other_family, to, Some(result)),
         Err(_) => (false, first.1, None),
     };
     RacedConnector {
@@ -46,7 +46,7 @@ pub async fn race(
 }
 
 /// An attempt to connect that ends the race.
-struct Attempt {
+struct Finisher {
     is_other_family: bool,
     to: SocketAddr,
     result: io::Result<Box<dyn Stream>>,
@@ -57,12 +57,12 @@ async fn attempt(
     ends: Ends,
     is_other_family: bool,
     limit: Duration,
-) -> io::Result<Attempt> {
+) -> io::Result<Finisher> {
     let (from, to) = ends;
     match connector.connect(from, to, limit).await {
         Err(error) if is_other_family => Err(error),
         // A failure of the first address ends the race too, so that the caller can record it.
-        result => Ok(Attempt { is_other_family, to, result }),
+        result => Ok(Finisher { is_other_family, to, result }),
     }
 }
 

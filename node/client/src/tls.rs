@@ -84,11 +84,13 @@ impl Trust {
         }
     }
 
-    /// Returns what a host must prove. Its own records say more than any authority (RFC 8461 §2).
+    /// Returns what a host must prove. Its TLSA records take precedence over CAs (RFC 8461 §2).
     pub fn of(destination: &Destination, host: &HostAddress) -> Self {
         if host.demands.dane.records.iter().any(dane::is_usable) {
             Self::Records(host.demands.dane.clone())
-        } else if let (Tls::Verify, Some(names)) = (destination.tls, &host.demands.names) {
+        } else if destination.tls == Tls::Verify
+            && let Some(names) = &host.demands.names
+        {
             Self::Named(Arc::clone(names), destination.client.tls_ca_file.clone())
         } else if host.demands.raise(destination.tls) == Tls::Verify {
             Self::Authorities(host.name.clone(), destination.client.tls_ca_file.clone())
@@ -114,36 +116,42 @@ pub(super) async fn handshake(
     // If the name is not valid in a handshake, the server is not told which of its names is meant.
     let name = ServerName::try_from(host.trim_end_matches('.').to_owned())
         .unwrap_or_else(|_| ServerName::IpAddress(address.into()));
+
     let trial = match trust {
         Trust::Tested(_, file) => Some(testing_verifier(file.as_deref())),
         _ => None,
     };
     let is_anonymous = own.is_none();
     // Each of these configurations has its own cache, so no session is resumed under another identity.
-    let config = match (trust, &trial) {
-        (_, Some(Ok(trial))) => configuration(verified_by(Arc::clone(trial) as _), own),
-        (Trust::Anybody | Trust::Tested(..), _) if is_anonymous => Arc::clone(&ANYBODY),
-        (Trust::Anybody | Trust::Tested(..), _) => {
+    let config = match trust {
+        _ if let Some(Ok(trial)) = &trial => {
+            configuration(verified_by(Arc::clone(trial) as _), own)
+        }
+        Trust::Anybody | Trust::Tested(..) if is_anonymous => Arc::clone(&ANYBODY),
+        Trust::Anybody | Trust::Tested(..) => {
             configuration(verified_by(Arc::new(OpportunisticVerifier::default())), own)
         }
-        (Trust::Authorities(_, file), _) => {
-            let builder = builder_with_cas(file.as_deref()).map_err(TlsFault::Local)?;
-            configuration(builder, own)
+        Trust::Authorities(_, file) => {
+            let roots =
+                roots(file.as_deref()).map_err(|error| TlsFault::Local(error.to_string()))?;
+            configuration(new_builder().with_root_certificates(roots), own)
         }
-        (Trust::Named(names, file), _) => {
+        Trust::Named(names, file) => {
             let authorities = verifier(file.as_deref()).map_err(TlsFault::Local)?;
             let name_verifier = NameListVerifier { names: Arc::clone(names), authorities };
             configuration(verified_by(Arc::new(name_verifier)), own)
         }
-        (Trust::Records(dane), _) => {
+        Trust::Records(dane) => {
             configuration(verified_by(Arc::new(TlsaVerifier(dane.clone()))), own)
         }
     };
+
     let connect = TlsConnector::from(config).connect(name, stream);
     let Ok(connected) = timeout(REMOTE_TLS_TIMEOUT, connect).await else {
         return Err(TlsFault::Handshake(format!("no handshake within {REMOTE_TLS_TIMEOUT:?}")));
     };
     let stream = connected?;
+
     let encryption =
         Encryption { cipher: description(stream.get_ref().1), verified: trust.label() };
     let fault = match trial {
@@ -159,9 +167,11 @@ fn testing_verifier(file: Option<&Path>) -> Result<Arc<OpportunisticVerifier>, S
     Ok(Arc::new(OpportunisticVerifier::testing(verifier(file)?)))
 }
 
+/// Returns a verifier for the CAs in a file, or for the public ones.
 pub fn verifier(file: Option<&Path>) -> Result<Arc<WebPkiServerVerifier>, String> {
     let provider = Arc::new(aws_lc_rs::default_provider());
-    let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots(file)?), provider);
+    let roots = roots(file).map_err(|error| error.to_string())?;
+    let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider);
     builder.build().map_err(|error| error.to_string())
 }
 
@@ -176,10 +186,6 @@ fn new_builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
     builder.with_safe_default_protocol_versions().expect("TLS 1.2 and 1.3")
 }
 
-fn builder_with_cas(file: Option<&Path>) -> Result<Builder, String> {
-    Ok(new_builder().with_root_certificates(roots(file)?))
-}
-
 pub(crate) fn https_config(roots: RootCertStore) -> Arc<ClientConfig> {
     let config = configuration(new_builder().with_root_certificates(roots), None);
     let mut config = Arc::unwrap_or_clone(config);
@@ -189,7 +195,7 @@ pub(crate) fn https_config(roots: RootCertStore) -> Arc<ClientConfig> {
 
 /// Reads the authorities for each connection, because the file may change, and few connections need
 /// it.
-fn roots(file: Option<&Path>) -> Result<RootCertStore, String> {
+fn roots(file: Option<&Path>) -> Result<RootCertStore, CaFileError> {
     let mut roots = RootCertStore::empty();
     let Some(file) = file else {
         roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
@@ -207,8 +213,15 @@ fn roots(file: Option<&Path>) -> Result<RootCertStore, String> {
     Ok(roots)
 }
 
-fn ca_file_error(file: &Path, why: impl std::fmt::Display) -> String {
-    format!("cannot read CA certificates in {}: {why}", file.display())
+#[derive(Debug, thiserror::Error)]
+#[error("cannot read CA certificates in {}: {reason}", .file.display())]
+struct CaFileError {
+    file: PathBuf,
+    reason: String,
+}
+
+fn ca_file_error(file: &Path, reason: impl std::fmt::Display) -> CaFileError {
+    CaFileError { file: file.to_owned(), reason: reason.to_string() }
 }
 
 pub fn unverified_config() -> Arc<ClientConfig> {

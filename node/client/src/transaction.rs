@@ -136,7 +136,7 @@ async fn send_all(
             };
         }
     };
-    let support = Utf8Support::of(session.extensions.smtputf8, session.protocol, client);
+    let support = Utf8Support::new(session.extensions.smtputf8, session.protocol, client);
     let FittedEnvelope { mail, recipients: fitting, sendable_recipients } =
         FittedEnvelope::new(mail, recipients, utf8_header, support);
     let Some(sendable) = sendable_recipients else {
@@ -181,7 +181,7 @@ async fn send_supported_recipients(
         pending_chunk_replies: 0,
         unsent_content: Vec::new(),
         has_sent_content: false,
-        line_folder: mail.fold_long_lines.then(LineFolder::default),
+        line_folder: if mail.fold_long_lines { Some(LineFolder::default()) } else { None },
     };
     if mail.eight_bit && client.eight_bit_strict && !offered.eight_bit {
         // RFC 6152 §3. It also allows a conversion, which would break signatures.

@@ -69,12 +69,12 @@ pub(super) enum Utf8Support {
     Offered,
     /// Only what has an ASCII form.
     Missing,
-    /// It lacks the extension, but is the end of the way: it needs no sender.
+    /// It lacks the extension, but makes the final delivery, so it can do without the sender.
     Store,
 }
 
 impl Utf8Support {
-    pub(super) fn of(is_offered: bool, protocol: Protocol, client: &ClientOptions) -> Self {
+    pub(super) fn new(is_offered: bool, protocol: Protocol, client: &ClientOptions) -> Self {
         // A filter returns the envelope that it gets, so the message would lose its own for good.
         let is_store = client.downgrades_utf8.unwrap_or(protocol == Protocol::Lmtp)
             && !client.is_content_filter;

@@ -58,11 +58,14 @@ impl Waiters {
     pub fn pop_message(&mut self) -> Option<(MessageKey, Vec<FinalAddress>)> {
         let message = self.first_message()?;
         let mut addresses = Vec::new();
-        while self.recipients.first().is_some_and(|it| (it.0, it.1) == message) {
-            addresses.extend(self.recipients.pop_first().map(|it| FinalAddress::others(it.2)));
+        while let Some(&(partition, id, recipient)) = self.recipients.first()
+            && (partition, id) == message
+        {
+            self.recipients.pop_first();
+            addresses.push(FinalAddress::others(recipient));
         }
-        while self.members.first().is_some_and(|it| it.0 == message) {
-            addresses.extend(self.members.pop_first().map(|it| it.1));
+        while self.members.first().is_some_and(|(key, _)| *key == message) {
+            addresses.extend(self.members.pop_first().map(|(_, address)| address));
         }
         Some((message, addresses))
     }
@@ -71,7 +74,9 @@ impl Waiters {
 impl Extend<(MessageKey, Vec<FinalAddress>)> for Waiters {
     fn extend<T: IntoIterator<Item = (MessageKey, Vec<FinalAddress>)>>(&mut self, messages: T) {
         for (message, addresses) in messages {
-            addresses.into_iter().for_each(|address| self.insert(message, address));
+            for address in addresses {
+                self.insert(message, address);
+            }
         }
     }
 }

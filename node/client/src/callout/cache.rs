@@ -56,8 +56,9 @@ pub(super) struct Key {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Entry {
-    said: CalloutReply,
-    /// Wall clock, in milliseconds.
+    #[serde(rename = "said")]
+    reply: CalloutReply,
+    /// The time of expiry, in milliseconds of the wall clock.
     until: u64,
 }
 
@@ -104,7 +105,7 @@ impl Cache {
             if let Some(entry) = self.entries.get(name)
                 && entry.until > now.0
             {
-                return Some(entry.said);
+                return Some(entry.reply);
             }
         }
         None
@@ -121,7 +122,7 @@ impl Cache {
             CalloutReply::NotFrom(_) => &key.from,
             CalloutReply::Yes | CalloutReply::No(_) | CalloutReply::Later(_) => &key.address,
         };
-        self.entries.insert(name.clone(), Entry { said: reply, until: now.plus(time).0 });
+        self.entries.insert(name.clone(), Entry { reply, until: now.plus(time).0 });
     }
 
     /// Returns the answers about a domain or an address.
@@ -147,7 +148,7 @@ impl Cache {
             if !is_concerned {
                 continue;
             }
-            let reason = match entry.said {
+            let reason = match entry.reply {
                 CalloutReply::Yes => "accepted".to_owned(),
                 CalloutReply::Anything => "every address is accepted".to_owned(),
                 CalloutReply::No(text)
@@ -189,7 +190,7 @@ impl Cache {
     /// Adds an answer from before a restart, if it is still valid.
     fn restore_entry(&self, key: String, entry: Entry, now: UnixMs) -> bool {
         // A clock that was ahead when it was written must not keep an answer for ever.
-        let latest = lifetime_of(&entry.said).map_or(0, |time| now.plus(time).0);
+        let latest = lifetime_of(&entry.reply).map_or(0, |time| now.plus(time).0);
         let is_valid = entry.until > now.0 && entry.until <= latest;
         if is_valid {
             self.entries.insert(key, entry);
@@ -212,8 +213,9 @@ impl Cache {
 
     pub(super) fn load(&self, records: Vec<Record>, now: UnixMs) {
         for (key, value) in records {
-            let entry = serde_json::from_slice(&value);
-            if let (Ok(key), Ok(entry)) = (String::from_utf8(key), entry) {
+            if let Ok(key) = String::from_utf8(key)
+                && let Ok(entry) = serde_json::from_slice(&value)
+            {
                 self.restore_entry(key, entry, now);
             }
         }

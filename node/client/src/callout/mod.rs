@@ -50,6 +50,11 @@ use crate::{
 /// callout.
 const CALLOUT_HOST_DOWN_TIME: Duration = Duration::from_secs(10);
 
+/// The address needs `SMTPUTF8`, which no host of its destination offers.
+struct NoUtf8Host {
+    last_host: String,
+}
+
 /// Result of asking one host.
 enum HostOutcome {
     Reply(CalloutReply),
@@ -127,8 +132,8 @@ impl Callouts for CalloutClient {
         // Boxed, so that answers from the cache do not pay for the size of this future.
         let reply = match timeout(maxwait, Box::pin(self.ask_hosts(&question))).await {
             Ok(Ok(reply)) => reply,
-            Ok(Err(host)) => {
-                let answer = without_smtputf8(&host, question.calls_back);
+            Ok(Err(NoUtf8Host { last_host })) => {
+                let answer = without_smtputf8(&last_host, question.calls_back);
                 count_callout(&answer, false);
                 return answer;
             }
@@ -220,14 +225,12 @@ impl CalloutClient {
     }
 
     /// Asks host after host, until one gives an answer.
-    ///
-    /// # Errors
-    /// No host can be asked about UTF-8 addresses. The error is the name of the last one.
-    async fn ask_hosts(&self, question: &Question<'_>) -> Result<CalloutReply, String> {
+    async fn ask_hosts(&self, question: &Question<'_>) -> Result<CalloutReply, NoUtf8Host> {
         let destination = match self.permitted_hosts(question).await {
             Ok(destination) => destination,
             Err(why) => return Ok(CalloutReply::Later(why)),
         };
+
         let question = &Question { destination: &destination, ..*question };
         let hosts = host_addresses(&destination.hosts, destination.client.ip_family);
         let mut tries = AddressPicker::new(hosts.clone());
@@ -253,11 +256,12 @@ impl CalloutClient {
                 }
             }
         }
+
         if let Some(name) = without_utf8
             && last_deferral.is_none()
             && hosts.iter().all(|host| self.is_up(host))
         {
-            return Err(name);
+            return Err(NoUtf8Host { last_host: name });
         }
         let why = last_deferral.unwrap_or_else(|| "no host could be reached".to_owned());
         Ok(CalloutReply::Later(why))

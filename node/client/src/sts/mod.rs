@@ -83,6 +83,32 @@ impl CacheEntry {
     }
 }
 
+/// Why the file of a policy could not be fetched or parsed.
+#[derive(Debug, thiserror::Error)]
+enum PolicyFetchError {
+    /// The URL or this node's CA file is unusable.
+    #[error("{0}")]
+    Request(String),
+    #[error("{0}")]
+    Fetch(#[from] FetchError),
+    #[error("the server sent no file")]
+    NoFile,
+    #[error("the file is not valid")]
+    Invalid,
+}
+
+impl PolicyFetchError {
+    /// Returns the failure for TLS reports, unless the fault is ours.
+    const fn result_type(&self) -> Option<TlsResultType> {
+        match self {
+            Self::Request(_) | Self::Fetch(FetchError::Unusable(_)) => None,
+            Self::Fetch(FetchError::Certificate { .. }) => Some(TlsResultType::StsCertificate),
+            Self::Fetch(_) | Self::NoFile => Some(TlsResultType::StsFetch),
+            Self::Invalid => Some(TlsResultType::StsInvalid),
+        }
+    }
+}
+
 /// The last fetch of a policy, which failed.
 #[derive(Clone)]
 struct FailedFetch {
@@ -192,7 +218,7 @@ impl StsPolicies {
     /// Fetches a policy whatever the cache has, and also returns whether the cache has another one with this id. That one
     /// stays, as it does at other senders.
     pub async fn inspect(&self, domain: &str, id: &str) -> Result<(Policy, bool), String> {
-        let (policy, text) = self.fetch_file(domain).await.map_err(|(_, why)| why)?;
+        let (policy, text) = self.fetch_file(domain).await.map_err(|error| error.to_string())?;
         let now = self.now();
         let cached = self.lock().get(domain).and_then(|known| known.policy.clone());
         let cached = cached.filter(|(_, file)| file.id == id && now.0 < file.expires_ms);
@@ -244,40 +270,23 @@ impl StsPolicies {
                 self.cache_and_announce(domain, id, policy, text);
                 Ok(())
             }
-            Err((failure, why)) => {
-                let failed = FailedFetch { id, at: self.now(), failure };
+            Err(error) => {
+                let failed = FailedFetch { id, at: self.now(), failure: error.result_type() };
                 self.update_entry(domain, |known| known.failed = Some(failed));
-                Err(why)
+                Err(error.to_string())
             }
         }
     }
 
-    /// Returns a policy with its text, or the failure for reports and the reason for the log.
-    async fn fetch_file(
-        &self,
-        domain: &str,
-    ) -> Result<(Policy, String), (Option<TlsResultType>, String)> {
-        let source = self.policy_url_and_ca(domain).map_err(|why| (None, why))?;
-        let content = match self.0.fetcher.fetch(&source, None).await {
-            Ok(Fetched::File { content, .. }) => content,
-            Ok(Fetched::NotModified) => {
-                return Err((Some(TlsResultType::StsFetch), "the server sent no file".to_owned()));
-            }
-            Err(error) => {
-                let failure = match error {
-                    FetchError::Certificate { .. } => Some(TlsResultType::StsCertificate),
-                    FetchError::Unusable(_) => None,
-                    _ => Some(TlsResultType::StsFetch),
-                };
-                return Err((failure, error.to_string()));
-            }
+    /// Returns a policy with its text.
+    async fn fetch_file(&self, domain: &str) -> Result<(Policy, String), PolicyFetchError> {
+        let source = self.policy_url_and_ca(domain).map_err(PolicyFetchError::Request)?;
+        let Fetched::File { content, .. } = self.0.fetcher.fetch(&source, None).await? else {
+            return Err(PolicyFetchError::NoFile);
         };
-        if let Ok(text) = String::from_utf8(content)
-            && let Some(policy) = Policy::parse(&text)
-        {
-            return Ok((policy, text));
-        }
-        Err((Some(TlsResultType::StsInvalid), "the file is not valid".to_owned()))
+        let text = String::from_utf8(content).map_err(|_| PolicyFetchError::Invalid)?;
+        let policy = Policy::parse(&text).ok_or(PolicyFetchError::Invalid)?;
+        Ok((policy, text))
     }
 
     fn policy_url_and_ca(&self, domain: &str) -> Result<Source, String> {
